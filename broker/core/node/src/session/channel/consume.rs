@@ -1,4 +1,4 @@
-//! Subscribes, cancels and gets, and keeps the channel's consumer table.
+//! Subscribes and cancels, and keeps the channel's consumer table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +13,13 @@ use rustc_hash::FxHashMap;
 use super::cancelling::Cancelling;
 use super::credit::Credit;
 use super::deadlines::{Holder, own_timeout_ms};
-use super::settle::Unacked;
-use super::tap::{self, SentMessage};
-use super::{Getter, SessionChannel, automatic_acks, stream};
+use super::{SessionChannel, automatic_acks, stream};
 use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::subscription::{self, Subscription};
 use crate::session::routing::queue_to_consume;
-use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
+use crate::session::{ClientSession, Encoder, Fault};
 
-/// Number of getters at which a channel starts to drop those of deleted queues.
-const GETTERS_SWEEP_MIN: usize = 256;
 /// Listings show only the priority of a consumer with larger arguments.
 const ARGUMENTS_BYTES_MAX: usize = 4096;
 
@@ -384,172 +380,6 @@ impl SessionChannel {
         Some(consumer.tag)
     }
 
-    /// Sends one message of a queue to `out`. Returns `false` if the queue is empty.
-    pub fn get(
-        &mut self,
-        client: &mut ClientSession,
-        name: &Name,
-        no_ack: bool,
-        out: &mut dyn Encoder,
-    ) -> Result<bool, Fault> {
-        client.await_metadata()?;
-        if let Some(name) = name
-            .strip_prefix(super::inspect::PEEK_PREFIX)
-            .filter(|_| no_ack)
-        {
-            return self.peek(client, name, out);
-        }
-        // A rerun keeps the queue of the first run, because the name may refer to another queue by
-        // now.
-        let queue = match &self.fetching {
-            Some(queue) => Arc::clone(queue),
-            None => client.authorized(|client| {
-                queue_to_consume(&client.base, &client.session, client.id, name)
-            })?,
-        };
-        stream::refuse("basic.get", &queue)?;
-        if no_ack
-            && self.fetching.is_none()
-            && let Some(fault) = automatic_acks::refusal(client, &queue)
-        {
-            return Err(fault);
-        }
-        self.fetching = Some(Arc::clone(&queue));
-        let now_ms = client.now_ms;
-        let holder = match subscription::get_needs_holder(&client.parts.queues, no_ack) {
-            true => self.getter(client, &queue, no_ack)?,
-            false => None,
-        };
-        if !client.asked.was_asked(Question::Get) {
-            client.withheld.is_get_marked = false;
-        }
-        let mut got = match client.ask(Question::Get, |parts, reply| {
-            subscription::get(&parts.queues, &queue, holder, now_ms, reply)
-        })? {
-            Answer::Got(got) => got,
-            Answer::Ended => {
-                // The queue is gone and may have been redeclared. Start over, as for basic.consume.
-                self.fetching = None;
-                client.asked.clear();
-                return self.get(client, name, no_ack, out);
-            }
-            other => return Err(Fault::unexpected_answer(&other)),
-        };
-        if let Some((got, slot)) = got.as_mut().zip(holder) {
-            client.await_lease(queue.group)?;
-            if !client.still_holds(&queue, slot, got.number, no_ack) {
-                self.fetching = None;
-                client.asked.clear();
-                return self.get(client, name, no_ack, out);
-            }
-            got.redelivered |= client.withheld.is_get_marked;
-        }
-        self.fetching = None;
-        client.note_reader(&queue);
-        let Some(got) = got else {
-            client.counts.get_empty();
-            let first = self.flow.got_nothing(&queue);
-            self.schedule_stats(client, first);
-            return Ok(false);
-        };
-        client.counts.got(no_ack, got.redelivered);
-        let first = self.flow.got(&queue, no_ack, got.redelivered);
-        self.schedule_stats(client, first);
-        let holder = holder.filter(|_| !no_ack);
-        let delivery_tag = match holder {
-            None => self.tags.skip(),
-            Some(slot) => self.tags.add(Unacked {
-                queue: queue.id.0,
-                slot,
-                number: got.number,
-                group: queue.group,
-                at_s: client.base.uptime_s(),
-            }),
-        };
-        let (exchange, routing_key, _, body) = got.message.content();
-        client.earn_allowance(body.len());
-        let properties = &*crate::session::amended_properties(&got.message);
-        let plain = PropertiesRef::new(properties).without_original();
-        let properties = plain.as_deref().unwrap_or(properties);
-        let counted = got
-            .delivery_count
-            .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));
-        let properties = counted.as_deref().unwrap_or(properties);
-        out.deliver(&Outgoing {
-            channel: self.number,
-            seq: got.seq,
-            recipient: Recipient::Get(got.remaining),
-            delivery_tag,
-            redelivered: got.redelivered,
-            is_leased: !got.redelivered,
-            content: (exchange, routing_key, properties, body),
-            message: &got.message,
-        });
-        if client.tap.is_some() {
-            let sent = SentMessage {
-                queue: &queue,
-                tag: None,
-                held: holder.map(|slot| (slot, got.number)),
-                seq: got.seq,
-                redelivered: got.redelivered,
-                message: &got.message,
-                properties,
-            };
-            tap::delivered(client, self.number, &sent);
-        }
-        Ok(true)
-    }
-
-    /// Returns the slot that holds this channel's basic.get deliveries from a queue, and attaches
-    /// it on first use. `None` if the queue is gone.
-    fn getter(
-        &mut self,
-        client: &mut ClientSession,
-        queue: &QueueInfo,
-        no_ack: bool,
-    ) -> Result<Option<ConsumerSlot>, Fault> {
-        if let Some(getter) = self.getters.get(&(queue.id.0, no_ack)) {
-            return Ok(Some(getter.slot));
-        }
-        let spec = ConsumerSpec {
-            no_ack,
-            passive: true,
-            ..ConsumerSpec::new(client.outbox.clone(), self.handle_of(u32::MAX))
-        };
-        let now_ms = client.now_ms;
-        let attached = client.ask(Question::Attach, |parts, reply| {
-            subscription::attach(&parts.queues, queue, spec, false, now_ms, reply)
-        })?;
-        let Some(slot) = slot_of(attached)? else {
-            return Ok(None);
-        };
-        if self.getters.len() >= GETTERS_SWEEP_MIN && self.getters.len().is_power_of_two() {
-            // Getters of deleted queues hold nothing.
-            let topology = client.base.topology();
-            self.getters.retain(|(id, _), _| {
-                let exists = topology
-                    .queue_by_id(leveret_topology::QueueId(*id))
-                    .is_some();
-                if !exists {
-                    self.flow.forget_queue(*id);
-                }
-                exists
-            });
-        }
-        self.getters.insert(
-            (queue.id.0, no_ack),
-            Getter {
-                group: queue.group,
-                slot,
-            },
-        );
-        if !no_ack {
-            client.note_reader(queue);
-            self.watch(client, (queue.id.0, slot.key()), None);
-        }
-        Ok(Some(slot))
-    }
-
     /// Puts the existing consumers under the window of basic.qos with global=true.
     pub(super) fn set_shared_limiter(&mut self, client: &mut ClientSession, limiter: Arc<Limiter>) {
         for consumer in self.consumers.iter().filter(|c| !c.is_stream) {
@@ -561,7 +391,7 @@ impl SessionChannel {
 
 impl ClientSession {
     /// Records that the connection reads from `queue`, for its listing and its policy changes.
-    fn note_reader(&mut self, queue: &QueueInfo) {
+    pub(super) fn note_reader(&mut self, queue: &QueueInfo) {
         if self.last_read_queue.replace(queue.id.0) != Some(queue.id.0) {
             self.base
                 .connections()
@@ -572,7 +402,7 @@ impl ClientSession {
     }
 }
 
-fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
+pub(super) fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
     match answer {
         Answer::Attached(slot) => Ok(slot),
         Answer::Ended => Ok(None),

@@ -6,6 +6,7 @@ mod consume;
 mod credit;
 pub(super) mod deadlines;
 mod deliver;
+mod get;
 mod inspect;
 mod intercept;
 pub(crate) mod late;
