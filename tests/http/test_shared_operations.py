@@ -32,6 +32,12 @@ def test_both_trim_tags_and_drop_empty_ones(managed, api, name, kind):
     api.delete(path)
 
 
+def test_limit_of_closed_connections_holds_for_the_whole_cluster(three):
+    connections = [three.managed(at).connect() for at in (1, 1, 2, 2)]
+    assert "Closed 3 connections" in call(three.managed(0), "close_all_connections", "--limit", "3", "test")
+    three.apis[0].eventually("/connections", lambda listed: len(listed) == len(connections) - 3)
+
+
 def test_failures_in_a_degraded_cluster_hide_foreign_objects_and_give_their_cause(three):
     api = three.apis[0]
     for vhost in ("own", "foreign"):

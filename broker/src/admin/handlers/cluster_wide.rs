@@ -2,16 +2,19 @@
 //! node merges the outputs.
 
 use std::io::Write;
+use std::time::Duration;
 
 use leveret_ctl::long_output::write_joined_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::PeerCalls;
+use leveret_node::internal::{AdminRequest, PeerCalls};
 
 use super::{Handled, Result, handle_local, replicas};
 
 /// The text before and after the count in the output of `close_all_connections`.
 const CLOSED: (&str, &str) = ("Closed ", " connections");
+/// How long one peer may take to close its connections.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command on all nodes and merges their outputs. Nodes that are down or do not answer are
 /// omitted.
@@ -31,26 +34,39 @@ pub fn run(node: &Node, request: &Request) -> Result {
         let write = move |_: &Node, out: &mut dyn Write| write_joined_rows(out, &tables);
         return Ok(Handled::streamed(write));
     }
-    let mut request = request.clone();
     let mut output = own.output;
-    if let Some(limit) = request.options.get_mut("limit")
-        && let Ok(wanted @ 1..) = limit.parse::<usize>()
-    {
-        match wanted - closed(&output).min(wanted) {
-            // The limit is used up. Forwarding 0 would mean "all".
-            0 => return Ok(output.into()),
-            left => *limit = left.to_string(),
-        }
+    if let Some(Ok(limit @ 1..)) = request.option("limit").map(str::parse) {
+        return Ok(close_in_turn(node, request.clone(), limit, output).into());
     }
-    for (_, bytes) in peers.run_command_parts(&request) {
+    for (_, bytes) in peers.run_command_parts(request) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }
     }
     if request.verb == "quorum_status" {
-        output = replicas::complete(node, &request, output);
+        output = replicas::complete(node, request, output);
     }
     Ok(output.into())
+}
+
+/// Asks one peer after another to close connections, until `output` counts `limit` of them.
+fn close_in_turn(node: &Node, mut request: Request, limit: usize, mut output: Output) -> Output {
+    let peers = node.admin().peers();
+    let ids = Vec::from_iter(node.topology().nodes().map(|member| member.id));
+    for id in ids.into_iter().filter(|id| peers.own_id() != Some(*id)) {
+        // A limit of 0 would mean "all".
+        let left @ 1.. = limit.saturating_sub(closed(&output)) else {
+            break;
+        };
+        request.options.insert("limit".to_owned(), left.to_string());
+        if let Ok(json) = serde_json::to_vec(&request)
+            && let Some(answer) = peers.call(id, AdminRequest::CommandPart(&json), PEER_TIMEOUT)
+            && let Ok(other) = serde_json::from_slice(&answer)
+        {
+            output = merge(output, other);
+        }
+    }
+    output
 }
 
 fn closed(output: &Output) -> usize {
