@@ -28,6 +28,6 @@ fn unknown_revocation_mode_checks_the_whole_chain() {
     released
         .given
         .push(("ssl_options.crl_check".into(), "on".into()));
-    let files = Configuration::from_released(&released).amqp_files;
+    let files = released.restrictions().amqp_tls.files;
     assert_eq!(files.crl_check.as_deref(), Some("true"));
 }
