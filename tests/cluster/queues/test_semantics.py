@@ -472,8 +472,8 @@ def test_only_what_somebody_had_is_marked_by_a_failover(nodes, open_channel, nam
     for queue in led:
         first = until(lambda queue=queue: (got := channel.basic_get(queue, True))[0] and got, "the first message")
         assert (first[2], first[0].redelivered) == (b"1", queue in led[2:])
-    for queue in led[:2]:
-        assert [channel.basic_get(queue, True)[0].redelivered for _ in range(2)] == [False, False]
+        if queue in led[:2]:
+            assert [channel.basic_get(queue, True)[0].redelivered for _ in range(2)] == [False, False]
 
 
 def test_what_clients_of_a_killed_node_held_comes_to_others_marked(nodes, open_channel, name):
