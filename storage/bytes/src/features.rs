@@ -144,6 +144,22 @@ features! {
         VhostMaxBytes = 7,
         /// A shovel may use AMQP 1.0.
         Amqp10Shovels = 7,
+        /// A queue may move to another group.
+        QueueMoves = 8,
+        /// A restore may carry a queue's whole state, fill a single queue, and pause links.
+        RestoredState = 8,
+        /// The metadata may hold the progress of a job that moves messages.
+        ResumedJobs = 8,
+        /// The view of calls may be switched on, and peers exchange what they observe.
+        CallView = 8,
+        /// Peers report each queue's wait times and publishers.
+        QueueActivity = 8,
+        /// Queues may behave as in RabbitMQ 4.3.
+        RabbitMq43Queues = 8,
+        /// The exchange types `x-recent-history` and `x-jms-topic` may be declared.
+        HistoryAndJmsExchanges = 8,
+        /// A virtual host may have more than 1,000 policies.
+        ManyPolicies = 8,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that
@@ -197,5 +213,7 @@ features! {
         Amendments = 7,
         /// A batch may undo a queue's mark that it was used.
         ForgottenUse = 7,
+        /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
+        LeaderState = 8,
     }
 }
