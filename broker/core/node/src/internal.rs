@@ -3,6 +3,7 @@
 
 pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use crate::admin::peers::PeerCalls;
+pub use crate::admin::queues::check_delete;
 pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
 pub use crate::base::Configured;
 pub use crate::base::cluster_config::port_between_nodes;

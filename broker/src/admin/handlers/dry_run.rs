@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{Channels, Reach};
 use leveret_node::Node;
-use leveret_node::admin::StopRisk;
-use leveret_node::internal::{DryRun, Extent, QueueLoss};
+use leveret_node::admin::{AdminError, StopRisk};
+use leveret_node::internal::{DryRun, Extent, QueueLoss, check_delete};
 use leveret_topology::QueueId;
 use leveret_topology::internal::is_pinned;
 use serde_json::{Value, json};
@@ -99,15 +99,12 @@ fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
         }
         "delete_queue" => {
             let deleted = queues::to_delete(node, command)?;
-            match node.queue_reports().view_everywhere(&deleted) {
-                Some(view) if view.depth.consumers > 0 && command.flag("if-unused") => {
-                    Err(Failure::new(exit::USAGE, "Queue is in use"))
-                }
-                Some(view) if view.depth.ready > 0 && command.flag("if-empty") => {
-                    Err(Failure::new(exit::USAGE, "Queue is not empty"))
-                }
-                _ => Ok(dry_run.of_queues(|queue| (queue.id == deleted.id).then_some(Extent::All))),
+            if let Some(view) = node.queue_reports().view_everywhere(&deleted) {
+                let (if_empty, if_unused) = (command.flag("if-empty"), command.flag("if-unused"));
+                check_delete(if_empty, if_unused, view.depth.ready, view.depth.consumers)
+                    .map_err(|refusal| failure(AdminError::QueueKept(refusal)))?;
             }
+            Ok(dry_run.of_queues(|queue| (queue.id == deleted.id).then_some(Extent::All)))
         }
         "purge_queue" => {
             let purged = queues::to_purge(node, command)?;

@@ -16,7 +16,7 @@ mod listeners;
 mod membership;
 mod overview;
 pub(crate) mod peers;
-mod queues;
+pub(crate) mod queues;
 pub(crate) mod redundancy;
 mod serving;
 

@@ -11,6 +11,23 @@ use crate::clients::pending_reply::Answer;
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Checks the conditions of an operator's delete against a queue's counts.
+///
+/// # Errors
+/// Names the condition that does not hold.
+pub fn check_delete(
+    if_empty: bool,
+    if_unused: bool,
+    ready: u64,
+    consumers: u32,
+) -> Result<(), Refusal> {
+    match (ready, consumers) {
+        (_, 1..) if if_unused => Err(Refusal::precondition("Queue is in use")),
+        (1.., _) if if_empty => Err(Refusal::precondition("Queue is not empty")),
+        _ => Ok(()),
+    }
+}
+
 impl Admin {
     /// Deletes a queue durably, and returns the number of its ready messages.
     ///
@@ -22,11 +39,7 @@ impl Admin {
         if_empty: bool,
         if_unused: bool,
     ) -> Result<u64, AdminError> {
-        let check = |ready: u64, consumers: u32| match (ready, consumers) {
-            (_, 1..) if if_unused => Err(Refusal::precondition("Queue is in use")),
-            (1.., _) if if_empty => Err(Refusal::precondition("Queue is not empty")),
-            _ => Ok(()),
-        };
+        let check = |ready, consumers| check_delete(if_empty, if_unused, ready, consumers);
         let (messages, record) = if let Some(deleted) = self.metadata.try_delete_if(queue, check) {
             deleted.map_err(AdminError::QueueKept)?
         } else if if_empty || if_unused {
