@@ -281,6 +281,7 @@ fn run(
     port: Option<u16>,
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
+    crate::server::end_first_process_on_signals()?;
     let mut loaded = load(config, overrides)?;
     if let Some(port) = port {
         set_port(&mut loaded, port)?;

@@ -4,6 +4,8 @@
 
 use std::process::ExitCode;
 
+use leveret_allocator as _;
+
 #[global_allocator]
 static ALLOCATOR: leveret_node::Allocator = leveret_node::Allocator;
 

@@ -27,7 +27,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 NEW_PATHS = HERE / "new_public_paths.txt"
 # These crates serve only the build and the tests.
-NOT_OFFERED = {"leveret_commit", "leveret_simulation", "leveret_tests"}
+NOT_OFFERED = {"leveret_allocator", "leveret_commit", "leveret_simulation", "leveret_tests"}
 
 # rustdoc's name of a kind, and the name in the list.
 KINDS = {

@@ -67,15 +67,10 @@ fn system_user(uid: u32) -> String {
 }
 
 /// The client of the control socket, as the kernel identifies it.
-#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub(super) fn local_origin(peer: UCred) -> Origin {
     let pid = peer.pid().unwrap_or_default();
     let mut source = format!("local pid {pid}");
-    // The login uid survives `sudo` and `su`. It is `u32::MAX` outside of a login session.
-    let login = std::fs::read_to_string(format!("/proc/{pid}/loginuid")).unwrap_or_default();
-    if let Ok(uid) = login.trim().parse::<u32>()
-        && ![u32::MAX, peer.uid()].contains(&uid)
-    {
+    if let Some(uid) = leveret_host::internal::login_uid(pid).filter(|uid| *uid != peer.uid()) {
         source.push_str(&format!(", login {}", system_user(uid)));
     }
     Origin::new(Via::Cli, system_user(peer.uid()), source)

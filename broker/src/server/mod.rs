@@ -22,6 +22,7 @@ pub(crate) use ephemeral::Ephemeral;
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
 pub use lifecycle::{Exit, Frontend};
+pub(crate) use signal::end_first_process_on_signals;
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
 
 use std::process::ExitCode;

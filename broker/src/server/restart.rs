@@ -30,11 +30,9 @@ pub(super) fn restart(presence: Presence, variable: Option<(&str, String)>) -> S
 /// Replaces this process with the same program and arguments (`exec`). Returns only on failure.
 fn exec(presence: Presence, variable: Option<(&str, String)>) -> std::io::Error {
     use std::os::unix::process::CommandExt;
-    let program = match std::env::current_exe() {
-        Ok(program) if program.exists() => program,
-        // An upgrade has replaced the file. Keep running the build that the peers know until an
-        // operator restarts the node.
-        Ok(_) => "/proc/self/exe".into(),
+    // The peers know this build, so it keeps running until an operator restarts the node.
+    let program = match leveret_host::internal::running_program() {
+        Ok(program) => program,
         Err(error) => return error,
     };
     let mut command = std::process::Command::new(program);

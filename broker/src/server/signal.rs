@@ -1,8 +1,11 @@
 //! The external events that stop the process: signals, and the exit of the parent process.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The environment variable with the parent's pid, if this process is to stop when that parent
@@ -15,6 +18,22 @@ pub type Signals = Pin<Box<dyn Future<Output = Result<&'static str, String>> + S
 
 /// How often a process that ends with its parent checks on it.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Set until the node listens for termination signals.
+static IS_UNHANDLED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
+
+/// Makes a termination signal end the first process of a container until the node listens for it,
+/// as it ends any other process. Linux discards a signal for which process 1 has no handler.
+pub(crate) fn end_first_process_on_signals() -> Result<(), String> {
+    if std::process::id() == 1 {
+        for signal in [SIGTERM, SIGINT] {
+            let is_unhandled = Arc::clone(&IS_UNHANDLED);
+            signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, is_unhandled)
+                .map_err(|error| format!("cannot listen for signals: {error}"))?;
+        }
+    }
+    Ok(())
+}
 
 /// Listens for SIGTERM, SIGINT and the exit of the parent that [`ENDS_WITH_VARIABLE`] names.
 pub fn signals() -> Signals {
@@ -29,6 +48,7 @@ pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
     let mut term = listen(SignalKind::terminate())?;
     let mut int = listen(SignalKind::interrupt())?;
     let mut hup = listen(SignalKind::hangup())?;
+    IS_UNHANDLED.store(false, Ordering::SeqCst);
     Ok(Box::pin(async move {
         loop {
             tokio::select! {

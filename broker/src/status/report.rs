@@ -207,20 +207,15 @@ pub(crate) fn channels(
     all
 }
 
-/// The number of open file descriptors and their limit. Each is 0 if `/proc` does not provide it.
-#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+/// The number of open file descriptors and their limit. Each is 0 if the system does not say.
 pub fn descriptors() -> (u64, u64) {
     // Reports travel between nodes, so the real process's figures would change a seed's trace.
     if leveret_host::is_simulated() {
         return (0, 0);
     }
-    let open = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
-    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"));
-    let limit = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    (open, limit.unwrap_or(0))
+    let open = leveret_host::internal::open_descriptors();
+    let limit = leveret_host::internal::descriptor_limit();
+    (open.unwrap_or(0), limit.unwrap_or(0))
 }
 
 pub(crate) fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_host::internal::limit_unsent_bytes;
 use leveret_host::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -208,13 +209,10 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
     })?;
     if purpose == Purpose::Raft {
         socket.configure(|it| it.set_send_buffer_size(SEND_BUFFER_BYTES))?;
-    }
-    #[cfg(target_os = "linux")]
-    if purpose == Purpose::Raft {
         /// A frame cannot overtake data that the kernel has taken.
         const UNSENT_BYTES_MAX: u32 = 256 << 10;
         // Some sandboxes lack the option, and the connection works without it.
-        let _ = socket.configure(|it| it.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
+        let _ = socket.configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX));
     }
     Ok(())
 }

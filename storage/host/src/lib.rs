@@ -13,11 +13,23 @@ pub mod disk;
 mod invariant;
 pub mod machine;
 pub mod net;
+mod os;
 pub mod random;
 pub mod sync;
 mod task;
 pub mod thread;
 mod time;
+
+/// Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
+/// release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::os::{
+        Activity, ThreadSample, abstract_socket_address, control_groups, descriptor_limit, is_root,
+        limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
+        set_user_timeout, short_path_of, threads,
+    };
+}
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;

@@ -172,9 +172,7 @@ impl TcpStream {
         if let Self::Simulated(socket) = self {
             socket.set_user_timeout(timeout);
         }
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        self.configure(|socket| socket.set_tcp_user_timeout(Some(timeout)))?;
-        Ok(())
+        self.configure(|socket| crate::os::set_user_timeout(socket, Some(timeout)))
     }
 
     /// Sends a TCP keepalive probe every `interval` while the connection is idle. The connection

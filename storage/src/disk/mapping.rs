@@ -106,7 +106,7 @@ impl Mapping for RealMapping {
             Advice::Populate => {
                 match self
                     .map
-                    .advise_range(MapAdvice::PopulateRead, range.start, len)
+                    .advise_range(super::system::POPULATE, range.start, len)
                 {
                     // Linux before 5.14 rejects this advice. Pages then load on first access.
                     Err(e) if e.kind() == io::ErrorKind::InvalidInput => Ok(()),

@@ -13,6 +13,12 @@ mod real;
 mod residency;
 pub mod sim;
 pub mod small;
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux.rs")]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "portable"),
+    path = "portable.rs"
+)]
+mod system;
 
 #[doc(hidden)]
 pub use HostDisk as RealDisk;

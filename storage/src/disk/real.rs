@@ -4,7 +4,6 @@
 
 use std::fs::{self, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -16,16 +15,11 @@ use std::time::{Duration, Instant};
 use super::in_flight::Call;
 use super::mapping::{RealMapping, start_loading};
 use super::residency::is_cold;
+use super::system;
 use super::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
-
-// The types that `statfs` reports for copy-on-write file systems.
-const BTRFS: u32 = 0x9123_683e;
-const ZFS: u32 = 0x2fc1_2fc1;
-const BCACHEFS: u32 = 0xca45_1a4e;
-const NILFS: u32 = 0x3434;
 
 /// The name of a directory's lock file.
 const LOCK_NAME: &str = "lock";
@@ -172,19 +166,12 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
         let _call = Call::begin();
-        match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
-                self.file.set_len(len)?;
-                Ok(false)
-            }
-            other => {
-                other?;
-                Ok(true)
-            }
+        let is_reserved = system::reserve(&self.file, len)?;
+        if !is_reserved {
+            self.file.set_len(len)?;
         }
+        Ok(is_reserved)
     }
 
     fn write_all_at(&self, mut buffers: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
@@ -211,6 +198,7 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let _call = Call::begin();
+        // On macOS the standard library calls `F_FULLFSYNC`, which also empties the disk's cache.
         self.file.sync_data()
     }
 
@@ -219,7 +207,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_cached_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
-        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+        use rustix::io::Errno;
         while !buffer.is_empty() {
             if self.lacks_nowait.load(Relaxed) {
                 return match is_cold(&self.file, offset, buffer.len()) {
@@ -227,8 +215,7 @@ impl DiskFile for RealFile {
                     Ok(false) | Err(_) => self.read_exact_at(buffer, offset),
                 };
             }
-            let buffers = &mut [io::IoSliceMut::new(buffer)];
-            match preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) {
+            match system::read_without_waiting(&self.file, buffer, offset) {
                 Ok(0) => return self.read_exact_at(buffer, offset),
                 Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
                     self.lacks_nowait.store(true, Relaxed);
@@ -242,23 +229,11 @@ impl DiskFile for RealFile {
     }
 
     fn overwrite_in_place(&self) -> bool {
-        use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
-        let flags = || ioctl_getflags(&self.file);
-        match fstatfs(&self.file).map(|stat| stat.f_type as u32) {
-            Ok(BTRFS) => {
-                if let (Ok(0), Ok(flags)) = (self.len(), flags()) {
-                    let flags = flags.difference(IFlags::COMPRESSED) | IFlags::NOCOW;
-                    let _ = ioctl_setflags(&self.file, flags);
-                }
-                flags().is_ok_and(|flags| flags.contains(IFlags::NOCOW))
-            }
-            Ok(ZFS | BCACHEFS | NILFS) => false,
-            _ => true,
-        }
+        system::overwrite_in_place(&self.file)
     }
 
     fn disable_read_ahead(&self) {
-        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::Random);
+        system::disable_read_ahead(&self.file);
     }
 
     fn advise(&self, range: Range<u64>, advice: Advice) {
@@ -266,12 +241,6 @@ impl DiskFile for RealFile {
             let len = range.end.saturating_sub(range.start) as usize;
             let _ = start_loading(&self.file, range.start, len);
         }
-        let advice = match advice {
-            Advice::WillNeed | Advice::Populate => rustix::fs::Advice::WillNeed,
-            Advice::DontNeed => rustix::fs::Advice::DontNeed,
-        };
-        if let Some(len) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
-            let _ = rustix::fs::fadvise(&self.file, range.start, Some(len), advice);
-        }
+        system::advise(&self.file, range, advice);
     }
 }

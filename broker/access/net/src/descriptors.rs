@@ -10,12 +10,15 @@ const KEPT: u64 = 512;
 /// Reserved descriptors that each listener may use, so that AMQP clients cannot lock out operators
 /// and health checks.
 pub(crate) const SHARE: u64 = 16;
+/// The open-file limit that every version of macOS accepts.
+const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Raises the open-file limit to its maximum.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
-        current: limit.maximum,
+        // macOS reports no maximum, but refuses an unlimited value.
+        current: limit.maximum.or(limit.current.max(Some(MACOS_OPEN_MAX))),
         maximum: limit.maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {

@@ -43,7 +43,7 @@ impl Environment {
         });
         let mut environment = Environment {
             process: process.collect(),
-            is_root: std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0),
+            is_root: leveret_host::internal::is_root(),
             ..Environment::default()
         };
         let named = environment

@@ -51,7 +51,10 @@ pub(crate) fn check(
 fn read_answer(path: &Path, limit: Duration) -> io::Result<u8> {
     let (path, _dir) = short_socket_path(path)?;
     let mut stream = UnixStream::connect(path)?;
-    stream.set_read_timeout(Some(limit))?;
+    // macOS refuses the option if the node has already answered and closed its end.
+    stream
+        .set_read_timeout(Some(limit))
+        .or_else(|_| stream.set_nonblocking(true))?;
     let mut answer = [0];
     stream.read_exact(&mut answer)?;
     Ok(answer[0])

@@ -63,7 +63,7 @@ pub fn run(
     let grace = BOOTSTRAP_GRACE.min(limit / 2);
     let mut waiting_since: Option<Instant> = None;
     loop {
-        if !Path::new("/proc").join(pid.to_string()).exists() {
+        if !leveret_host::internal::process_exists(pid) {
             return Err(exited());
         }
         let left = until.saturating_duration_since(Instant::now());

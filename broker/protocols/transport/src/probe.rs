@@ -7,6 +7,7 @@
 use std::io;
 use std::time::Duration;
 
+use leveret_host::internal::set_user_timeout;
 use leveret_host::net::TcpStream;
 use leveret_net::Stream;
 
@@ -59,7 +60,7 @@ impl<S> Probe<S> {
         if !is_blocked {
             let restore = |was_on| {
                 socket.configure(|socket| {
-                    socket.set_tcp_user_timeout(None)?;
+                    set_user_timeout(socket, None)?;
                     socket.set_keepalive(was_on)
                 })
             };
@@ -71,7 +72,7 @@ impl<S> Probe<S> {
             socket.set_keepalive(KEEPALIVE_INTERVAL)?;
         }
         let timeout = is_idle.then_some(UNANSWERED_TIMEOUT);
-        socket.configure(|socket| socket.set_tcp_user_timeout(timeout))?;
+        socket.configure(|socket| set_user_timeout(socket, timeout))?;
         // `SO_ERROR` would also report a passing ICMP error of a live connection.
         socket.configure(|socket| socket.peer_addr().map(drop))
     }

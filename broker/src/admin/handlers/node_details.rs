@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use leveret_config::Protocol;
+use leveret_host::internal::{Activity, threads};
 use leveret_node::Node;
 use leveret_node::internal::Configured;
 use leveret_stats::NodeDetails;
@@ -62,19 +63,12 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
 }
 
 /// The threads of this process that run or wait for a processor, apart from the caller.
-#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn runnable_threads() -> u64 {
     // Reports travel between nodes, so the real process's figures would change a seed's trace.
     if leveret_host::is_simulated() {
         return 0;
     }
-    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten();
-    let stats =
-        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
-    // The state follows the thread's name, which is in parentheses.
-    let is_runnable = |stat: &String| {
-        stat.rsplit_once(") ")
-            .is_some_and(|halves| halves.1.starts_with('R'))
-    };
-    (stats.filter(is_runnable).count() as u64).saturating_sub(1)
+    let threads = threads().unwrap_or_default().into_iter().flatten();
+    let runnable = threads.filter(|thread| thread.activity == Activity::Running);
+    (runnable.count() as u64).saturating_sub(1)
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
-use super::activity::Activity;
+use super::activity::{Activity, sample_activity};
 
 /// The number of activity samples in a check of workers that are late.
 const SAMPLES: usize = 5;
@@ -58,7 +58,7 @@ impl Task {
             if self.done.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
-            *sample = Activity::sample();
+            *sample = sample_activity();
         }
         samples.sort_unstable();
         Some(samples[SAMPLES / 2])

@@ -1,7 +1,6 @@
 //! The notifications of sd_notify(3): readiness, shutdown and the watchdog's keepalives.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Weak};
@@ -44,7 +43,7 @@ impl Systemd {
             return Ok(None);
         };
         let address = match name.as_bytes().strip_prefix(b"@") {
-            Some(name) => SocketAddr::from_abstract_name(name)?,
+            Some(name) => leveret_host::internal::abstract_socket_address(name)?,
             None => SocketAddr::from_pathname(&name)?,
         };
         let socket = UnixDatagram::unbound()?;

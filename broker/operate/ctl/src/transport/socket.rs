@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use super::NoReply;
 use crate::protocol::{Answer, REPLY_BYTES_MAX, Reply, Request};
 use crate::timeouts::STARTUP_POLL;
 
-/// Longest socket path that is used directly (`sun_path` has 108 bytes).
+/// Longest socket path that is used directly (`sun_path` has 104 bytes on macOS).
 const SOCKET_PATH_MAX: usize = 100;
 
 /// How long to wait for a restarting node to listen again. Expiry is not an error: the next command
@@ -21,7 +20,7 @@ const SOCKET_PATH_MAX: usize = 100;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a path that fits into a socket address, and a handle to keep open while the path is in
-/// use. A path that is too long is reached through its open directory in `/proc/self/fd`.
+/// use.
 pub fn short_socket_path(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok((path.to_path_buf(), None));
@@ -29,11 +28,8 @@ pub fn short_socket_path(path: &Path) -> std::io::Result<(PathBuf, Option<File>)
     if path.as_os_str().len() <= SOCKET_PATH_MAX {
         return Ok((path.to_path_buf(), None));
     }
-    let dir = File::open(dir)?;
-    let short = Path::new("/proc/self/fd")
-        .join(dir.as_raw_fd().to_string())
-        .join(name);
-    Ok((short, Some(dir)))
+    let (short, handle) = leveret_host::internal::short_path_of(dir)?;
+    Ok((short.join(name), handle))
 }
 
 /// Sends a request and waits up to `limit` for the reply. After a command that stops or restarts
@@ -48,6 +44,7 @@ pub fn send(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, 
         _ => NoReply::Malformed(error.to_string()),
     };
     stream.set_write_timeout(Some(limit)).map_err(failed)?;
+    stream.set_read_timeout(Some(limit)).map_err(failed)?;
     let mut line = serde_json::to_vec(request).map_err(|e| NoReply::Malformed(e.to_string()))?;
     line.push(b'\n');
     // Read even if the write fails: a node that rejects a request early sends its reason first.
@@ -56,7 +53,8 @@ pub fn send(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, 
     let mut reader = BufReader::new((&stream).take(REPLY_BYTES_MAX as u64));
     let left = limit.saturating_sub(started.elapsed());
     let left = left.max(Duration::from_millis(1));
-    stream.set_read_timeout(Some(left)).map_err(failed)?;
+    // macOS refuses the option if the node has already answered and closed its end.
+    let _ = stream.set_read_timeout(Some(left));
     reader.read_until(b'\n', &mut reply).map_err(failed)?;
     if !reply.ends_with(b"\n") {
         sent.map_err(failed)?;

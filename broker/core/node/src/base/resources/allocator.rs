@@ -2,7 +2,7 @@
 //!
 //! mimalloc returns memory only from within its own calls, so an idle process would keep it. The
 //! memory thread makes these calls. Partly used pages belong to the thread that allocated them, and
-//! each long-lived thread returns its own before it next sleeps. `.cargo/config.toml` sets the size
+//! each long-lived thread returns its own before it next sleeps. `leveret-allocator` sets the size
 //! of the pages.
 
 use std::cell::Cell;
