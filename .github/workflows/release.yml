@@ -6,26 +6,33 @@ on:
   workflow_dispatch:
 permissions:
   contents: read
+env:
+  # The version of the image rust:1.95-bookworm.
+  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   build:
     strategy:
       matrix:
         include:
-          # Its glibc is older than Debian 12's, so the binary runs there.
-          - { name: packages, runner: ubuntu-22.04, kinds: tarball deb image }
+          # Debian 12's glibc is old enough for the binary to run on Ubuntu 22.04.
+          - { name: packages, runner: ubuntu-24.04, container: "rust:1.95-bookworm", kinds: tarball deb }
+          - { name: image, runner: ubuntu-24.04, kinds: image }
+          - { name: macos, runner: macos-15, kinds: macos }
           - { name: static-x86-64, runner: ubuntu-24.04, kinds: static }
           - { name: static-arm64, runner: ubuntu-24.04-arm, kinds: static }
     name: ${{ matrix.name }}
     runs-on: ${{ matrix.runner }}
+    container: ${{ matrix.container }}
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - if: matrix.kinds != 'static'
-        uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
+      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - if: matrix.container
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update && apt-get install -y python3-venv
+      - if: matrix.kinds == 'macos'
+        run: brew install coreutils
       - if: matrix.kinds == 'static'
         run: sudo apt-get update && sudo apt-get install -y musl-tools python3-venv
       - run: .ci/release ${{ matrix.kinds }}

@@ -7,7 +7,7 @@ WORKDIR /source
 COPY . .
 # The commit that `leveret --version` shows: --build-arg LEVERET_COMMIT=$(git rev-parse --short HEAD)
 ARG LEVERET_COMMIT
-RUN cargo build --profile packaged --locked -p leveret
+RUN cargo build --profile packaged --locked -p leveret && broker/packaging/write-notices LICENSE-THIRD-PARTY
 
 FROM debian:bookworm-slim
 # rabbitmqadmin needs Python. Outgoing TLS connections without a CA file trust the system's certificates.
@@ -19,6 +19,7 @@ RUN groupadd --system --gid 999 rabbitmq \
     && install -d -m 1777 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq \
     && install -d /etc/leveret /usr/share/leveret
 COPY --from=build /source/target/packaged/leveret /usr/bin/leveret
+COPY --from=build /source/LICENSE /source/LICENSE-THIRD-PARTY /usr/share/doc/leveret/
 COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
 COPY broker/packaging/image/ /
 COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf

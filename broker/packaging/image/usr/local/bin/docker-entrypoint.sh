@@ -3,6 +3,9 @@
 # For the default command, `start-node`, it also chooses between RabbitMQ's paths and Leveret's.
 # SYS_PREFIX precedes all paths, as in RabbitMQ's scripts.
 set -eu
+# Linux discards a signal for which process 1 has no handler.
+trap 'exit 143' TERM
+trap 'exit 130' INT
 rabbitmq_data=${SYS_PREFIX:-}/var/lib/rabbitmq
 leveret_data=${SYS_PREFIX:-}/var/lib/leveret
 leveret_etc=${SYS_PREFIX:-}/etc/leveret
