@@ -237,6 +237,7 @@ def test_nothing_is_removed_without_a_majority(cluster):
     report_figure("time until the refusal", time.monotonic() - began, 10)
     two.start(wait=False)
     two.wait_serving()
+    one.wait_serving()
     # Two of three: the third may go. Then the second may not: nobody would be left but the first.
     ctl(one, "forget_cluster_node", name_of(three))
     wait_for_voters(one, 2)
@@ -261,6 +262,7 @@ def test_nobody_joins_and_nobody_is_drained_without_a_majority(cluster):
     client.channel()
     client.close()
     two.start()
+    one.wait_serving()
     ctl(four, "join_cluster", member)
     until(lambda: name_of(four) in status(one)["running_nodes"], "the node does not join")
     three.start()

@@ -50,6 +50,8 @@ def nodes(trio, request):
     yield trio.nodes
     print(trio.report(30))
     trio.start()
+    for node in trio.nodes:
+        node.wait_serving()
     equal_mirrors(trio.nodes)
 
 

@@ -613,6 +613,7 @@ def test_messages_that_are_set_aside_keep_their_age(make):
     wait_for_voters(cluster.add().start(), 2)
     put_back(first)
     await_log(first.start(), RECOVERED)
+    first.wait_serving()
     assert waiting(first) == set_aside_bodies(cluster, first) == [b"before"]
 
 
@@ -629,6 +630,7 @@ def test_rejoin_continues_after_a_kill_before_each_change_of_a_file_name(make, o
         assert first.wait(60) == -signal.SIGKILL
         is_done = not order.exists()
         await_log(first.start(), RECOVERED)
+        first.wait_serving()
         assert waiting(first) == [b"before", b"between"], step
         assert set_aside_bodies(cluster, first) == [b"before"], step
         if is_done:

@@ -319,6 +319,8 @@ def test_node_restarts_without_a_second_repair_after_a_scrub(start, header):
     three.kill()
     one.start()
     assert REPAIRING not in one.log()
+    # Node 2 has closed its listeners if it lacked a majority for two seconds.
+    two.wait_serving()
     assert_consumes(two, 600)
 
 
@@ -400,6 +402,7 @@ def test_message_without_a_good_copy_does_not_block_the_snapshot_that_a_majority
     # The second node returns without its replica, so only the first and the third can vote.
     (two.data_dir / "checkpoints" / "group-256.checkpoint").write_bytes(b"damaged")
     two.start()
+    one.wait_serving()
     assert_consumes(one, 3000, lost=range(1500, 1550))
     await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 1501-1550")
     assert equal_mirrors(cluster.nodes) == 3
@@ -417,6 +420,7 @@ def test_follower_that_needs_a_snapshot_answers_from_its_unapplied_entries(start
         assert node.stop() == 0
         node.settings.update(SHORT_LOG)
         node.start(wait=False)
+    two.wait_serving()
     one.wait_serving()
     publish(one, range(100, 3000))
     until(lambda: has_purged(one) and has_purged(two), "the logs are purged")
