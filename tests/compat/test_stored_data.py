@@ -318,5 +318,5 @@ def test_stored_placeholder_costs_only_the_damaged_message(unpack):
         assert message.redelivered or message.body not in received
         received[message.body] = None
     assert list(received) == intact
-    assert "lost 1 message" in ctl(first, "check_damage", code=None)
+    until(lambda: "lost 1 message" in ctl(first, "check_damage", code=None), "the loss is reported")
     assert equal_mirrors(nodes.nodes)

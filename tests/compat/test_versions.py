@@ -191,6 +191,7 @@ def test_copy_from_before_the_finalize_is_recognised(unpack, tmp_path):  # noqa:
     one, two, three = nodes.nodes
     shutil.copytree(one.data_dir, tmp_path / "copy")
     nodes.start()
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
     ctl(one, "finalize_upgrade")
     nodes.apis[2].eventually("/whoami", lambda _: has_mark(three.data_dir, one.data_dir))
     one.kill()

@@ -5,7 +5,7 @@ import time
 
 import jsonschema_rs
 import pytest
-from harness.cluster import ctl, name_of
+from harness.cluster import balance_leaders, ctl, name_of
 from harness.doctor import connect, find
 from harness.management import start
 from harness.page import opened
@@ -100,6 +100,7 @@ def test_keys_need_the_read_permission_and_valid_input(managed, api, vhost):
 
 
 def test_every_node_names_the_holders_on_all_nodes(three, name):
+    balance_leaders(three.nodes)
     three.apis[0].put(f"/vhosts/{name}")
     fill(three.nodes[0], name, dict.fromkeys("abc", 2))
     workers = [hold(node, name, f"worker-{key}") for key, node in zip("abc", three.nodes, strict=True)]
@@ -112,6 +113,7 @@ def test_every_node_names_the_holders_on_all_nodes(three, name):
 
 
 def test_new_leader_names_the_remaining_holder(three, name):
+    balance_leaders(three.nodes)
     three.apis[0].put(f"/vhosts/{name}")
     fill(three.nodes[0], name, {"a": 2})
     at = [name_of(it) for it in three.nodes].index(three.apis[0].get(f"/queues/{name}/q").json["leader"])

@@ -11,7 +11,7 @@ import threading
 import methods
 import pytest
 from harness.certificates import openssl
-from harness.cluster import name_of, rows
+from harness.cluster import balance_leaders, name_of, rows
 from harness.servers import free_port
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
@@ -69,6 +69,7 @@ def test_request_does_not_wait_for_every_bulk_publisher(launch):
 
 
 def test_acks_do_not_queue_behind_a_bulk_publisher(cluster):
+    balance_leaders(cluster.nodes)
     channel_of(cluster.nodes[0]).declare("bulk")
     leader = rows(cluster.nodes[0], "list_queues", "leader")[0]["leader"]
     node = next(node for node in cluster.nodes if name_of(node) != leader)

@@ -58,6 +58,7 @@ def test_listing_has_every_length_while_leaders_move(cluster_of):
 def test_restarted_node_keeps_the_leaderships_that_it_is_given(cluster_of):
     # The peers react to an exit for as long as this timeout, so the node is back well before they stop.
     nodes = cluster_of({"cluster.queue_groups": 3, "cluster.silence_ms": 5000}).nodes
+    ctl(nodes[2], "await_online_quorum_plus_one")
     ctl(nodes[2], "drain")
     balance_leaders(nodes[:2])
     before = terms(nodes[0])

@@ -4,7 +4,7 @@ import contextlib
 import signal
 
 import pytest
-from harness.cluster import rows
+from harness.cluster import balance_leaders, rows
 from test_nodes import until
 from test_redelivery import leader_of
 from wire import Broker, Refused, Wire
@@ -28,6 +28,7 @@ def paused(node):
 @pytest.mark.parametrize("no_ack", [False, True], ids=["acks", "automatic acks"])
 def test_paused_node_drops_the_deliveries_that_another_consumer_has_acked(cluster_of, no_ack):
     cluster = cluster_of({"cluster.queue_groups": 1, "cluster.minority_grace_ms": 8000})
+    balance_leaders(cluster.nodes)
     channel_of(cluster.nodes[0]).declare("work", durable=True)
     leader = leader_of(cluster, "work")
     node = next(node for node in cluster.nodes if node is not leader)

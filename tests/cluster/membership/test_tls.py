@@ -140,7 +140,7 @@ def test_renewal_that_peers_would_reject_is_refused(cluster_of, authority, tmp_p
     for reason, identity in renewals.items():
         for path, new in zip((certificate, key), identity, strict=True):
             replace(path, new.read_text())
-        until(lambda reason=reason: f"reject this certificate: it {reason}" in first.log(), reason)
+        until(lambda reason=reason: all(f"reject this certificate: it {reason}" in node.log() for node in cluster.nodes), reason)
     assert ctl(first, "doctor", code=None).count("must be replaced") == 3
     # The running nodes have kept their certificates, so a node with a good one rejoins.
     third.kill()

@@ -62,6 +62,7 @@ def test_drained_or_paused_peer_fails_every_check_with_the_queues(pytestconfig, 
     try:
         cluster.start()
         fill(opened(one)[1], "jobs", 1)
+        ctl(three, "await_online_quorum_plus_one")
         ctl(three, "drain")
         for words in (["check_if_node_is_quorum_critical"], ["await_online_quorum_plus_one", "--timeout", "1"], ["drain"]):
             assert JOBS in ctl(one, *words, code=69)

@@ -41,6 +41,7 @@ def test_interrupted_round_loses_nothing_and_logs_no_failure(cluster_of, tmp_pat
         channel.wire.close()
 
     for node in cluster.nodes:
+        ctl(node, "await_online_quorum_plus_one")
         publish_until_a_round_begins(node)
         getattr(node, ending)()
         assert "checkpoint failed" not in node.log()
