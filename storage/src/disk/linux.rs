@@ -18,6 +18,9 @@ const ZFS: u32 = 0x2fc1_2fc1;
 const BCACHEFS: u32 = 0xca45_1a4e;
 const NILFS: u32 = 0x3434;
 
+/// The error of a file system that finds its own structures damaged.
+pub(crate) const CORRUPT_FILE_SYSTEM: Errno = Errno::UCLEAN;
+
 /// The advice that loads the pages of a mapping.
 pub(super) const POPULATE: memmap2::Advice = memmap2::Advice::PopulateRead;
 

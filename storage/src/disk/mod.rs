@@ -23,6 +23,7 @@ mod system;
 #[doc(hidden)]
 pub use HostDisk as RealDisk;
 pub use leveret_host::disk::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
+pub(crate) use system::CORRUPT_FILE_SYSTEM;
 
 /// The operating system's file system, or the disk of the simulated host that the thread has entered.
 #[derive(Debug, Clone, Copy, Default)]

@@ -9,6 +9,8 @@ use rustix::io::Errno;
 
 use super::Advice;
 
+pub(crate) const CORRUPT_FILE_SYSTEM: Errno = Errno::IO;
+
 pub(super) const POPULATE: memmap2::Advice = memmap2::Advice::WillNeed;
 
 /// The caller then extends the file without reserving its space.

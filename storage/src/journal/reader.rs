@@ -45,7 +45,12 @@ impl From<Unread> for ReadError {
 /// errors of ext4 and XFS.
 pub(super) fn means_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, UnexpectedEof};
-    let lost = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN];
+    let lost = [
+        Errno::IO,
+        Errno::NODATA,
+        Errno::BADMSG,
+        crate::disk::CORRUPT_FILE_SYSTEM,
+    ];
     matches!(error.kind(), NotFound | UnexpectedEof)
         || Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
 }

@@ -103,7 +103,7 @@ impl Operator {
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
             // The versions of the last two releases.
-            let initial = random.choose([version::V5, version::V6]);
+            let initial = random.choose([version::V5, version::V6, version::V7]);
             plan.version = initial;
             version::set_initial(initial);
         }
