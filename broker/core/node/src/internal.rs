@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
+pub use crate::admin::moves::{PlannedMove, QueueMoves};
 pub use crate::admin::peers::PeerCalls;
 pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
 pub use crate::base::Configured;

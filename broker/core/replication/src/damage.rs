@@ -62,8 +62,10 @@ pub(crate) fn visit_payload(payload: &Bytes, visit: &mut dyn FnMut(QueueId, Seq,
 /// The live messages of one segment that have not been found in an intact record yet.
 #[derive(Debug, Default)]
 pub struct Unseen {
-    /// By queue and one past the last number: the first number, the run's offset and the group.
-    runs: BTreeMap<(QueueId, Seq), (Seq, u32, GroupId)>,
+    /// By group, queue and one past the last number: the first number and the run's offset.
+    runs: BTreeMap<(GroupId, QueueId, Seq), (Seq, u32)>,
+    /// A group of each queue. Only a queue that has moved can have two.
+    groups: BTreeMap<QueueId, GroupId>,
     placeholder_bytes: u32,
 }
 
@@ -71,8 +73,9 @@ impl Unseen {
     /// Adds runs of a group.
     pub fn add(&mut self, group: GroupId, runs: impl IntoIterator<Item = (QueueId, Run)>) {
         for (queue, run) in runs {
-            let rest = (run.first, run.location.offset(), group);
-            self.runs.insert((queue, run.end()), rest);
+            let rest = (run.first, run.location.offset());
+            self.groups.insert(queue, group);
+            self.runs.insert((group, queue, run.end()), rest);
         }
     }
 
@@ -88,21 +91,27 @@ impl Unseen {
         let header = &record.header;
         let is_staged = header.kind == RecordKind::Relocated && header.index == STAGED;
         visit_messages(record, &mut |queue, seq, _| {
-            let later = (queue, seq.saturating_add(1))..=(queue, Seq::MAX);
+            // A replicated group may have taken over the records of a local one.
+            let heir = self
+                .groups
+                .get(&queue)
+                .filter(|_| header.group < leveret_cluster::MIRRORED_DURABLE);
+            let group = heir.copied().unwrap_or(header.group);
+            let later = (group, queue, seq.saturating_add(1))..=(group, queue, Seq::MAX);
             let Some((&key, run)) = self.runs.range_mut(later).next() else {
                 return;
             };
-            let (first, offset, group) = *run;
+            let (first, offset) = *run;
             // A read starts at the run's record, and skips staged copies after it.
             if seq < first || at < offset || is_staged && at != offset {
                 return;
             }
             run.0 = seq + 1;
-            if seq + 1 == key.1 {
+            if seq + 1 == key.2 {
                 self.runs.remove(&key);
             }
             if first < seq {
-                self.runs.insert((queue, seq), (first, offset, group));
+                self.runs.insert((group, queue, seq), (first, offset));
             }
         });
     }
@@ -120,7 +129,7 @@ impl Unseen {
     /// The remaining messages by group, sorted by queue and number.
     pub fn finish(self, bytes_max: u32) -> BTreeMap<GroupId, Vec<Unreadable>> {
         let mut groups: BTreeMap<GroupId, Vec<Unreadable>> = BTreeMap::new();
-        for ((queue, end), (first, _, group)) in self.runs {
+        for ((group, queue, end), (first, _)) in self.runs {
             let found = groups.entry(group).or_default();
             match found.last_mut() {
                 Some(last) if last.queue == queue && last.seqs.end == first => last.seqs.end = end,

@@ -3,6 +3,10 @@
 
 pub use crate::leader::ext::GroupExt;
 pub use crate::leader::host::LeaderHost;
+pub use crate::leader::moves::{
+    GroupMoves, Outgoing, Round, Step, StepState, close_account, is_fenced, offer_step,
+    required_metadata,
+};
 pub use crate::leader::suspects::suspend_node;
 pub use crate::proposals::entry::head as metadata_entry_head;
 pub use crate::proposals::submit::Submit;
@@ -11,6 +15,7 @@ pub use crate::protocol::{
     RefusedPublishes, SettleMode, Settlement, ToLeader,
 };
 pub use crate::session::ext::SessionExt;
+pub use crate::session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
 pub use crate::session::lease::{LeasePeriod, SessionLease};
 pub use crate::session::transport::SessionTransport;
 pub use crate::tenants::Tenants;

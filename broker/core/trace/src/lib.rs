@@ -215,7 +215,9 @@ impl Tracing {
     pub fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
         // The code that applies the entry reports it if it is malformed.
         for entry in batch::entries(payload).unwrap_or_default() {
-            self.entry(group, Some(index), &entry, now_ms);
+            if !leveret_queue::internal::CopyEntry::is(&entry) {
+                self.entry(group, Some(index), &entry, now_ms);
+            }
         }
     }
 

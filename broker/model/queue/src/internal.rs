@@ -3,6 +3,7 @@
 
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
+pub use crate::moves::{CopyEntry, MoveMark, select_queues};
 pub use crate::queue::with_budgets;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::tenant::{Budgets, Tenant};

@@ -36,6 +36,7 @@ mod link;
 pub mod listing;
 mod machine;
 pub mod memory;
+mod moves;
 mod queue;
 mod ready;
 mod replica;

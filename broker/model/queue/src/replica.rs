@@ -339,6 +339,9 @@ impl Replica {
         }
         let mut queues = Queues(&mut self.queues, self.keeps_settled, &mut self.amendments);
         match outcome {
+            PartOutcome::Applied if crate::moves::CopyEntry::is(entry) => {
+                crate::moves::apply_copies(&reader, location, &mut queues)?;
+            }
             PartOutcome::Applied => state::apply(&reader, location, barrier, &mut queues)?,
             PartOutcome::Repeated | PartOutcome::Gap { .. } => {
                 state::use_up(&reader, &mut queues)?;

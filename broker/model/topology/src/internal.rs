@@ -12,3 +12,7 @@ pub use crate::command::{
 pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
+pub use crate::placement::moves::{
+    Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves,
+    OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, requested_replicas,
+};

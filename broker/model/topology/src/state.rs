@@ -361,6 +361,7 @@ impl Topology {
         for queue in outcome.queues_deleted.iter().rev() {
             self.queues_by_id.remove(&queue.id);
             self.table.count_queue(queue.group, -1);
+            self.table.moves.forget_queue(queue.id, queue.group);
             self.forget_owned(queue);
         }
         if outcome.may_change_routes() {

@@ -46,6 +46,7 @@ const QUEUE_COLUMNS: &[&str] = &[
     "owner_pid",
     "pid",
     "policy",
+    "replica_move",
     "requested_replicas",
     "slave_pids",
     "state",

@@ -54,9 +54,15 @@ pub(crate) fn check_verb(rules: &ApiRestrictions, verb: &str) -> Result<()> {
         | "remove_classic_queue_mirroring_from_policies"
         | "restore"
         | "restore_write" => refuse_if(rules.operator_policies_locked, POLICIES_LOCKED),
-        "add_member" | "add_replica" | "delete_member" | "delete_replica" | "grow" | "shrink" => {
-            refuse_if(rules.replicas_locked, REPLICAS_LOCKED)
-        }
+        "add_member"
+        | "add_replica"
+        | "delete_member"
+        | "delete_replica"
+        | "grow"
+        | "shrink"
+        | "set_replicas"
+        | "grow_to_count"
+        | "apply_replica_policies" => refuse_if(rules.replicas_locked, REPLICAS_LOCKED),
         _ => Ok(()),
     }
 }

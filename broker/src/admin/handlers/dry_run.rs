@@ -20,6 +20,9 @@ pub fn run(node: &Node, request: &Request) -> Result {
     arg(request, 0)?.clone_into(&mut command.verb);
     command.args.remove(0);
     crate::admin::readiness::check(node, &command)?;
+    if command.verb == "rebalance" {
+        return super::moves::list_plan(node, &command);
+    }
     let mut losses = predict(node, &command)?;
     if let Some(name) = disconnected_node(node, &command)? {
         // The sort is stable, so the loss of a whole queue replaces a smaller loss.

@@ -197,9 +197,15 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
         "leader" => json!(node.queue_reports().leader_of(queue).unwrap_or_default()),
         "members" => json!(node.queue_reports().members_of(queue).0),
         "online" => json!(node.queue_reports().members_of(queue).1),
-        "requested_replicas" => queue
-            .requested_replicas()
-            .map_or(json!(""), |r| r.to_json()),
+        "requested_replicas" => {
+            leveret_topology::internal::requested_replicas(&node.topology(), queue)
+                .map_or(json!(""), |r| r.to_json())
+        }
+        "replica_move" => json!(
+            leveret_topology::internal::Moves::of(&node.topology())
+                .status(queue.id)
+                .unwrap_or_default()
+        ),
         // Use the leader, not the stats: a queue that is being created briefly has no stats either.
         "state" => json!(match node.queue_reports().leader_of(queue) {
             Some(_) => "running",

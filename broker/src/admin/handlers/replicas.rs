@@ -9,7 +9,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::admin::ReplicaRole;
-use leveret_node::internal::synchronise;
+use leveret_node::internal::{QueueMoves, synchronise};
 use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
@@ -22,17 +22,22 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 }
 
 /// The queue named by the first argument.
-fn queue_of(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
+pub(super) fn queue_of(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
     let topology = node.topology();
     let queue = topology.queue(request.vhost(), arg(request, 0)?);
     queue.cloned().ok_or_else(|| refused("not_found"))
 }
 
-/// `sync_queue`: replicas synchronise by themselves, and the command waits for that.
+/// `sync_queue`: queues move and replicas synchronise by themselves, and the command waits for that.
 pub fn sync(node: &Node, request: &Request) -> Result {
     let queue = queue_of(node, request)?;
     let timeout = reply_timeout(request).unwrap_or_else(|| move_timeout(request));
-    if synchronise(node.admin(), queue.group, timeout) {
+    let until = leveret_host::now() + timeout;
+    QueueMoves(node.admin())
+        .wait(&[queue.id], timeout)
+        .map_err(move_failure)?;
+    let left = until.saturating_duration_since(leveret_host::now());
+    if synchronise(node.admin(), queue_of(node, request)?.group, left) {
         return Ok(Output::Done.into());
     }
     let text = format!(
@@ -147,14 +152,19 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
     rows(&columns, members.into_iter().map(of_member).collect())
 }
 
-/// `rebalance KIND`: balances all groups, because a group holds queues of every type.
-pub fn rebalance(node: &Node, request: &Request) -> Result {
+pub(super) fn rebalanced_kind(request: &Request) -> Result<&str> {
     let kind = arg(request, 0)?;
     if !matches!(kind, "all" | "classic" | "quorum" | "stream") {
         return Err(refused(format!(
             "type {kind} is not supported. Try one of all, classic, quorum."
         )));
     }
+    Ok(kind)
+}
+
+/// `rebalance KIND`: balances the leaders of all groups, because a group holds queues of every type.
+pub fn rebalance(node: &Node, request: &Request) -> Result {
+    let moved = super::moves::spread(node, request)?;
     let unfinished = node.admin().rebalance().map_err(failure)?;
     let leader_counts = leader_counts(node);
     let rows = leader_counts
@@ -175,6 +185,9 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
         node: node.name(),
     };
     let mut text = render(&table, style);
+    if request.flag("move-queues") {
+        text.push_str(&format!("Queues that moved to another group: {moved}\n"));
+    }
     if let Some(reason) = unfinished {
         text.push_str(&format!(
             "Leaders are not balanced yet, and balancing continues in the background: {reason}\n"
@@ -208,16 +221,19 @@ fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
 }
 
 /// How long a command waits for replicas to move: a little less than the CLI waits for its reply.
-fn move_timeout(request: &Request) -> Duration {
+pub(super) fn move_timeout(request: &Request) -> Duration {
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     Duration::from_secs(seconds.filter(|s| *s > 0).unwrap_or(300)) / 10 * 9
 }
 
 fn moved(reply: std::result::Result<String, ReplicaError>) -> Result {
-    match reply {
-        Ok(text) => Ok(Output::Message(text).into()),
-        Err(ReplicaError::Refused(reason)) => Err(refused(reason)),
-        Err(ReplicaError::Unfinished(reason)) => Err(Failure::new(exit::TEMPORARY, reason)),
+    Ok(Output::Message(reply.map_err(move_failure)?).into())
+}
+
+pub(super) fn move_failure(error: ReplicaError) -> Failure {
+    match error {
+        ReplicaError::Refused(reason) => refused(reason),
+        ReplicaError::Unfinished(reason) => Failure::new(exit::TEMPORARY, reason),
     }
 }
 

@@ -233,6 +233,8 @@ pub(crate) struct PolicyChange {
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
+    /// The lowest replica count that a move has asked for, for a queue or its delay queue.
+    pub(crate) fewest_replicas: std::collections::BTreeMap<QueueId, usize>,
     pub(crate) connections: Vec<ConnectionRecord>,
     pub(crate) messages: Vec<Message>,
     /// The deliveries of one connection are in their order of arrival.

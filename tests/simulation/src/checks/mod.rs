@@ -100,6 +100,11 @@ impl Checker<'_> {
         let keeps_all = queue.is_stream() || queue.kind == Kind::Quorum;
         let durable = keeps_all || (is_persistent && queue.kind != Kind::NonDurable);
         lost(durable, queue.replicas.or(default))
+            || self
+                .history
+                .fewest_replicas
+                .get(&id)
+                .is_some_and(|count| lost(durable, Some(*count)))
             || (queue.inlet == Inlet::Delayed && lost(true, default))
             || ((queue.inlet == Inlet::Shovel || is_federated) && lost(is_persistent, default))
     }

@@ -82,6 +82,7 @@ features! {
     Purges = "purges",
     QueueDeletes = "queue deletes",
     QueueExpiry = "queue expiry",
+    QueueMoves = "queue moves",
     QuorumQueues = "quorum queues",
     Rebinding = "missing bindings",
     RedeclaredUpstreams = "upstream exchanges that are declared again",

@@ -17,6 +17,7 @@ mod jobs;
 mod lifetimes;
 mod metadata;
 mod methods;
+mod moves;
 mod mqtt;
 mod mqtt_link;
 mod publisher;
@@ -187,6 +188,9 @@ impl Workload {
         clients.push(world.spawn(changes::run(cx.clone())));
         clients.push(world.spawn(lifetimes::delete(cx.clone())));
         clients.push(world.spawn(diagnosis::run(cx.clone())));
+        if cx.uses(Feature::QueueMoves, 1) {
+            clients.push(world.spawn(moves::run(cx.clone())));
+        }
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
         }

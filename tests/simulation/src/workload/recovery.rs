@@ -20,6 +20,7 @@ const LATE_EXPIRY_MS: u64 = 30_000;
 
 pub(super) async fn verify(cx: &Context) {
     let (topology, members) = (cx.topology(), cx.world.members());
+    super::moves::await_moves(cx).await;
     // Empty queues are equal more easily, so the first comparison precedes the consumers.
     await_equal_replicas(cx).await;
     changes::set_last_policies(cx).await;

@@ -123,6 +123,13 @@ impl Accounts {
                 GroupHandle::Local(_, group) => {
                     group.with_machine(|machine| Some(machine.queue(id)?.account()))
                 }
+                GroupHandle::Replicated(group) if group.cluster.groups.forwarding.has_moved(id) => {
+                    let mut sum = Account::default();
+                    for mirrored in group.cluster.groups.all_groups() {
+                        sum.add(&mirrored.group.account(id));
+                    }
+                    Some(sum)
+                }
                 GroupHandle::Replicated(group) => Some(group.replica().account(id)),
             });
         report(&account.unwrap_or_default())

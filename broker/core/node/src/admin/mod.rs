@@ -14,6 +14,7 @@ mod error;
 mod groups;
 mod listeners;
 mod membership;
+pub(crate) mod moves;
 mod overview;
 pub(crate) mod peers;
 mod queues;

@@ -98,6 +98,9 @@ impl MetadataLog {
             if let Some(group) = self.queues.group_handle(queue.group) {
                 group.remove(queue.id.0, follow_up);
             }
+            if let Some(cluster) = self.cluster() {
+                cluster.groups.forget_moved(queue.id.0);
+            }
         }
     }
 

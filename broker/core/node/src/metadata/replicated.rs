@@ -5,6 +5,7 @@ use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::internal::Tenants;
 use leveret_replication::proposals::{Applied, NumberedCommand};
+use leveret_topology::internal::Moves;
 use leveret_topology::{Refusal, Topology};
 
 use super::lost_groups::LostGroup;
@@ -106,7 +107,17 @@ impl MetadataLog {
             .is_some_and(|cluster| cluster.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
+        let revision = Moves::of(&topology).revision;
         let result = numbered.command.apply(&mut topology, index);
+        let moving = self
+            .cluster()
+            .filter(|_| Moves::of(&topology).revision != revision);
+        let switches = moving.map(|cluster| {
+            let changed = result.iter().flat_map(|outcome| &outcome.queues_changed);
+            cluster
+                .groups
+                .follow_moves(&topology, changed.map(|change| &*change.before))
+        });
         if let Some(lost) = lost.filter(|_| result.is_ok()) {
             lost.log(&topology);
         }
@@ -118,6 +129,9 @@ impl MetadataLog {
             self.set_version_after(&numbered.command, outcome, &topology);
         }
         drop(topology);
+        if let Some(switches) = switches {
+            switches.finish();
+        }
         if let Ok(outcome) = &result {
             self.follow(outcome, &mut follow_up, now_ms);
             if is_own {
@@ -162,6 +176,11 @@ impl MetadataLog {
         let mut metadata = self.base.topology.lock_metadata();
         metadata.next_index = index + 1;
         let mut current = self.base.topology.write();
+        let switches = self.cluster().map(|cluster| {
+            cluster
+                .groups
+                .follow_moves(&topology, current.queues().map(|queue| &**queue))
+        });
         *current = topology;
         self.base.topology.set_latest_command(index);
         self.base.topology.begin_epoch(&current);
@@ -171,6 +190,9 @@ impl MetadataLog {
         self.sessions_changed.notify_one();
         self.set_version(&current);
         drop(current);
+        if let Some(switches) = switches {
+            switches.finish();
+        }
         for connection in self.base.connections.list() {
             connection.outbox.request_consumer_check(ConsumerCheck::All);
         }

@@ -124,6 +124,21 @@ impl<'a> GroupMember<'a> {
 }
 
 impl Queues {
+    /// Rises whenever queues have moved to other groups. It is 0 until then.
+    #[inline]
+    pub(crate) fn moves_version(&self) -> u64 {
+        self.cluster()
+            .map_or(0, |cluster| cluster.groups.forwarding.version())
+    }
+
+    /// The present group of a queue that is or was in `known`.
+    #[inline]
+    pub(crate) fn group_of(&self, queue: u64, known: GroupId) -> GroupId {
+        self.cluster().map_or(known, |cluster| {
+            cluster.groups.forwarding.group_of(queue, known)
+        })
+    }
+
     /// The replicated group with this id. `None` on a standalone node.
     #[inline]
     pub(crate) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
@@ -145,7 +160,7 @@ impl Queues {
     ) -> Option<T> {
         let (deadline, mut pause) = (leveret_host::now() + timeout, Duration::from_millis(1));
         loop {
-            let answer = match self.replicated_group(queue.group) {
+            let answer = match self.replicated_group(self.group_of(queue.id.0, queue.group)) {
                 Some(group) if group.is_cut_off() => return None,
                 Some(group) => group
                     .leader()

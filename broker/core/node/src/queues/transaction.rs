@@ -34,6 +34,8 @@ pub(super) struct Part {
 #[derive(Debug, Default)]
 pub struct Transaction {
     parts: BTreeMap<GroupId, Part>,
+    /// The group of each queue at its first publish. Its messages stay in one entry even if it moves.
+    groups: rustc_hash::FxHashMap<QueueId, GroupId>,
     /// A queue may refuse one of the messages as a duplicate.
     may_have_duplicates: bool,
 }
@@ -64,7 +66,17 @@ impl Transaction {
     ) -> bool {
         self.may_have_duplicates |=
             checks.is_some_and(|checks| queues.iter().any(|queue| checks.may_refuse(queue.id.0)));
-        enqueue_route(self, queues, checks, message)
+        let mut queues = std::borrow::Cow::Borrowed(queues);
+        for at in 0..queues.len() {
+            let group = *self
+                .groups
+                .entry(queues[at].id.0)
+                .or_insert(queues[at].group);
+            if group != queues[at].group {
+                Arc::make_mut(&mut queues.to_mut()[at]).group = group;
+            }
+        }
+        enqueue_route(self, &queues, checks, message)
     }
 
     /// Adds the settlement of a range of deliveries.
@@ -74,6 +86,26 @@ impl Transaction {
             .or_default()
             .settles
             .push(SettleRange { queue, how, range });
+    }
+
+    /// Puts the settlements of moved queues into the parts of their present groups.
+    fn regroup_settles(&mut self, queues: &Queues) {
+        let mut moved = Vec::new();
+        self.parts.retain(|known, part| {
+            let has_moved = |settle: &mut SettleRange| {
+                self.groups.get(&settle.queue) != Some(known)
+                    && queues.group_of(settle.queue, *known) != *known
+            };
+            moved.extend(
+                part.settles
+                    .extract_if(.., has_moved)
+                    .map(|settle| (*known, settle)),
+            );
+            part.entry.is_some() || !part.settles.is_empty()
+        });
+        for (known, SettleRange { queue, how, range }) in moved {
+            self.settle(queues.group_of(queue, known), queue, how, range);
+        }
     }
 
     /// Whether a queue may refuse one of the messages.
@@ -227,6 +259,7 @@ impl Queues {
         mut transaction: Transaction,
         reply: &Arc<PendingReply>,
     ) {
+        transaction.regroup_settles(self);
         // A leader of release 0.3.0 applies a batch's settlements even if it refuses a publish.
         let must_wait = !ClusterFeature::AtomicRefusals.is_on(&self.base)
             && transaction.may_be_refused(&self.base.topology());

@@ -10,7 +10,8 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::internal::{
-    FromLeader, GroupExt, LeaderHost, LeasePeriod, SessionExt, SessionTransport, ToLeader,
+    Forwarding, FromLeader, GroupExt, LeaderHost, LeasePeriod, SessionExt, SessionTransport,
+    ToLeader,
 };
 use leveret_replication::leader::Flow;
 use leveret_replication::message::packed::Packing;
@@ -39,7 +40,7 @@ pub(crate) struct Endpoints {
 /// Implements the replication crate's transport and host traits. The groups own it, so it is built
 /// before them, and refers to them weakly. The cell is empty until a node adopts the groups.
 #[derive(Default)]
-pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>, PackedSenders);
+pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>, PackedSenders, Arc<Forwarding>);
 
 impl ClusterTransport {
     /// Carries traffic for as long as the caller keeps `endpoints`.
@@ -134,6 +135,10 @@ impl SessionTransport for ClusterTransport {
         // Unlike the cluster's version, the data version needs no lock.
         self.ends()
             .is_some_and(|ends| DataFeature::CreditPools.is_on(&ends.base))
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::clone(&self.2)
     }
 
     fn takes_early_acks(&self) -> bool {
@@ -301,6 +306,12 @@ impl LeaderHost for ClusterTransport {
             ends.groups.lease_expired.notify_one();
         }
         has_lease
+    }
+
+    fn has_queue(&self, queue: QueueId) -> bool {
+        let id = leveret_topology::QueueId(queue);
+        self.ends()
+            .is_some_and(|ends| ends.base.topology().queue_by_id(id).is_some())
     }
 
     fn may_hold_lease(&self, node: u64) -> bool {

@@ -116,6 +116,7 @@ impl ClientSession {
         if self.batch.is_empty() {
             return;
         }
+        self.regroup_settles();
         let mut touched = std::mem::take(&mut self.batch.touched);
         if touched.len() > 1 {
             // Submit groups without messages first. A confirm also waits for the acknowledgements

@@ -37,6 +37,7 @@ pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
+mod moved;
 mod output;
 mod owned_body;
 mod parts;
@@ -210,6 +211,7 @@ pub struct ClientSession {
     /// their lease.
     has_filtered: bool,
     withheld: withheld::Withheld,
+    moved: moved::Moved,
 }
 
 impl Configured for ClientSession {
@@ -305,6 +307,7 @@ impl ClientSession {
             waits: Default::default(),
             has_filtered: false,
             withheld: Default::default(),
+            moved: Default::default(),
         }
     }
 

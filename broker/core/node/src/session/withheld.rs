@@ -50,6 +50,10 @@ impl Withheld {
             .any(|delivery| delivery.handle == handle)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.deliveries.is_empty()
+    }
+
     pub(super) fn mark_redelivered(&mut self) {
         self.is_get_marked = true;
         for delivery in &mut self.deliveries {
@@ -74,6 +78,7 @@ impl ClientSession {
     #[inline]
     pub(super) fn begin_deliveries(&mut self) {
         self.withheld.checked = None;
+        self.follow_moved_deliveries();
         if self
             .withheld
             .awaited
@@ -96,10 +101,11 @@ impl ClientSession {
         }
     }
 
-    /// Keeps a delivery for later unless the lease of `group` is valid. Returns whether it did. The
+    /// Keeps a delivery for later unless the lease of its group is valid. Returns whether it did. The
     /// caller returns the delivery's credit in both cases.
     #[inline]
-    pub(super) fn withholds(&mut self, group: GroupId, delivery: &Delivery) -> bool {
+    pub(super) fn withholds(&mut self, queue: &QueueInfo, delivery: &Delivery) -> bool {
+        let group = self.delivering_group(queue);
         self.withheld.checked != Some(group) && self.check_lease(group, delivery)
     }
 

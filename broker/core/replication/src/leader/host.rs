@@ -45,6 +45,11 @@ pub trait LeaderHost: Send + Sync {
     /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
     /// returns.
     fn unused(&self, group: GroupId, queue: QueueId);
+    /// Whether the metadata have a queue, in any group. Called with the metadata lock held.
+    fn has_queue(&self, _queue: QueueId) -> bool {
+        false
+    }
+
     /// Whether the leader lease is valid, so that no other node can be leading.
     fn has_leader_lease(&self, group: GroupId) -> bool;
     /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called

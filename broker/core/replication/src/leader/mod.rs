@@ -34,6 +34,7 @@ mod link;
 mod loading;
 mod lookup;
 mod memory;
+pub(crate) mod moves;
 mod node_events;
 mod pending_delete;
 mod pool;
@@ -76,6 +77,7 @@ use self::host::LeaderHost;
 use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
 use self::state::LeaderState;
+pub(crate) use self::state::uses_queue;
 use super::protocol::SessionId;
 use super::session::Leader;
 use super::staging::Staging;
@@ -132,6 +134,7 @@ struct State {
     leading: Option<Box<LeaderState>>,
     accounts: PastAccounts,
     removed: pending_delete::RemovedQueues,
+    moving: moves::Moving,
     /// Copies of the replica that snapshot transfers still use.
     pinned: Vec<Weak<Replica>>,
 }
@@ -185,6 +188,7 @@ impl ReplicatedGroup {
         store: Arc<BodyStore>,
         host: Arc<dyn LeaderHost>,
     ) -> ReplicatedGroup {
+        store.reader.set_replicated();
         ReplicatedGroup {
             id,
             node,
@@ -197,6 +201,7 @@ impl ReplicatedGroup {
                     leading: None,
                     accounts: PastAccounts::default(),
                     removed: Default::default(),
+                    moving: Default::default(),
                     pinned: Vec::new(),
                 },
             ),
@@ -263,7 +268,14 @@ impl ReplicatedGroup {
     /// Ends a critical section: collects the queue machine's effects, proposes the entry if it is
     /// due, sets the timer, unlocks, and performs the queued actions.
     fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
-        if let Some(leading) = guard.leading.as_mut() {
+        if guard
+            .leading
+            .as_ref()
+            .is_some_and(|leading| leading.fence.is_some())
+        {
+            // Nothing may follow a fence in the log.
+            self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
+        } else if let Some(leading) = guard.leading.as_mut() {
             // A caller that does not know the time leaves the deliveries to the timer.
             if now_ms > 0 {
                 leading.resume_pooled(&self.store, now_ms);

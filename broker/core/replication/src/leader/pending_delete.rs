@@ -90,6 +90,13 @@ impl RemovedQueues {
         }
     }
 
+    /// Forgets a queue that has moved back into the group.
+    pub(super) fn forget(&mut self, id: QueueId) {
+        if self.ids.remove(&id) {
+            self.order.retain(|other| *other != id);
+        }
+    }
+
     pub(super) fn contains(&self, id: QueueId) -> bool {
         self.ids.contains(&id)
     }

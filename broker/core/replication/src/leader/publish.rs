@@ -192,7 +192,7 @@ impl ReplicatedGroup {
         }
         leading.note_flow(session, &builder);
         leading.batch.admitted(session, number, builder);
-        if leading.batch.len() >= BATCH_BYTES_MAX {
+        if leading.batch.len() >= BATCH_BYTES_MAX && leading.fence.is_none() {
             let action = leading.take_batch(&self.gauge);
             self.actions.lock().push_back(action);
         }

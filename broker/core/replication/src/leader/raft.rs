@@ -50,9 +50,14 @@ impl ReplicatedGroup {
         let state = &mut *guard;
         let applied = state.replica.apply(payload, location, barrier)?;
         let refused = self.refusals.lock().note(&applied);
+        if let Some(watch) = &mut state.moving.watch {
+            watch.note(&applied);
+        }
         for (part, _) in &applied.parts {
             if let Part::Remove(queue) = part {
                 state.removed.add(*queue);
+            } else if let Part::Create { queue, .. } = part {
+                state.removed.forget(*queue);
             } else if let Part::Check { session, number } = part {
                 let id = CheckId::of(*session, *number);
                 if let Some(digest) = state.digests.reserve(id) {
@@ -162,17 +167,32 @@ impl ReplicatedGroup {
         let mut guard = self.state.lock_for("become_leader");
         let state = &mut *guard;
         self.metadata.fetch_max(metadata, Ordering::AcqRel);
+        let moves = &state.moving.known;
+        // A queue that the log has removed may have come back in a snapshot.
+        state
+            .replica
+            .queues()
+            .for_each(|(id, _)| state.removed.forget(id));
         queues.retain(|(id, _)| !state.removed.contains(*id));
         let known: FxHashSet<QueueId> = queues.iter().map(|(id, _)| *id).collect();
         let mut machine = Machine::lead(self.id, &state.replica, queues, end, now_ms);
-        machine.number_from(self.first_seq.load(Ordering::Acquire));
+        machine.number_from(
+            self.first_seq
+                .load(Ordering::Acquire)
+                .max(moves.first_seq()),
+        );
         machine.used_below(formed);
+        moves.restore_uses(&mut machine);
         let mut batch = BatchBuilder::default();
         // Remove queues that were deleted while no leader could log it. A queue's id is the index
         // of the command that created it, so an id above `metadata` is new, not deleted.
         for (queue, stored) in state.replica.queues() {
-            if queue <= metadata && !known.contains(&queue) {
+            if queue <= metadata && !known.contains(&queue) && !moves.incoming.contains(&queue) {
                 batch.remove(queue);
+                if self.host.has_queue(queue) {
+                    // Another group has the messages.
+                    continue;
+                }
                 let deleted = &mut state.accounts.deleted;
                 deleted.write_off(Reason::Deleted, stored.messages());
             }
@@ -183,7 +203,7 @@ impl ReplicatedGroup {
         self.actions.lock().clear();
         self.awaits_metadata.store(false, Ordering::Release);
         self.unreadable.store(false, Ordering::Release);
-        let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
+        let era = moves.era(self.era.fetch_add(1, Ordering::AcqRel) + 1);
         let epoch = LeaderEpoch { term, era };
         self.term.store(term, Ordering::Release);
         // Always propose a first entry: only its commit proves the leadership, since Raft's role
@@ -208,6 +228,8 @@ impl ReplicatedGroup {
             effects: Effects::default(),
             peers: FxHashMap::default(),
             pools: Default::default(),
+            fence: None,
+            last_step: (0, 0),
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
             flows: Vec::new(),

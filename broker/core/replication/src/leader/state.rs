@@ -93,6 +93,10 @@ pub(super) struct LeaderState {
     pub(super) effects: Effects,
     pub(super) peers: FxHashMap<SessionId, PeerSession>,
     pub(super) pools: super::pool::Pools,
+    /// The move whose fence is this era's last entry.
+    pub(super) fence: Option<u64>,
+    /// The move and the number of the last step of a copy that this era has proposed.
+    pub(super) last_step: (u64, u64),
     /// The Raft entry that is being filled.
     pub(super) batch: BatchBuilder,
     /// When to propose `batch`: 0 (at once) if a client waits for it, `u64::MAX` if it is empty.
@@ -153,7 +157,7 @@ pub(super) fn reads_queue(msg: &ToLeader) -> Option<QueueId> {
 }
 
 /// The queue that a request would keep from counting as unused, if any.
-pub(super) fn uses_queue(msg: &ToLeader) -> Option<QueueId> {
+pub(crate) fn uses_queue(msg: &ToLeader) -> Option<QueueId> {
     match msg {
         ToLeader::Attach { attach, .. } => Some(attach.queue),
         msg => reads_queue(msg),
@@ -450,7 +454,11 @@ impl LeaderState {
     pub(super) fn may_refuse(&self, entry: &Bytes) -> Vec<u32> {
         let refuses = |queue| {
             let queue = self.machine.queue(queue);
-            queue.is_some_and(|q| q.settings().overflow != Overflow::DropHead)
+            // A queue that the group lacks may have moved away.
+            let has_switched = super::moves::switches_of(self.epoch.era) > 0;
+            queue.map_or(has_switched, |q| {
+                q.settings().overflow != Overflow::DropHead
+            })
         };
         let entry = EntryBuf::shared(entry.clone());
         match EntryReader::new(&entry) {

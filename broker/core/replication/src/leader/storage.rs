@@ -188,6 +188,7 @@ impl ReplicatedGroup {
         let mut state = self.state.lock();
         *self.refusals.lock() = Refusals::from_checkpoint(&replica);
         state.replica = replica;
+        state.moving.watch = None;
     }
 
     /// Sets the group's generation. Each generation has its own range of sequence numbers, because
@@ -205,6 +206,7 @@ impl ReplicatedGroup {
         self.step_down();
         let mut state = self.state.lock();
         state.replica = Replica::new();
+        (state.removed, state.moving.watch) = Default::default();
         *self.refusals.lock() = Refusals::default();
         drop(state);
         self.staging.clear();

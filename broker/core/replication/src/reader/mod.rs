@@ -56,6 +56,7 @@ struct Shared {
     locators: [Arc<Locators>; 2],
     is_started: AtomicBool,
     is_tight: AtomicBool,
+    is_replicated: AtomicBool,
     /// A reader thread continues a sequential read.
     is_continuing: AtomicBool,
     /// Lock order: `work` first.
@@ -97,6 +98,7 @@ impl Reader {
                 pager,
                 is_started: AtomicBool::new(false),
                 is_tight: AtomicBool::new(false),
+                is_replicated: AtomicBool::new(false),
                 is_continuing: AtomicBool::new(false),
                 cache: Mutex::default(),
                 work: Mutex::default(),
@@ -111,6 +113,24 @@ impl Reader {
         self.shared.is_started.load(Ordering::Acquire)
     }
 
+    /// Says that the journal has replicated groups, between which queues can move.
+    pub fn set_replicated(&self) {
+        self.shared.is_replicated.store(true, Ordering::Relaxed);
+    }
+
+    /// The group of the record at `location`, if that is intact and of a replicated group.
+    fn replicated_group_at(&self, location: Location) -> Option<GroupId> {
+        if !self.shared.is_replicated.load(Ordering::Relaxed) || !location.is_journaled() {
+            return None;
+        }
+        let start = leveret_storage::Location::from_u64(location.0);
+        let walk = || self.shared.journal.walk_segment(start).exact();
+        let cached = walk().cached_only().next_reading(|_| false)?.ok();
+        let record =
+            cached.or_else(|| run_blocking(LONG_BYTES, || walk().next_reading(|_| false)?.ok()))?;
+        Some(record.header.group).filter(|group| *group >= leveret_cluster::MIRRORED_DURABLE)
+    }
+
     /// Implements [`leveret_queue::Store::read`]. Before it waits for the disk, it hands the
     /// thread's other tasks to another thread.
     pub fn read(
@@ -122,7 +142,7 @@ impl Reader {
         out: &mut Vec<Stored>,
     ) -> Result<(), StoreError> {
         let wanted = Wanted {
-            group: None,
+            group: self.replicated_group_at(from),
             queue,
             seqs,
             from,
@@ -241,14 +261,16 @@ impl Shared {
         }
         let located = self.locators_of(position).piece(wanted, position, mode);
         let walked = || Piece::read(self.journal_of(position), wanted, position, mode);
-        let piece = located.unwrap_or_else(walked)?;
+        let mut piece = located.unwrap_or_else(walked)?;
+        piece.group = wanted.replicated_group();
         Ok((piece.next > position).then_some(piece))
     }
 
     /// The cached piece at `position`, unless that is past the segment. See [`Cache::get`].
     fn cached(&self, wanted: &Wanted, position: Location, is_use: bool) -> Option<Arc<Piece>> {
         let is_inside = position.segment() == wanted.from.segment();
-        is_inside.then(|| self.cache.lock().get(wanted.queue, position, is_use))?
+        let piece = is_inside.then(|| self.cache.lock().get(wanted.queue, position, is_use))?;
+        piece.filter(|piece| piece.group == wanted.replicated_group())
     }
 
     /// Adds a piece to the cache.

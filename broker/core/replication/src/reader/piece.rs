@@ -46,6 +46,11 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
+    /// The group, if it is replicated. A queue that has moved has records in several of those.
+    pub fn replicated_group(&self) -> Option<GroupId> {
+        self.group.filter(|group| *group >= MIRRORED_DURABLE)
+    }
+
     /// Whether a record may have messages of the queue. After a standalone node has become a
     /// cluster, a replicated group also has messages in the records of local groups.
     fn may_be_in(&self, header: &RecordHeader) -> bool {
@@ -62,6 +67,8 @@ impl Wanted {
 pub(super) struct Piece {
     pub from: Location,
     pub next: Location,
+    /// The [`Wanted::replicated_group`] that it was read for.
+    pub group: Option<GroupId>,
     /// In the order of their records, and ascending within each.
     messages: Vec<Stored>,
     /// The records that were received in a snapshot transfer.
@@ -80,6 +87,7 @@ impl Piece {
         Piece {
             from: range.start,
             next: range.end,
+            group: None,
             messages: Vec::new(),
             staged: Vec::new(),
             buffer_bytes,

@@ -11,27 +11,29 @@ impl Session {
     /// Sends the annotations of an unacked delivery, ahead of its settlement. Needs cluster
     /// version 7.
     pub fn annotate(&self, slot: ConsumerSlot, number: u64, encoded: &[u8]) {
-        let mut inner = self.inner.lock();
-        if let Some(consumer) = inner.consumer(slot.key())
-            && let Some(held) = consumer.held.get(number)
-            && held.number.is_some()
-        {
-            let content = BatchContent::Annotations(Box::new(Annotations {
-                queue: consumer.queue,
-                seq: held.seq,
-                encoded: Bytes::copy_from_slice(encoded),
-            }));
-            inner.submit(Batch::unobserved(Vec::new(), content), false);
-        }
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            if let Some(consumer) = inner.consumer(slot.key())
+                && let Some(held) = consumer.held.get(number)
+                && held.number.is_some()
+            {
+                let content = BatchContent::Annotations(Box::new(Annotations {
+                    queue: consumer.queue,
+                    seq: held.seq,
+                    encoded: Bytes::copy_from_slice(encoded),
+                }));
+                inner.submit(Batch::unobserved(Vec::new(), content), false);
+            }
+            session.pump(inner);
+        });
     }
 
     /// Says that a consumer leaves in order. It is sent with the consumer's release.
     pub fn mark_detached(&self, slot: ConsumerSlot) {
-        let mut inner = self.inner.lock();
-        if let Some(consumer) = inner.consumer(slot.key()) {
-            let (queue, key, event) = (consumer.queue, slot.key(), ConsumerEvent::Detached);
-            inner.send(ToLeader::Report { queue, key, event });
-        }
+        self.with_holder(slot.key(), |_, mut inner| {
+            if let Some(consumer) = inner.consumer(slot.key()) {
+                let (queue, key, event) = (consumer.queue, slot.key(), ConsumerEvent::Detached);
+                inner.send(ToLeader::Report { queue, key, event });
+            }
+        });
     }
 }

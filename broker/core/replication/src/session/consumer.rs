@@ -36,7 +36,9 @@ pub(super) enum State {
 
 #[derive(Debug)]
 pub(super) struct Consumer {
-    pub(super) generation: u32,
+    pub(super) key: ConsumerKey,
+    /// Set once its queue has moved.
+    pub(super) registration: Option<super::forwarding::Registration>,
     pub(super) queue: QueueId,
     pub(super) spec: ConsumerSpec,
     pub(super) cancel_on_failover: bool,

@@ -41,6 +41,7 @@ impl SessionExt for Session {
             window: AtomicUsize::new(flow::WINDOW_INITIAL),
             validity: lease::Validity::default(),
             paused: Mutex::default(),
+            forwarding: transport.forwarding(),
             transport,
         }
     }
@@ -67,16 +68,18 @@ impl SessionExt for Session {
     }
 
     fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
-        let (mut inner, key) = (self.inner.lock(), slot.key());
-        if let Some(consumer) = inner.consumer(key) {
-            consumer.exceeded_ms = timeout_ms.map(|ms| ms.max(1));
-            let event = match consumer.exceeded_ms {
-                Some(timeout_ms) => ConsumerEvent::Late { timeout_ms },
-                None => ConsumerEvent::Responded,
-            };
-            let queue = consumer.queue;
-            inner.send(ToLeader::Report { queue, key, event });
-        }
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key) {
+                consumer.exceeded_ms = timeout_ms.map(|ms| ms.max(1));
+                let event = match consumer.exceeded_ms {
+                    Some(timeout_ms) => ConsumerEvent::Late { timeout_ms },
+                    None => ConsumerEvent::Responded,
+                };
+                let queue = consumer.queue;
+                inner.send(ToLeader::Report { queue, key, event });
+            }
+            session.pump(inner);
+        });
     }
 }

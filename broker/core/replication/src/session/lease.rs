@@ -56,6 +56,15 @@ pub(super) struct Verification {
     waiting: Vec<Arc<dyn Reply>>,
 }
 
+impl Verification {
+    /// Makes the waiting connections check the lease again.
+    pub(super) fn wake_all(&mut self) {
+        for reply in std::mem::take(&mut self.waiting) {
+            reply.complete(QueueReply::Ended);
+        }
+    }
+}
+
 /// The delivery lease of a [`Session`].
 pub trait SessionLease {
     /// Whether [`Session::unacked_seq`] is right about which messages the consumers hold.
@@ -94,7 +103,7 @@ impl SessionLease for Session {
         let is_wanted = |reply: &Arc<dyn Reply>| Arc::strong_count(reply) > 1;
         inner.verification.waiting.retain(is_wanted);
         // The first consumer starts the lease, so a group that never had one costs little.
-        if inner.generation > 0 || !inner.verification.waiting.is_empty() {
+        if inner.had_consumer || !inner.verification.waiting.is_empty() {
             self.advance_lease(&mut inner);
             self.pump(inner);
         }
@@ -120,8 +129,15 @@ impl Session {
         };
         self.validity.until_ms.store(until_ms, Ordering::Release);
         self.validity.is_verified.store(true, Ordering::Release);
-        for reply in std::mem::take(&mut inner.verification.waiting) {
-            reply.complete(QueueReply::Ended);
+        inner.verification.wake_all();
+    }
+
+    /// Limits the suspended lease to that of `source`, before its consumers move to this session.
+    pub(super) fn inherit_lease(&self, inner: &SessionState, source: &Session) {
+        let until_ms = source.validity.until_ms.load(Ordering::Acquire);
+        match inner.has_consumers() {
+            true => _ = self.validity.until_ms.fetch_min(until_ms, Ordering::AcqRel),
+            false => self.validity.until_ms.store(until_ms, Ordering::Release),
         }
     }
 

@@ -23,6 +23,7 @@ mod credit;
 mod early_acks;
 pub(crate) mod ext;
 mod flow;
+pub(crate) mod forwarding;
 pub(crate) mod lease;
 mod reattach;
 mod receive;
@@ -46,6 +47,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::consumer::{Consumer, State};
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
+use self::forwarding::{Forwarding, Split};
 use self::state::{Batch, SessionState};
 use self::transport::SessionTransport;
 use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
@@ -96,6 +98,7 @@ pub struct Session {
     validity: lease::Validity,
     /// The queues whose bulk publishers the leader has paused, each with the end of its pause.
     paused: Mutex<Vec<(QueueId, Instant)>>,
+    forwarding: Arc<Forwarding>,
     transport: Arc<dyn SessionTransport>,
 }
 
@@ -188,9 +191,10 @@ impl Session {
 
     /// The sequence number of a consumer's unacked delivery, unless the consumer has lost it.
     pub fn unacked_seq(&self, slot: ConsumerSlot, number: u64) -> Option<leveret_queue::Seq> {
-        let mut inner = self.inner.lock();
-        let held = inner.consumer(slot.key())?.held.get(number)?;
-        held.number.map(|_| held.seq)
+        self.with_holder(slot.key(), |_, mut inner| {
+            let held = inner.consumer(slot.key())?.held.get(number)?;
+            held.number.map(|_| held.seq)
+        })
     }
 
     /// Like [`Session::submit`], on behalf of a client.
@@ -223,11 +227,26 @@ impl Session {
         refused: Option<&Refused>,
         origin: Origin,
     ) -> u64 {
-        let is_awaited = origin == Origin::Client { is_awaited: true };
-        let may_delay = origin == Origin::Client { is_awaited: false };
         let entry = entry.filter(|e| !e.is_empty());
         let entry = entry.map(|entry| entry.finish(None).to_bytes());
+        self.submit_finished(entry, settles, (notify, refused), origin, None)
+    }
+
+    /// `split` is set if the submission is a part of a forwarded one.
+    fn submit_finished(
+        &self,
+        entry: Option<bytes::Bytes>,
+        settles: &[SettleRange],
+        (notify, refused): (Option<Arc<dyn Notify>>, Option<&Refused>),
+        origin: Origin,
+        split: Option<&Arc<Split>>,
+    ) -> u64 {
+        let is_awaited = origin == Origin::Client { is_awaited: true };
+        let may_delay = origin == Origin::Client { is_awaited: false };
         let mut inner = self.inner.lock();
+        if inner.has_departures && self.names_departed(entry.as_ref(), settles) {
+            return self.forward(inner, (entry, settles), (notify, refused), origin, split);
+        }
         let mut emptied = Vec::new();
         let settles = inner.resolve(settles, &mut emptied);
         let mode = if origin == Origin::Transaction && entry.is_some() && !settles.is_empty() {
@@ -260,6 +279,7 @@ impl Session {
                     is_awaited,
                     notify,
                     refused: refused.cloned(),
+                    split: split.map(Split::add_part),
                 },
                 may_delay,
             ),
@@ -297,16 +317,22 @@ impl Session {
         reply: &Arc<impl Reply>,
     ) {
         let mut inner = self.inner.lock();
+        if let Some(next) = self.successor(&inner, queue) {
+            drop(inner);
+            return next.attach(queue, spec, cancel_on_failover, reply);
+        }
         self.advance_lease(&mut inner);
-        inner.generation = inner.generation.wrapping_add(1);
         let is_mover = spec.link.is_mover();
-        let generation = key_generation(inner.generation, is_mover);
+        let generation = key_generation(self.forwarding.next_serial(), is_mover);
+        let index = inner.free_cell();
+        let key = (index as u64) << 32 | u64::from(generation);
         let has_pool = self.transport.has_credit_pools() && !spec.passive;
         let consumer = Consumer {
             pool: has_pool.then(|| inner.pools.join(&spec.link)),
             is_stalled: false,
             is_mover,
-            generation,
+            key,
+            registration: self.forwarding.register(key, queue),
             queue,
             spec,
             cancel_on_failover,
@@ -325,14 +351,6 @@ impl Session {
             next: 1,
             next_before_reconnect: None,
         };
-        let index = match inner.free_cells.pop() {
-            Some(free) => free,
-            None => {
-                inner.consumers.push(None);
-                inner.consumers.len() - 1
-            }
-        };
-        let key = (index as u64) << 32 | u64::from(generation);
         let attach = consumer.attach(key);
         if let Some(cell) = inner.consumers.get_mut(index) {
             *cell = Some(consumer);
@@ -346,52 +364,56 @@ impl Session {
 
     /// `basic.cancel`. The reply comes after all deliveries to the consumer have arrived.
     pub fn cancel(&self, slot: ConsumerSlot, reply: &Arc<impl Reply>) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        let Some(consumer) = inner.consumer(key) else {
-            drop(inner);
-            return reply.complete(QueueReply::Ended);
-        };
-        consumer.state = State::Cancelled;
-        inner.request(reply.clone(), |request| ToLeader::Cancel { request, key });
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            let Some(consumer) = inner.consumer(key) else {
+                drop(inner);
+                return reply.complete(QueueReply::Ended);
+            };
+            consumer.state = State::Cancelled;
+            inner.request(reply.clone(), |request| ToLeader::Cancel { request, key });
+            session.pump(inner);
+        });
     }
 
     /// Stops deliveries to a consumer whose channel is closing. [`Session::release`] follows.
     pub fn stop_deliveries(&self, slot: ConsumerSlot) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        if let Some(consumer) = inner.consumer(key)
-            && consumer.state == State::Attached
-        {
-            consumer.state = State::Cancelled;
-            inner.send(ToLeader::StopDeliveries { key });
-        }
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key)
+                && consumer.state == State::Attached
+            {
+                consumer.state = State::Cancelled;
+                inner.send(ToLeader::StopDeliveries { key });
+            }
+            session.pump(inner);
+        });
     }
 
     /// Says that a consumer's deliveries from number `first` on never reached its client.
     /// [`Session::release`] must follow, and sends this to the leader.
     pub fn mark_unsent(&self, slot: ConsumerSlot, first: u64) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        if let Some(consumer) = inner.consumer(key) {
-            let found = (consumer.held.iter())
-                .find_map(|(number, held)| held.number.filter(|_| number >= first));
-            let first = found.map_or(consumer.next, u64::from);
-            let (queue, event) = (consumer.queue, ConsumerEvent::Unsent { first });
-            inner.send(ToLeader::Report { queue, key, event });
-        }
+        self.with_holder(slot.key(), |_, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key) {
+                let found = (consumer.held.iter())
+                    .find_map(|(number, held)| held.number.filter(|_| number >= first));
+                let first = found.map_or(consumer.next, u64::from);
+                let (queue, event) = (consumer.queue, ConsumerEvent::Unsent { first });
+                inner.send(ToLeader::Report { queue, key, event });
+            }
+        });
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacked messages.
     pub fn release(&self, slot: ConsumerSlot) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        if inner.remove(key).is_some() {
-            inner.send(ToLeader::Release { key });
-        }
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if inner.remove(key).is_some() {
+                inner.send(ToLeader::Release { key });
+            }
+            session.pump(inner);
+        });
     }
 
     /// `queue.purge`. The reply carries the number of messages removed.
@@ -420,8 +442,16 @@ impl Session {
         });
     }
 
-    pub(crate) fn request(&self, reply: &Arc<impl Reply>, msg: impl FnOnce(u64) -> ToLeader) {
+    pub(crate) fn request(&self, reply: &Arc<impl Reply>, msg: impl Fn(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
+        let queue = inner
+            .has_departures
+            .then(|| crate::leader::uses_queue(&msg(0)))
+            .flatten();
+        if let Some(next) = queue.and_then(|queue| self.successor(&inner, queue)) {
+            drop(inner);
+            return next.request(reply, msg);
+        }
         inner.request(reply.clone(), msg);
         self.pump(inner);
     }
@@ -429,51 +459,58 @@ impl Session {
     /// Reports that a dead letter from one of the group's queues is committed in its targets.
     pub fn dead_lettered(&self, queue: QueueId, seq: Seq, reason: DeadReason) {
         let mut inner = self.inner.lock();
+        if let Some(next) = self.successor(&inner, queue) {
+            drop(inner);
+            return next.dead_lettered(queue, seq, reason);
+        }
         inner.send(ToLeader::DeadLettered { queue, seq, reason });
         self.pump(inner);
     }
 
     /// Returns credit and grants prefetch slots for a consumer that can take deliveries again.
     pub fn resume(&self, slot: ConsumerSlot) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        if let Some(consumer) = inner.consumer(key)
-            && consumer.owed > 0
-        {
-            consumer.is_stalled = false;
-            let bytes = std::mem::take(&mut consumer.owed);
-            inner.send(ToLeader::Credit { key, bytes });
-        }
-        inner.grant(self.group, key);
-        self.pump(inner);
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key)
+                && consumer.owed > 0
+            {
+                consumer.is_stalled = false;
+                let bytes = std::mem::take(&mut consumer.owed);
+                inner.send(ToLeader::Credit { key, bytes });
+            }
+            inner.grant(session.group, key);
+            session.pump(inner);
+        });
     }
 
     /// Puts a consumer under its channel's shared prefetch window.
     pub fn share_window(&self, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
-        let mut inner = self.inner.lock();
-        let key = slot.key();
-        if let Some(consumer) = inner.consumer(key) {
-            limiter.occupy(consumer.prefetch_slots());
-            consumer.spec.limiter = Some(Arc::clone(limiter));
-            if !consumer.spec.no_ack {
-                inner.send(ToLeader::ShareWindow { key });
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key) {
+                limiter.occupy(consumer.prefetch_slots());
+                consumer.spec.limiter = Some(Arc::clone(limiter));
+                if !consumer.spec.no_ack {
+                    inner.send(ToLeader::ShareWindow { key });
+                }
             }
-        }
-        self.pump(inner);
+            session.pump(inner);
+        });
     }
 
     /// Describes a consumer for listings. Returns `None` unless it is attached and receives
     /// deliveries.
     pub fn consumer_view(&self, slot: ConsumerSlot) -> Option<ConsumerView> {
-        let mut inner = self.inner.lock();
-        let consumer = inner.consumer(slot.key())?;
-        let there = consumer.state == State::Attached && !consumer.spec.passive;
-        there.then(|| ConsumerView {
-            slot,
-            priority: consumer.spec.priority,
-            prefetch: consumer.spec.prefetch,
-            exclusive: consumer.spec.exclusive,
-            active: consumer.standing.is_none_or(|s| s.active),
+        self.with_holder(slot.key(), |_, mut inner| {
+            let consumer = inner.consumer(slot.key())?;
+            let there = consumer.state == State::Attached && !consumer.spec.passive;
+            there.then(|| ConsumerView {
+                slot,
+                priority: consumer.spec.priority,
+                prefetch: consumer.spec.prefetch,
+                exclusive: consumer.spec.exclusive,
+                active: consumer.standing.is_none_or(|s| s.active),
+            })
         })
     }
 }

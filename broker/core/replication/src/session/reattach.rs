@@ -10,6 +10,7 @@ use super::consumer::State;
 use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
+use crate::leader::moves::switches_of;
 use crate::protocol::{Claim, ConsumerEvent, ConsumerKey, ToLeader};
 
 impl SessionState {
@@ -42,7 +43,8 @@ impl Session {
 
     /// Clears the leader if it is on `node`. Returns whether it was.
     pub fn clear_leader_on(&self, node: u64) -> bool {
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
+        inner.announced.take_if(|leader| leader.node == node);
         let has_led = inner.leader.is_some_and(|leader| leader.node == node);
         if has_led {
             self.reattach(inner, None);
@@ -60,7 +62,11 @@ impl Session {
         }
     }
 
-    fn reattach<'a>(&'a self, mut inner: MutexGuard<'a, SessionState>, leader: Option<Leader>) {
+    pub(super) fn reattach<'a>(
+        &'a self,
+        mut inner: MutexGuard<'a, SessionState>,
+        leader: Option<Leader>,
+    ) {
         if inner.leader == leader {
             return;
         }
@@ -69,6 +75,15 @@ impl Session {
         if leader.is_some_and(|next| Some(epoch(next)) < last) {
             // Two announcements crossed. The older leader steps down without notifying the session,
             // so following it would stall the session.
+            return;
+        }
+        if let Some(next) = leader.filter(|next| switches_of(next.era) != inner.switches) {
+            // The two would disagree about which queues are in the group.
+            if switches_of(next.era) > inner.switches
+                && Some(epoch(next)) >= inner.announced.map(epoch)
+            {
+                inner.announced = leader;
+            }
             return;
         }
         inner.drop_abandoned_requests();
@@ -96,11 +111,11 @@ impl Session {
             .iter()
             .flat_map(|batch| &batch.settles)
             .any(|settle| settle.how == Settle::Requeue);
-        for (index, cell) in inner.consumers.iter_mut().enumerate() {
+        for cell in &mut inner.consumers {
             let Some(consumer) = cell.as_mut().filter(|c| c.state != State::Attaching) else {
                 continue;
             };
-            let key = (index as u64) << 32 | u64::from(consumer.generation);
+            let key = consumer.key;
             if failover && consumer.cancel_on_failover && consumer.state == State::Attached {
                 // `x-cancel-on-ha-failover`: its unacked messages are requeued as redelivered.
                 consumer.spec.link.cancelled(consumer.spec.handle);

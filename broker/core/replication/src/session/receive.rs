@@ -168,6 +168,7 @@ impl Session {
         refused: Vec<RefusedPublishes>,
     ) {
         let mut wake: Vec<Arc<dyn Notify>> = Vec::new();
+        let mut parts = Vec::new();
         while inner
             .uncommitted
             .front()
@@ -181,6 +182,15 @@ impl Session {
             {
                 *cell.lock() = refused.encode_ops().collect();
             }
+            if let Some(split) = batch.split {
+                let own = refused
+                    .iter()
+                    .filter(|refused| refused.batch == batch.number);
+                parts.push((
+                    split,
+                    own.flat_map(|refused| refused.encode_ops()).collect(),
+                ));
+            }
             match batch.notify {
                 Some(notify) if wake.last().is_none_or(|last| !same_target(last, &notify)) => {
                     wake.push(notify);
@@ -190,11 +200,15 @@ impl Session {
         }
         // The committed number never decreases and never exceeds the last batch sent.
         let known = number.min(inner.last);
-        self.committed.fetch_max(known, Ordering::AcqRel);
+        self.committed
+            .fetch_max(inner.watermark.advance(known, &wake), Ordering::AcqRel);
         if let Some(window) = inner.timer.committed(known, self.window()) {
             self.window.store(window, Ordering::Relaxed);
         }
         drop(inner);
+        for (split, refused) in parts {
+            split.commit_part(refused);
+        }
         for notify in wake {
             notify.notify();
         }

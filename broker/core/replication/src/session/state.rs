@@ -11,11 +11,12 @@ use leveret_queue::{
     ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,
 };
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::consumer::{Consumer, State};
 use super::early_acks::LARGE_BYTES;
 use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
+use super::forwarding::{Split, Watermark};
 use super::{Leader, Refused};
 use crate::protocol::{BatchContent, ConsumerKey, Item, SettleMode, Settlement, ToLeader};
 
@@ -31,6 +32,8 @@ pub(super) struct Batch {
     pub(super) is_awaited: bool,
     pub(super) notify: Option<Arc<dyn Notify>>,
     pub(super) refused: Option<Refused>,
+    /// The batch is a part of this one, which gets its refusals.
+    pub(super) split: Option<Arc<Split>>,
 }
 
 impl Batch {
@@ -45,12 +48,16 @@ impl Batch {
             is_awaited: false,
             notify: None,
             refused: None,
+            split: None,
         }
     }
 
     /// Whether the connection that waited to confirm this batch has closed.
     pub(super) fn is_abandoned(&self) -> bool {
-        let refused = self.refused.as_ref();
+        let refused = self
+            .refused
+            .as_ref()
+            .or_else(|| self.split.as_ref()?.refused());
         self.is_awaited && refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
     }
 
@@ -130,7 +137,16 @@ pub(super) struct SessionState {
     /// The indexes of the empty cells in `consumers`.
     pub(super) free_cells: Vec<usize>,
     pub(super) pools: super::credit::Pools,
-    pub(super) generation: u32,
+    /// The cells of the consumers that came with a moved queue. Their keys name other cells.
+    pub(super) adopted: FxHashMap<ConsumerKey, usize>,
+    pub(super) had_consumer: bool,
+    /// The group's switches that this node has applied. The session follows only a leader with as many.
+    pub(super) switches: u32,
+    /// A leader that has applied a switch before this node.
+    pub(super) announced: Option<Leader>,
+    /// A queue has moved out of the group.
+    pub(super) has_departures: bool,
+    pub(super) watermark: Watermark,
     pub(super) requests: BTreeMap<u64, PendingRequest>,
     /// The number of pending requests that triggers the next sweep for abandoned ones.
     pub(super) requests_max: usize,
@@ -198,25 +214,45 @@ pub(super) fn same_target(a: &Arc<dyn Notify>, b: &Arc<dyn Notify>) -> bool {
     std::ptr::addr_eq(Arc::as_ptr(a), Arc::as_ptr(b))
 }
 
-pub(super) fn split_key(key: ConsumerKey) -> (usize, u32) {
-    ((key >> 32) as usize, key as u32)
-}
-
 impl SessionState {
-    pub(super) fn consumer(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
-        let (index, generation) = split_key(key);
-        let consumer = self.consumers.get_mut(index)?.as_mut()?;
-        (consumer.generation == generation).then_some(consumer)
+    #[inline]
+    fn cell_of(&self, key: ConsumerKey) -> Option<usize> {
+        let index = (key >> 32) as usize;
+        match self.consumers.get(index) {
+            Some(Some(consumer)) if consumer.key == key => Some(index),
+            _ => self.adopted.get(&key).copied(),
+        }
     }
 
-    pub(super) fn remove(&mut self, key: ConsumerKey) -> Option<Consumer> {
-        self.consumer(key)?;
-        let gone = self.consumers.get_mut(split_key(key).0)?.take()?;
-        self.free_cells.push(split_key(key).0);
+    pub(super) fn consumer(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
+        let index = self.cell_of(key)?;
+        self.consumers.get_mut(index)?.as_mut()
+    }
+
+    /// Reserves an empty cell in `consumers`.
+    pub(super) fn free_cell(&mut self) -> usize {
+        self.had_consumer = true;
+        self.free_cells.pop().unwrap_or_else(|| {
+            self.consumers.push(None);
+            self.consumers.len() - 1
+        })
+    }
+
+    /// Takes a consumer out of the session. It keeps its slots in a shared prefetch window.
+    pub(super) fn take_consumer(&mut self, key: ConsumerKey) -> Option<Consumer> {
+        let index = self.cell_of(key)?;
+        let gone = self.consumers.get_mut(index)?.take()?;
+        self.adopted.remove(&key);
+        self.free_cells.push(index);
         if self.free_cells.len() == self.consumers.len() && self.consumers.len() > CELLS_KEPT {
             (self.consumers, self.free_cells) = Default::default();
         }
         self.pools.leave(key, &gone);
+        Some(gone)
+    }
+
+    pub(super) fn remove(&mut self, key: ConsumerKey) -> Option<Consumer> {
+        let gone = self.take_consumer(key)?;
         self.free_slots(&gone.spec.limiter.clone(), gone.prefetch_slots());
         if let Some(limiter) = gone.spec.limiter.as_ref().filter(|_| gone.granted > 0) {
             self.to_wake.extend(limiter.end_loan());

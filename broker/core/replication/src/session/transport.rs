@@ -38,6 +38,11 @@ pub trait SessionTransport: Send + Sync {
     fn now_ms(&self) -> u64 {
         0
     }
+    /// The table of moved queues that the node's sessions share.
+    fn forwarding(&self) -> std::sync::Arc<super::Forwarding> {
+        Default::default()
+    }
+
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
     /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is

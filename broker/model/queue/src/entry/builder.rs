@@ -2,6 +2,7 @@
 
 mod admission;
 mod large;
+mod moved;
 mod omitted;
 
 use std::sync::Arc;

@@ -8,6 +8,7 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
+//!                                     64: the copy of a moving queue, from cluster version 8 on; see `moves.rs`
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -120,6 +121,8 @@ impl HandOn {
     }
 }
 
+/// Flag of a [`crate::internal::CopyEntry`].
+pub(crate) const COPIES: u8 = 64;
 /// Entry flag: a queue refused one of the messages.
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.

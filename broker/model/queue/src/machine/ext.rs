@@ -7,6 +7,12 @@ use crate::{ConsumerSlot, QueueId, Store};
 
 /// Further operations of a [`Machine`].
 pub trait MachineExt {
+    /// The number that a queue gives its next message.
+    fn next_seq(&self, id: QueueId) -> Option<crate::Seq>;
+
+    /// Undoes [`Machine::used_below`] for a queue that has moved in since the group was recreated.
+    fn trust_recorded_use(&mut self, id: QueueId);
+
     /// Settles messages by sequence number, whether they are ready or held by `slot`. Skips
     /// messages that are gone or held by another consumer. Returns the number settled.
     #[allow(
@@ -42,6 +48,16 @@ pub trait MachineExt {
 }
 
 impl MachineExt for Machine {
+    fn next_seq(&self, id: QueueId) -> Option<crate::Seq> {
+        Some(self.queues.get(&id)?.next_seq)
+    }
+
+    fn trust_recorded_use(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.had_consumer = queue.use_recorded;
+        }
+    }
+
     fn settle_ranges(
         &mut self,
         id: QueueId,

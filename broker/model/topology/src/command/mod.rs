@@ -14,6 +14,7 @@ pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
 use crate::model::{Name, QueueId};
 use crate::placement::PlacementChange;
+use crate::placement::moves::MoveChange;
 use crate::stored::SessionChange;
 
 /// A change of the metadata.
@@ -96,6 +97,8 @@ pub enum Command {
     /// Changes the group table.
     #[serde(skip)]
     ChangePlacement(PlacementChange),
+    /// Requests, starts or ends the move of queues to another group.
+    ChangeMoves(MoveChange),
     /// Pauses a queue's deliveries.
     #[serde(skip)]
     PauseQueue(QueueId),
@@ -177,6 +180,7 @@ impl Command {
                     | Command::NodeRemoved(_)
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
+                    | Command::ChangeMoves(MoveChange::Start { .. } | MoveChange::Widen(_))
             )
     }
 }

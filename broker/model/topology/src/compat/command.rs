@@ -102,6 +102,7 @@ macro_rules! conversions {
                     Working::NoOp
                     | Working::SetClusterVersion(_)
                     | Working::ChangePlacement(_)
+                    | Working::ChangeMoves(_)
                     | Working::PauseQueue(_)
                     | Working::ResumeQueue(_)
                     | Working::ChangeSession(_)

@@ -65,8 +65,16 @@ impl Topology {
             Command::ClearPermissions(command) => self.apply_clear_permissions(command),
             Command::SetTopicPermissions(command) => self.apply_set_topic_permissions(command),
             Command::ClearTopicPermissions(command) => self.apply_clear_topic_permissions(command),
-            Command::SetPolicy(command) => self.apply_set_policy(command),
-            Command::DeletePolicy(command) => self.apply_delete_policy(command),
+            Command::SetPolicy(command) => {
+                self.moving_queues((&command.vhost, &command.name), Some(command), |topology| {
+                    topology.apply_set_policy(command)
+                })
+            }
+            Command::DeletePolicy(command) => {
+                self.moving_queues((&command.vhost, &command.name), None, |topology| {
+                    topology.apply_delete_policy(command)
+                })
+            }
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
@@ -80,6 +88,7 @@ impl Topology {
             Command::KeepNode(command) => self.apply_keep_node(command),
             Command::NodeRemoved(command) => self.apply_node_removed(command),
             Command::SetMaintenance(command) => self.apply_set_maintenance(command),
+            Command::ChangeMoves(change) => self.apply_move_change(index, change),
             Command::NoOp => self.apply_node_joined(&codec::NO_NODE),
             Command::ChangePlacement(change) => self.apply_placement_change(index, change.clone()),
             Command::PauseQueue(queue) => self.apply_set_paused(*queue, true),

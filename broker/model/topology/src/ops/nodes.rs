@@ -306,6 +306,7 @@ impl Topology {
             index,
         };
         self.formed.insert(form.group, formed);
+        self.table.moves.group_recreated(form.group);
         Ok(changed(true))
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{
     InitialMember, MemberRules, PLACED_DURABLE, PLACED_TRANSIENT, PlacedGroup, PlacedReplica,
-    ReplicaClass, ReplicaState,
+    PlacementChange, ReplicaClass, ReplicaState,
 };
 use crate::command::DeclareQueue;
 use crate::model::{Arguments, NodeInfo};
@@ -33,6 +33,9 @@ impl Topology {
         // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
         let kind = vhost.declared_type(declare);
         let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
+        if let Some(size) = self.target_size(policies) {
+            return self.class_for(Some(size));
+        }
         let settings = policies.queue_settings(&declare.arguments);
         self.replica_class(&declare.arguments, settings.ha_mode.as_ref())
     }
@@ -90,12 +93,25 @@ impl Topology {
         durable: bool,
         preferred: u32,
     ) -> Option<u32> {
-        let groups = || {
+        self.choose_group_except(&[], index, class, durable, preferred)
+    }
+
+    /// Like [`Topology::choose_placed_group`], but returns none of the `excluded` groups.
+    pub(super) fn choose_group_except(
+        &mut self,
+        excluded: &[u32],
+        index: u64,
+        class: ReplicaClass,
+        durable: bool,
+        preferred: u32,
+    ) -> Option<u32> {
+        let whole = || {
             let all = self.groups_of(&class, durable);
             all.filter(|(_, group)| !group.is_reduced())
         };
+        let groups = || whole().filter(|(id, _)| !excluded.contains(id));
         let available = || groups().filter(|(_, group)| self.are_most_up(group.voters()));
-        let is_complete = groups().count() >= self.groups_wanted(&class);
+        let is_complete = whole().count() >= self.groups_wanted(&class);
         if is_complete && available().any(|(id, _)| id == preferred) {
             return Some(preferred);
         }
@@ -106,6 +122,20 @@ impl Topology {
         }
         let existing = emptiest.or_else(|| groups().map(|(id, _)| id).min_by_key(by_queues));
         let nodes = self.initial_nodes(&class, durable);
+        if existing.is_some() && !self.are_most_up(nodes.iter().copied()) {
+            return existing;
+        }
+        self.add_group(index, class, durable, &nodes).or(existing)
+    }
+
+    /// Creates a group on `nodes`. Once all ids are used, it recreates a group without queues.
+    pub(super) fn add_group(
+        &mut self,
+        index: u64,
+        class: ReplicaClass,
+        durable: bool,
+        nodes: &[u64],
+    ) -> Option<u32> {
         let ids = if durable {
             PLACED_DURABLE
         } else {
@@ -113,9 +143,24 @@ impl Topology {
         };
         let last = self.table.groups.range(ids.clone()).next_back();
         let id = last.map_or(ids.start, |(last, _)| last + 1);
-        let is_useful = existing.is_none() || self.are_most_up(nodes.iter().copied());
-        if !ids.contains(&id) || nodes.is_empty() || !is_useful {
-            return existing;
+        if nodes.is_empty() {
+            return None;
+        }
+        if !ids.contains(&id) {
+            let group = self.unused_group(ids)?;
+            let (revision, nodes) = (self.placed_group(group)?.revision, nodes.to_vec());
+            self.apply_placement_change(
+                index,
+                PlacementChange::Recreate {
+                    group,
+                    revision,
+                    nodes,
+                },
+            )
+            .ok()?;
+            let placed = self.table.groups.get_mut(&group)?;
+            (placed.class, placed.rules) = (class, MemberRules::default());
+            return Some(group);
         }
         let mut group = PlacedGroup {
             class,
@@ -125,7 +170,7 @@ impl Topology {
             is_inherited: false,
             rules: MemberRules::default(),
         };
-        self.begin_generation(&mut group, &nodes);
+        self.begin_generation(&mut group, nodes);
         self.table.groups.insert(id, group);
         Some(id)
     }
@@ -162,7 +207,7 @@ impl Topology {
     /// The nodes of a new group, its first leader first. Named nodes come first, then running
     /// ones, then those in the zones that the group uses least, then those with the fewest
     /// replicas.
-    fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<u64> {
+    pub(super) fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<u64> {
         let groups = || {
             let ids = if durable {
                 PLACED_DURABLE

@@ -57,7 +57,7 @@ impl ReplicaRequest {
     /// The request of a queue with these arguments and this `ha-mode`, if it has one.
     ///
     /// A size argument comes first, then the policy, then `x-ha-policy`, which RabbitMQ ignores.
-    fn of(arguments: &Arguments, ha_mode: Option<&HaMode>) -> Option<ReplicaRequest> {
+    pub(super) fn of(arguments: &Arguments, ha_mode: Option<&HaMode>) -> Option<ReplicaRequest> {
         let size = ["x-quorum-initial-group-size", "x-initial-cluster-size"]
             .into_iter()
             .find_map(|key| u64::try_from(arguments.get(key)?.as_integer()?).ok());
@@ -92,8 +92,7 @@ impl ReplicaRequest {
 }
 
 impl QueueInfo {
-    /// The replicas that the queue asks for now. Its group was chosen when it was declared, so a
-    /// later policy changes this answer and moves nothing.
+    /// The replicas that the queue's arguments and `ha-mode` ask for now.
     pub fn requested_replicas(&self) -> Option<ReplicaRequest> {
         ReplicaRequest::of(&self.arguments, self.settings.ha_mode.as_ref())
     }
@@ -107,7 +106,11 @@ impl Topology {
         arguments: &Arguments,
         ha_mode: Option<&HaMode>,
     ) -> Option<ReplicaClass> {
-        match ReplicaRequest::of(arguments, ha_mode) {
+        self.class_for(ReplicaRequest::of(arguments, ha_mode))
+    }
+
+    pub(super) fn class_for(&self, request: Option<ReplicaRequest>) -> Option<ReplicaClass> {
+        match request {
             Some(ReplicaRequest::All) => None,
             Some(ReplicaRequest::Count(count)) => Some(ReplicaClass::of_count(count)),
             Some(ReplicaRequest::Nodes(names)) => ReplicaClass::of_nodes(names),

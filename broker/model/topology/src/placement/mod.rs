@@ -8,6 +8,7 @@
 //! - `choose` picks or creates the group of a new queue.
 //! - `change` has the commands that change the table.
 //! - `given` keeps a queue's class and priorities through a restore and through growth.
+//! - `moves` has the queues that change their group.
 //! - `rules` has an operator's choices for the members of a group.
 
 mod change;
@@ -15,6 +16,7 @@ mod choose;
 mod class;
 mod drained;
 pub(crate) mod given;
+pub(crate) mod moves;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -160,6 +162,8 @@ impl NodePlacement {
 pub(crate) struct GroupTable {
     groups: BTreeMap<u32, PlacedGroup>,
     nodes: BTreeMap<u64, NodePlacement>,
+    #[serde(default, skip_serializing_if = "moves::Moves::is_empty")]
+    pub(crate) moves: moves::Moves,
     /// The number of queues in each placed group. A snapshot's queues restore it.
     #[serde(skip)]
     queues: BTreeMap<u32, u64>,
@@ -167,7 +171,7 @@ pub(crate) struct GroupTable {
 
 impl GroupTable {
     pub(crate) fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.nodes.is_empty()
+        self.groups.is_empty() && self.nodes.is_empty() && self.moves.is_empty()
     }
 
     /// Counts a queue that was created in, or deleted from, `group`.

@@ -2,8 +2,7 @@
 
 use super::Property::*;
 use super::description::{ANY, Command, command};
-use super::other::REPLICA_SWITCHES;
-use crate::args::{flag, integer};
+use crate::args::{flag, integer, text};
 use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Upgrade};
 use crate::{columns, validate};
@@ -109,13 +108,21 @@ pub(super) const CLUSTER: &[Command] = &[
     command("rebalance")
         .about("Spreads leaders evenly over the nodes and shows how many queues each leads")
         .usage(
-            "<classic|quorum|stream|all> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]",
+            "<classic|quorum|stream|all> [--move-queues] [--dry-run] [--vhost-pattern <pattern>] \
+             [--queue-pattern <pattern>]",
         )
         .args(1, 1)
-        .switches(REPLICA_SWITCHES)
+        .switches(&[
+            text("vhost-pattern"),
+            text("queue-pattern"),
+            flag("errors-only"),
+            text("membership"),
+            flag("move-queues"),
+            DRY_RUN,
+        ])
         .tools(&[Queues])
         .banner("Re-balancing leaders of {0} queues...")
-        .examples(&["all"]),
+        .examples(&["all", "all --move-queues --dry-run"]),
     command("set_cluster_name")
         .about("Sets the name of the cluster")
         .usage("<name>")

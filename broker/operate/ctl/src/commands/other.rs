@@ -85,7 +85,7 @@ pub(super) const OTHER: &[Command] = &[
         .about("Does nothing: a node never waits for the node that stopped last")
         .properties(&[ClientOnly]),
     command("sync_queue")
-        .about("Waits until the replicas of a queue have caught up")
+        .about("Waits until a queue has moved and its replicas have caught up")
         .usage("[--vhost <vhost>] <queue>")
         .args(1, 1)
         .banner("Synchronising queue '{0}' in vhost '{vhost}' ..."),
@@ -112,6 +112,25 @@ pub(super) const OTHER: &[Command] = &[
         .args(1, 1)
         .tools(&[Queues])
         .properties(&[JsonErrors]),
+    command("set_replicas")
+        .about("Changes the number of replicas of one queue, which serves meanwhile")
+        .usage("[--vhost <vhost>] <queue> <count|all|policy>")
+        .args(2, 2)
+        .tools(&[Queues])
+        .banner("Changing the replicas of queue {0} to {1}..."),
+    command("grow_to_count")
+        .about("Gives each matching queue with fewer replicas this many")
+        .usage("<count> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--errors-only]")
+        .args(1, 1)
+        .switches(REPLICA_SWITCHES)
+        .tools(&[Queues])
+        .banner("Growing queues to {0} replicas..."),
+    command("apply_replica_policies")
+        .about("Moves the matching queues whose replicas differ from what they ask for")
+        .usage("[--vhost-pattern <pattern>] [--queue-pattern <pattern>]")
+        .switches(&[text("vhost-pattern"), text("queue-pattern")])
+        .tools(&[Queues])
+        .banner("Giving queues the replicas that they ask for..."),
     command("grow")
         .about("Gives the node a replica of the groups of matching queues")
         .usage("<node> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]")

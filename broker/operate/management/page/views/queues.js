@@ -207,7 +207,7 @@ export function queue(vhost, name) {
       ["Policy", q.policy || "none"], ["Effective policy", oneLine(q.effective_policy_definition) || "none"],
       ["Leader", q.leader || q.node || "unknown"],
       ["Replicas", several ? `${online.length} of ${members.length} online` : "1"],
-      ["Requested replicas", String(q.requested_replicas ?? "") || "the default"],
+      ["Requested replicas", (String(q.requested_replicas ?? "") || "the default") + (q.replica_move ? ` (${q.replica_move})` : "")],
       ["On disk", several ? "see the replicas below" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
       ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}${q.messages_dlx ? `; ${count(q.messages_dlx)} stuck: ${q.messages_dlx_cause}` : ""}`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],

@@ -90,7 +90,13 @@ fn put_settings(
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(requested) = queue.requested_replicas() {
+    if let Some(status) = leveret_topology::internal::Moves::of(&broker.topology()).status(queue.id)
+    {
+        set(out, "replica_move", status);
+    }
+    if let Some(requested) =
+        leveret_topology::internal::requested_replicas(&broker.topology(), queue)
+    {
         set(out, "requested_replicas", requested.to_json());
     }
     set(out, "members", place.members.clone());

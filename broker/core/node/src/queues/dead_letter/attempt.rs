@@ -256,6 +256,19 @@ impl Attempt {
 
     /// Removes the queues of unavailable groups from `route`.
     fn postpone_unavailable(&mut self, groups: &Queues, route: &mut Vec<Arc<QueueInfo>>) {
+        if let Some(cluster) = groups.cluster() {
+            // Older letters for a moved queue may wait at its earlier group.
+            for at in 0..self.ahead.len() {
+                let obstacle @ Obstacle::Unavailable(group) = self.ahead[at] else {
+                    continue;
+                };
+                for queue in route.extract_if(.., |queue| {
+                    cluster.groups.forwarding.has_left(queue.id.0, group)
+                }) {
+                    self.postpone(obstacle, &[queue.id.0]);
+                }
+            }
+        }
         for group in groups_of(route) {
             let obstacle = Obstacle::Unavailable(group);
             let in_flight = &groups.dead_letters.in_flight;

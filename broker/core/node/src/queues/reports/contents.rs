@@ -110,7 +110,11 @@ impl QueueReports {
         let groups = cluster.iter().flat_map(|parts| parts.groups.all_groups());
         for mirrored in groups.filter(|mirrored| mirrored.raft.get().is_some()) {
             mirrored.group.inspect_replica(|replica| {
-                lengths.extend(replica.queues().map(|(id, queue)| (id, queue.messages())));
+                for (id, queue) in replica.queues() {
+                    // A moving queue is in two groups.
+                    let length: &mut u64 = lengths.entry(id).or_default();
+                    *length = queue.messages().max(*length);
+                }
             });
         }
         lengths

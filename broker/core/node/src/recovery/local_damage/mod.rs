@@ -100,6 +100,9 @@ impl Damage {
     /// Records that the only replica of a placed group is missing from this node's disk. Blocks.
     pub(crate) fn note_lost_group(&self, group: u32) -> std::io::Result<()> {
         let queues = self.base.topology().queues_in(group);
+        if queues == 0 {
+            return Ok(());
+        }
         tracing::error!(
             group,
             queues,

@@ -15,6 +15,7 @@ mod mirrored;
 mod placed;
 pub(crate) mod raft_slot;
 mod rounds;
+mod switches;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,7 +32,7 @@ use leveret_cluster::{
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::internal::{LeaderHost, SessionTransport, Submit};
+use leveret_replication::internal::{Forwarding, LeaderHost, SessionTransport, Submit};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::Session;
 use leveret_topology::internal::Command;
@@ -67,6 +68,11 @@ pub struct Groups {
     pub(crate) lease_expired: tokio::sync::Notify,
     /// Notifies all waiters when a queue group discards its leader state.
     pub(crate) stepped_down: tokio::sync::Notify,
+    /// Notifies all waiters when a move opens or closes.
+    pub(crate) moves_changed: tokio::sync::Notify,
+    pub(crate) forwarding: Arc<Forwarding>,
+    /// The number of each group's switches that its session has followed.
+    switches: parking_lot::Mutex<std::collections::BTreeMap<GroupId, u32>>,
     /// Empty until the metadata group runs. It starts after the parts that its state machine calls.
     metadata: OnceLock<Arc<NodeGroup>>,
     proposals: Arc<Proposals>,
@@ -102,6 +108,9 @@ impl Groups {
             rounds: Default::default(),
             lease_expired: Default::default(),
             stepped_down: Default::default(),
+            moves_changed: Default::default(),
+            forwarding: transport.forwarding(),
+            switches: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(session, transport)),
             generations,

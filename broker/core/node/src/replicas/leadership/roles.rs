@@ -12,6 +12,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::ticks::next_tick;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_replication::internal::{is_fenced, required_metadata};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
 
@@ -152,6 +153,7 @@ impl Roles {
         loop {
             let role = raft.role();
             let stepped_down = self.groups.stepped_down.notified();
+            let moves_changed = self.groups.moves_changed.notified();
             // A leader without an era polls until it may start one. Other members need no timer.
             let mut next_check = match role {
                 Role::Leading { term, .. }
@@ -202,10 +204,11 @@ impl Roles {
                 tokio::time::sleep_until(next_check.unwrap_or_else(next_tick)).await;
             };
             let is_running = tokio::select! {
-                biased;
-                is_running = changed(&mut roles) => is_running,
-                () = due => true,
-            };
+                            biased;
+                            is_running = changed(&mut roles) => is_running,
+                            () = moves_changed => true,
+            () = due => true,
+                        };
             if !is_running {
                 return tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -241,6 +244,10 @@ impl Roles {
     fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
         let id = mirrored.group.id();
         let leader = self.base.topology.with_group_metadata(id, |known| {
+            if known.index < required_metadata(&mirrored.group) || is_fenced(&mirrored.group) {
+                leveret_host::reached("a leader waits for the outcome of a move");
+                return None;
+            }
             let beginning = LeaderInit {
                 term,
                 queues: known.queues,
@@ -251,10 +258,13 @@ impl Roles {
                 end: Location(self.base.store().journal().end().to_u64()),
                 now_ms: self.base.now_ms(),
             };
-            mirrored
-                .group
-                .become_leader(beginning, || self.detector.reachable_nodes())
+            Some(
+                mirrored
+                    .group
+                    .become_leader(beginning, || self.detector.reachable_nodes()),
+            )
         });
+        let Some(leader) = leader else { return };
         tracing::debug!(group = id, term, era = leader.era, "leading");
         self.announce(id, leader);
     }

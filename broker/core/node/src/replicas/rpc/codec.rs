@@ -23,6 +23,7 @@ const CHECK: u8 = 6;
 const VIEW: u8 = 7;
 const LEASE: u8 = 8;
 const BALANCE: u8 = 9;
+const MOVE: u8 = 20;
 const CLOCK: u8 = 10;
 const DELIVER: u8 = 11;
 const IN_USE: u8 = 12;
@@ -112,6 +113,7 @@ impl<'a> PeerRequest<'a> {
             }
             Self::ForcedStandalone => empty(STANDALONE),
             Self::BalanceLeaders => empty(BALANCE),
+            Self::Move(body) => EncodedRequest::new(MOVE, *body),
             Self::CheckMirrors(check) => EncodedRequest::new(CHECK, json(check)),
             Self::Survey => EncodedRequest::new(CHECK, SURVEY),
             Self::Queues(query) => query.encode(),
@@ -147,6 +149,7 @@ impl<'a> PeerRequest<'a> {
             }
             STANDALONE => Self::ForcedStandalone,
             BALANCE => Self::BalanceLeaders,
+            MOVE => Self::Move(body),
             CHECK if body == SURVEY => Self::Survey,
             CHECK => Self::CheckMirrors(serde_json::from_slice(body).ok()?),
             VIEW => Self::Queues(QueueQuery::decode_view(body)?),

@@ -38,6 +38,8 @@ pub(crate) enum PeerRequest<'a> {
     ForcedStandalone,
     /// Asks the node to transfer one leadership if it has too many.
     BalanceLeaders,
+    /// A request of a move's driver, which `membership/moves/requests.rs` encodes.
+    Move(&'a [u8]),
     /// Asks for the digests of the node's replicas. Returns them in JSON.
     CheckMirrors(CheckRequest),
     /// Asks how far the node's replicas have applied their logs. Returns JSON.

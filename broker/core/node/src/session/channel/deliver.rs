@@ -31,7 +31,7 @@ impl SessionChannel {
         };
         let Subscription { queue, slot } = &consumer.subscription;
         if !consumer.is_stream {
-            if client.withholds(queue.group, delivery) {
+            if client.withholds(queue, delivery) {
                 return;
             }
             // A session that loses a message marks the unsent deliveries of its connection.

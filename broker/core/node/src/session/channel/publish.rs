@@ -580,6 +580,7 @@ impl ClientSession {
             return Ok(cached(route, Some(checks)));
         }
         let attributes = Attributes::new(properties);
+        let moves = self.parts.queues.moves_version();
         let (route, checks, cacheable) = self.authorized(|client| {
             let (exchange, key) = (publish.exchange, publish.routing_key);
             crate::session::routing::route(
@@ -591,6 +592,7 @@ impl ClientSession {
                 &attributes,
             )
         })?;
+        self.submit_if_moved(moves);
         if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {

@@ -52,7 +52,7 @@ pub enum BackupError {
     GroupInMinority(GroupId, String),
     #[error("no node of group {0} is reachable")]
     Unreachable(GroupId),
-    #[error("the replica of group {0} has moved to another node")]
+    #[error("the replica of group {0} has moved to another node, or one of its queues has moved")]
     Moved(GroupId),
     #[error("another backup is still capturing the same queues")]
     Busy,

@@ -16,6 +16,7 @@ use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::SegmentPin;
 use leveret_replication::leader::ReplicatedGroup;
+use leveret_topology::internal::Moves;
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;
 
@@ -32,6 +33,8 @@ pub(super) struct Capturing(Arc<Mutex<BTreeSet<GroupId>>>);
 /// The exclusive right to capture some replicas. Dropping it ends their captures.
 struct Claim {
     groups: Vec<Arc<ReplicatedGroup>>,
+    /// Each group and its number of switches when the capture began.
+    switches: Vec<(GroupId, u32)>,
     capturing: Capturing,
 }
 
@@ -128,7 +131,15 @@ impl Backup {
             is_free
         });
         claimed.map_err(|_| BackupError::Busy)?;
-        let claim = Claim { groups, capturing };
+        let switches = ids
+            .iter()
+            .map(|id| (*id, Moves::of(&self.base.topology()).switches(*id)))
+            .collect();
+        let claim = Claim {
+            groups,
+            switches,
+            capturing,
+        };
         let pin = self.base.bodies.pins().pin_all();
         // A lagging replica would contribute messages that were acknowledged long ago.
         self.catch_up(cluster, &claim)?;
@@ -150,21 +161,37 @@ impl Backup {
         let replicas = claim.groups.iter().map(|group| group.finish_capture());
         let replicas: Option<Vec<Replica>> = replicas.collect();
         let replicas = replicas.ok_or(BackupError::CatchingUp)?;
+        let switches = claim.switches.clone();
         drop(claim);
         self.metadata.await_current_metadata()?;
-        let capture = |id, replica| {
-            let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
+        let capture = |id, replica, group| {
+            let queue = self
+                .base
+                .topology()
+                .queue_by_id(QueueId(id))
+                .filter(|queue| queue.group == group)
+                .cloned()?;
             let is_stream = queue.kind == QueueType::Stream;
             wanted(&queue).then(|| QueueCapture::of_replica(id, replica, is_stream))?
         };
         let mut groups = Vec::new();
-        for replica in &replicas {
-            let queues = replica.queues().filter_map(|(id, _)| capture(id, replica));
+        for (replica, (group, _)) in replicas.iter().zip(&switches) {
+            let queues = replica
+                .queues()
+                .filter_map(|(id, _)| capture(id, replica, *group));
             let mut queues: Vec<QueueCapture> = queues.collect();
             queues.sort_unstable_by_key(QueueCapture::id);
             groups.push(queues);
         }
-        Ok(Capture { groups, pin })
+        // The capture lacks a queue that has changed its group meanwhile.
+        let topology = self.base.topology();
+        match switches
+            .iter()
+            .find(|(group, before)| Moves::of(&topology).switches(*group) != *before)
+        {
+            Some((group, _)) => Err(BackupError::Moved(*group)),
+            None => Ok(Capture { groups, pin }),
+        }
     }
 
     /// Waits until the claimed replicas have applied everything that is committed now.

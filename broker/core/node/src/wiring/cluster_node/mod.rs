@@ -104,6 +104,7 @@ impl ClusterNode {
         leveret_host::spawn(upgrade.follow_versions(groups, peers.clone()));
         leveret_host::spawn(Arc::clone(&parts.degraded).watch_health());
         parts.membership.spawn_tasks(peers);
+        leveret_host::spawn(Arc::clone(&parts.queue_mover).run());
         leveret_host::spawn(Arc::clone(&parts.repair).exchange_statuses(peers.clone()));
         leveret_host::spawn(Arc::clone(&parts.repair).fetch_entries());
     }

@@ -32,6 +32,7 @@ pub(crate) struct Parts {
     pub(crate) repair: Arc<Repair>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) placement: Arc<Placement>,
+    pub(crate) queue_mover: Arc<crate::membership::moves::QueueMover>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) upgrade: Arc<Upgrade>,
     pub(crate) endpoints: Arc<Endpoints>,

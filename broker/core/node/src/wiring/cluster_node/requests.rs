@@ -50,6 +50,10 @@ pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body:
             let leadership = Arc::clone(&parts.leadership);
             blocking(Box::new(move || leadership.handle_balance_request()));
         }
+        PeerRequest::Move(_) => {
+            let (mover, body) = (Arc::clone(&parts.queue_mover), body.clone());
+            blocking(Box::new(move || mover.answer(&body)));
+        }
         PeerRequest::CheckMirrors(request) => {
             let check = Arc::clone(&parts.mirror_check);
             blocking(Box::new(move || check.answer(&request)));

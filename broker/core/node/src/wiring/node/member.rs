@@ -7,6 +7,7 @@ use leveret_replication::message::ReceivedBodies;
 use crate::Node;
 use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;
+use crate::membership::moves::QueueMover;
 use crate::membership::placement::{Placement, Replicas};
 use crate::queues::transport::Endpoints;
 use crate::recovery::peer_repair::{self, Repair};
@@ -77,6 +78,7 @@ impl Node {
         let placement = build!(Placement: base, groups, holders, rpc, detector, leases, repair);
         let membership = build!(Membership: base, metadata, groups, holders, directory, rpc,
             detector, leases, leadership, failover, replicas, placement, repair);
+        let queue_mover = build!(QueueMover: base, groups, rpc);
         let endpoints = Arc::new(Endpoints {
             base: Arc::clone(base),
             groups: Arc::clone(groups),
@@ -109,6 +111,7 @@ impl Node {
             repair,
             replicas,
             placement,
+            queue_mover,
             membership,
             upgrade: Arc::clone(&self.upgrade),
             endpoints,

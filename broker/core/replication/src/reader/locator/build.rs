@@ -52,7 +52,11 @@ fn lists(items: &mut Vec<Item>) -> Vec<&[Item]> {
     items.sort_unstable_by_key(|item| (item.queue, item.record, item.seq, item.op));
     items.dedup_by_key(|item| (item.queue, item.record, item.seq));
     let lists = items.chunk_by(|a, b| a.queue == b.queue);
-    lists.filter(|list| is_worth_listing(list)).collect()
+    // Only a walk tells the records of a moving queue's two groups apart.
+    let is_of_one_group = |list: &[Item]| list.iter().all(|item| item.group == list[0].group);
+    lists
+        .filter(|list| is_worth_listing(list) && is_of_one_group(list))
+        .collect()
 }
 
 /// Adds the messages of a record to `items`, once for each of their queues.
@@ -75,6 +79,7 @@ fn add_items(record: &Record, items: &mut Vec<Item>) -> Result<(), EntryError> {
             let item = Item {
                 queue: 0,
                 seq: 0,
+                group: header.group as u16,
                 record: start,
                 record_end: start + stored_bytes(record.payload.len()) as u32,
                 is_staged: header.kind == RecordKind::Relocated && header.index == STAGED,

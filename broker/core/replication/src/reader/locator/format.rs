@@ -35,6 +35,8 @@ pub(super) struct Item {
     pub record_end: u32,
     /// Its record was received in a snapshot transfer.
     pub is_staged: bool,
+    /// The group of its record. The file does not store it.
+    pub group: u16,
     /// The offset, length and checksum of its op.
     pub op: u32,
     pub len: u32,
@@ -132,6 +134,7 @@ impl Stretch {
                 record,
                 record_end: (record_end <= self.end_offset).then_some(record_end)?,
                 is_staged: step & 1 != 0,
+                group: 0,
                 op,
                 len,
                 checksum,

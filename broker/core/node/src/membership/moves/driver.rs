@@ -1,0 +1,293 @@
+//! Runs one move on the source's leader: start, copy, fence, switch. All of it blocks.
+//!
+//! The driver stores nothing. If it fails at any point, a leader of either group aborts the move.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use leveret_host::Age;
+use leveret_replication::internal::{Outgoing, Step, Submit};
+use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+
+use super::requests::{POLL_INTERVAL, Request};
+use super::{COMMAND_TIMEOUT, QueueMover};
+
+/// The size at which a step is sent.
+const STEP_BYTES: usize = 1 << 20;
+/// A round of at most this size is short enough to be repeated behind the fence.
+const LAST_ROUND_BYTES: usize = 256 << 10;
+/// After this many rounds that reached the queues' ends, the next one will be no shorter.
+const CHASES_MAX: u32 = 8;
+/// How long a step may take while the queues serve. A new target must elect its leader first.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a step may take while they are fenced, and how long dead letters may take to arrive.
+const FENCED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval of progress reports and of checks of the target's free space.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+type Moved<T = ()> = Result<T, MoveObstacle>;
+
+impl QueueMover {
+    /// Returns whether the change was accepted in time.
+    fn commit(&self, change: MoveChange) -> bool {
+        let (sender, outcome) = crossbeam_channel::bounded(1);
+        let on_done = move |result: Result<_, _>| _ = sender.send(result.is_ok());
+        self.groups
+            .proposals()
+            .submit(&Command::ChangeMoves(change), Box::new(on_done));
+        let begun = leveret_host::now();
+        while begun.age() < COMMAND_TIMEOUT && !self.groups.is_stopping() {
+            if let Some(is_accepted) = leveret_host::sync::receive(&outcome, super::POLL_INTERVAL) {
+                return is_accepted;
+            }
+            leveret_host::thread::sleep(POLL_INTERVAL);
+        }
+        false
+    }
+
+    /// Proposes `start`, and runs its move to the end.
+    pub(super) fn drive(&self, start: MoveChange, token: u64) -> Moved {
+        let is_accepted = self.commit(start);
+        let own = Moves::of(&self.base.topology())
+            .open
+            .iter()
+            .find(|open| open.token == token)
+            .cloned();
+        let Some(open) = own else {
+            return is_accepted.then_some(()).ok_or(MoveObstacle::Unavailable);
+        };
+        let (source, target, queues) = (open.source, open.target, open.queues.len());
+        let result = Driver::begin(self, &open).and_then(Driver::run);
+        match &result {
+            Ok(()) => tracing::info!(source, target, queues, "moved queues to another group"),
+            Err(obstacle) => {
+                tracing::info!(source, target, queues, reason = %obstacle, "a move of queues did not finish; it is retried while they need it");
+                self.commit(MoveChange::Abort(open.id, obstacle.clone()));
+            }
+        }
+        result
+    }
+
+    /// Repeats `attempt` until it has a result, while the move is open and this node leads its source.
+    fn poll<T>(
+        &self,
+        open: &OpenMove,
+        timeout: Duration,
+        mut attempt: impl FnMut() -> Option<T>,
+    ) -> Moved<T> {
+        let begun = leveret_host::now();
+        loop {
+            let is_open = Moves::of(&self.base.topology())
+                .open
+                .iter()
+                .any(|other| other.id == open.id);
+            if !is_open || !self.leads(open.source) || self.groups.is_shutting_down() {
+                return Err(MoveObstacle::Interrupted);
+            }
+            match attempt() {
+                Some(result) => return Ok(result),
+                None if begun.age() >= timeout => return Err(MoveObstacle::Unavailable),
+                None => leveret_host::thread::sleep(
+                    (begun.age() / 8).clamp(POLL_INTERVAL, super::POLL_INTERVAL),
+                ),
+            }
+        }
+    }
+
+    fn ask_leader(&self, group: u32, request: &Request, timeout: Duration) -> Option<u64> {
+        self.ask(self.groups.session(group)?.leader()?.node, request, timeout)
+    }
+}
+
+struct Driver<'a> {
+    mover: &'a QueueMover,
+    open: &'a OpenMove,
+    source: Outgoing,
+    /// The step that is being filled.
+    step: Step,
+    is_fenced: bool,
+    /// The queues' messages at the last round, and how many of them that round left.
+    messages: u64,
+    remaining: u64,
+    reported_at: Instant,
+}
+
+impl<'a> Driver<'a> {
+    fn begin(mover: &'a QueueMover, open: &'a OpenMove) -> Moved<Driver<'a>> {
+        let group = &mover
+            .groups
+            .mirrored(open.source)
+            .ok_or(MoveObstacle::Interrupted)?
+            .group;
+        let queues = Vec::from_iter(open.queues.iter().map(|id| id.0));
+        // The log does not name a queue before its first use.
+        let announced = group.change(mover.base.now_ms(), |machine, effects| {
+            queues.iter().for_each(|id| machine.announce(*id, effects));
+        });
+        let ((), announced) = announced.ok_or(MoveObstacle::Interrupted)?;
+        let outcome =
+            || Some(group.has_committed(&announced)).filter(|outcome| *outcome != Some(false));
+        mover
+            .poll(open, STEP_TIMEOUT, outcome)?
+            .ok_or(MoveObstacle::Interrupted)?;
+        let (source, step) = Outgoing::begin(group, open.id, &queues);
+        Ok(Driver {
+            mover,
+            open,
+            source,
+            step,
+            is_fenced: false,
+            messages: 0,
+            remaining: 0,
+            reported_at: leveret_host::now(),
+        })
+    }
+
+    fn run(mut self) -> Moved {
+        let (mover, open) = (self.mover, self.open);
+        self.check_room(self.source.stored_bytes())?;
+        self.catch_up()?;
+        // The next eras would send the dead letters in flight again. They do so if this times out.
+        let drain = |group| {
+            mover.ask_leader(
+                group,
+                &Request::PauseDeadLetters(group, open.id),
+                FENCED_TIMEOUT,
+            )
+        };
+        let _ = mover.poll(open, FENCED_TIMEOUT, || {
+            ([open.source, open.target].map(drain) == [Some(0); 2]).then_some(())
+        });
+        self.catch_up()?;
+
+        self.is_fenced = true;
+        let fence = || {
+            Some(self.source.fence(mover.base.now_ms())).filter(|outcome| *outcome != Some(false))
+        };
+        mover
+            .poll(open, FENCED_TIMEOUT, fence)?
+            .ok_or(MoveObstacle::Interrupted)?;
+        leveret_host::reached("a move fences its source");
+        self.copy_round()?;
+        while self.remaining > 0 {
+            self.copy_round()?;
+        }
+        for entry in self
+            .source
+            .state_entries(&mut self.step)
+            .ok_or(MoveObstacle::Interrupted)?
+        {
+            self.add(entry)?;
+        }
+        self.step.is_last = true;
+        if self.send()? != self.messages {
+            return Err(MoveObstacle::Incomplete);
+        }
+        let cut = self.source.cut().ok_or(MoveObstacle::Interrupted)?;
+        let cut = cut
+            .iter()
+            .map(|(session, batch)| (session.node, session.incarnation, *batch))
+            .collect();
+        let is_switched = mover.commit(MoveChange::Switch { id: open.id, cut });
+        is_switched.then_some(()).ok_or(MoveObstacle::Interrupted)
+    }
+
+    /// Fails if a reachable node of the target cannot store `bytes`.
+    fn check_room(&self, bytes: u64) -> Moved {
+        let holders = self.mover.base.topology().holders_of(self.open.target);
+        let is_full = |node: &u64| {
+            self.mover
+                .ask(*node, &Request::FreeSpace, FENCED_TIMEOUT)
+                .is_some_and(|free| free <= bytes)
+        };
+        match holders.into_iter().find(is_full) {
+            Some(node) => Err(MoveObstacle::NoRoom(self.mover.rpc.name_of(node))),
+            None => Ok(()),
+        }
+    }
+
+    /// Copies until the target lacks little. Its last commit shows that the target is available.
+    fn catch_up(&mut self) -> Moved {
+        let mut chases = 0;
+        while chases < CHASES_MAX {
+            let bytes = self.copy_round()?;
+            self.send()?;
+            if self.remaining == 0 && bytes <= LAST_ROUND_BYTES {
+                break;
+            }
+            chases += u32::from(self.remaining == 0);
+            if self.reported_at.age() >= REPORT_INTERVAL {
+                let percent = 100 * (self.messages - self.remaining) / self.messages.max(1);
+                let progress =
+                    Command::ChangeMoves(MoveChange::Progress(self.open.id, percent as u8));
+                self.mover
+                    .groups
+                    .proposals()
+                    .submit_once(&progress, Box::new(drop));
+                self.check_room(self.source.stored_bytes() / 100 * (100 - percent))?;
+                self.reported_at = leveret_host::now();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the round's size.
+    fn copy_round(&mut self) -> Moved<usize> {
+        let mut round = self.source.round().ok_or(MoveObstacle::Interrupted)?;
+        (self.messages, self.remaining) = (round.messages, round.remaining);
+        let (store, group, mut bytes) = (self.mover.base.bodies(), self.open.source, 0);
+        let unreadable = |error| {
+            store.read_failures().report(group, error);
+            MoveObstacle::Unreadable
+        };
+        while let Some(entry) = round.next_entry(store).map_err(unreadable)? {
+            bytes += entry.len();
+            self.add(entry)?;
+        }
+        Ok(bytes)
+    }
+
+    fn add(&mut self, entry: Bytes) -> Moved {
+        if !self.step.entries.is_empty() && self.step.bytes() + entry.len() > STEP_BYTES {
+            self.send()?;
+        }
+        self.step.entries.push(entry);
+        Ok(())
+    }
+
+    /// Waits until `cluster.catch_up_bytes_per_second` allows `bytes`. The node's moves share it.
+    fn pace(&self, bytes: usize) -> Moved {
+        let rate = self.mover.base.config.cluster.catch_up_bytes_per_second;
+        if rate == 0 || bytes == 0 || self.is_fenced {
+            return Ok(());
+        }
+        let mut next_step = self.mover.next_step.lock();
+        let due = leveret_host::now().max(*next_step);
+        *next_step = due + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        drop(next_step);
+        self.mover.poll(self.open, Duration::MAX, || {
+            (leveret_host::now() >= due).then_some(())
+        })
+    }
+
+    /// Commits the step in the target. Returns the number of messages in the copy.
+    fn send(&mut self) -> Moved<u64> {
+        self.pace(self.step.bytes())?;
+        let (mover, target) = (self.mover, self.open.target);
+        let next = Step {
+            id: self.open.id,
+            number: self.step.number + 1,
+            ..Step::default()
+        };
+        let request = Request::Commit(target, std::mem::replace(&mut self.step, next));
+        match self.is_fenced {
+            // Clients wait now, so the driver does not wait for another leader.
+            true => mover
+                .ask_leader(target, &request, FENCED_TIMEOUT)
+                .ok_or(MoveObstacle::Unavailable),
+            false => mover.poll(self.open, STEP_TIMEOUT, || {
+                mover.ask_leader(target, &request, STEP_TIMEOUT)
+            }),
+        }
+    }
+}

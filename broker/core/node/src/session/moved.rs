@@ -1,0 +1,84 @@
+//! Lets a connection follow the queues that move to other groups.
+//!
+//! Its consumers keep the group that they attached in. That group's session would forward their
+//! acks, but they would then depend on the group, so the connection sends them to the present one.
+
+use leveret_queue::QueueId;
+use leveret_topology::QueueInfo;
+
+use super::ClientSession;
+use crate::GroupId;
+
+/// What one connection knows of moves.
+#[derive(Debug, Default)]
+pub(super) struct Moved {
+    /// The version of the moves before the latest route was computed.
+    routed: u64,
+    /// Their version when the current run of deliveries began.
+    delivering: u64,
+    /// The groups whose leases the deliveries need. They stay the same while any delivery waits, so
+    /// that no later one passes it.
+    groups: rustc_hash::FxHashMap<QueueId, GroupId>,
+}
+
+impl ClientSession {
+    /// Submits the batch's messages if the route that was just computed may lead to their queues
+    /// through another group. `version` is that of the moves before the routing.
+    pub(super) fn submit_if_moved(&mut self, version: u64) {
+        if std::mem::replace(&mut self.moved.routed, version) == self.parts.queues.moves_version() {
+            return;
+        }
+        self.finish_spread();
+        for group in self.batch.touched.clone() {
+            if self.batch.part(group).entry.is_some() {
+                self.submit_full_entry(group);
+            }
+        }
+    }
+
+    /// Puts the batch's settles into the parts of their queues' present groups.
+    #[inline]
+    pub(super) fn regroup_settles(&mut self) {
+        let queues = &self.parts.queues;
+        if queues.moves_version() == 0 {
+            return;
+        }
+        for at in 0..self.batch.touched.len() {
+            let known = self.batch.touched[at];
+            let settles = &mut self.batch.part(known).settles;
+            for settle in Vec::from_iter(
+                settles.extract_if(.., |settle| queues.group_of(settle.queue, known) != known),
+            ) {
+                self.batch
+                    .group(queues.group_of(settle.queue, known))
+                    .settles
+                    .push(settle);
+            }
+        }
+    }
+
+    /// Looks the groups up again before a run of deliveries, if queues have moved.
+    #[inline]
+    pub(super) fn follow_moved_deliveries(&mut self) {
+        /// Bounds the entries of queues that the connection has ceased to use.
+        const GROUPS_MAX: usize = 4096;
+        let version = self.parts.queues.moves_version();
+        if version != self.moved.delivering
+            || self.moved.groups.len() > GROUPS_MAX && self.withheld.is_empty()
+        {
+            self.moved.delivering = version;
+            self.moved.groups.clear();
+            self.recall_withheld();
+        }
+    }
+
+    /// The group whose lease a delivery from `queue` needs.
+    #[inline]
+    pub(super) fn delivering_group(&mut self, queue: &QueueInfo) -> GroupId {
+        let present = || self.parts.queues.group_of(queue.id.0, queue.group);
+        match self.moved.delivering {
+            0 => queue.group,
+            _ => *self.moved.groups.entry(queue.id.0).or_insert_with(present),
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! A batch whose queues have moved. Its parts commit in several groups, and its submitter waits for
+//! one number of the *home* session.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use leveret_cluster::{GroupId, Notify};
+use leveret_queue::entry::EntryReader;
+use leveret_queue::internal::select_queues;
+use leveret_queue::{EntryBuf, QueueId, SettleRange};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::Forwarding;
+use crate::protocol::{BatchContent, Settlement};
+use crate::session::state::{Batch, SessionState};
+use crate::session::{Origin, Refused, Session};
+
+/// Holds [`Session::committed`] below the first split batch that has an uncommitted part.
+#[derive(Default)]
+pub(in crate::session) struct Watermark {
+    /// The last batch that the session's own leader has reported.
+    reported: u64,
+    unfinished: BTreeSet<u64>,
+    /// The submitters of reported batches above the watermark.
+    waiting: Vec<Arc<dyn Notify>>,
+}
+
+impl Watermark {
+    /// Records a report for which `woken` are notified, and returns the watermark.
+    #[inline]
+    pub fn advance(&mut self, reported: u64, woken: &[Arc<dyn Notify>]) -> u64 {
+        self.reported = self.reported.max(reported);
+        match self.unfinished.first() {
+            Some(first) if *first <= self.reported => {
+                for submitter in woken {
+                    if !self
+                        .waiting
+                        .iter()
+                        .rev()
+                        .take(64)
+                        .any(|known| Arc::ptr_eq(known, submitter))
+                    {
+                        self.waiting.push(Arc::clone(submitter));
+                    }
+                }
+                first - 1
+            }
+            _ => self.reported,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Progress {
+    uncommitted: usize,
+    refused: BTreeSet<u32>,
+    /// A transaction's settles. They follow its publishes, unless one of those is refused.
+    pub deferred: Vec<SettleRange>,
+    /// The same for consumers that have ended.
+    pub released: Vec<Settlement>,
+}
+
+/// The outcome of a split batch.
+pub(in crate::session) struct Split {
+    forwarding: Arc<Forwarding>,
+    home: GroupId,
+    number: u64,
+    refused: Option<Refused>,
+    pub(super) progress: Mutex<Progress>,
+}
+
+/// The queues that a session's entry names.
+pub(super) fn queues_of(entry: &Bytes) -> Vec<QueueId> {
+    let entry = EntryBuf::shared(entry.clone());
+    EntryReader::new(&entry).map_or(Vec::new(), |reader| {
+        reader.queues().map(|(id, _)| id).collect()
+    })
+}
+
+impl Split {
+    /// Splits the batch `number` of `home`, which becomes the first part.
+    pub(super) fn new(
+        home: &Session,
+        watermark: &mut Watermark,
+        number: u64,
+        refused: Option<Refused>,
+    ) -> Arc<Split> {
+        leveret_host::reached("a batch follows its queue to another group");
+        watermark.unfinished.insert(number);
+        Arc::new(Split {
+            forwarding: Arc::clone(&home.forwarding),
+            home: home.group,
+            number,
+            refused,
+            progress: Mutex::new(Progress {
+                uncommitted: 1,
+                ..Progress::default()
+            }),
+        })
+    }
+
+    /// Counts a further part, for which [`Split::commit_part`] must be called.
+    pub fn add_part(self: &Arc<Self>) -> Arc<Split> {
+        self.progress.lock().uncommitted += 1;
+        Arc::clone(self)
+    }
+
+    /// The submitter's cell for refusals.
+    pub fn refused(&self) -> Option<&Refused> {
+        self.refused.as_ref()
+    }
+
+    /// Records the outcome of a part. The caller holds no session's lock.
+    pub fn commit_part(self: &Arc<Self>, refused: Vec<u32>) {
+        let mut progress = self.progress.lock();
+        progress.refused.extend(refused);
+        progress.uncommitted -= 1;
+        if progress.uncommitted > 0 {
+            return;
+        }
+        let Progress {
+            refused,
+            deferred,
+            released,
+            ..
+        } = std::mem::take(&mut *progress);
+        drop(progress);
+        let Some(home) = self.forwarding.session(self.home) else {
+            return;
+        };
+        if refused.is_empty() && !(deferred.is_empty() && released.is_empty()) {
+            let submitting = self.add_part();
+            self.distribute(self.home, None, &deferred, Origin::Node);
+            for settle in released {
+                home.submit_released(settle, self);
+            }
+            return submitting.commit_part(Vec::new());
+        }
+        if let Some(cell) = &self.refused {
+            *cell.lock() = refused.into_iter().collect();
+        }
+        let mut inner = home.inner.lock();
+        inner.watermark.unfinished.remove(&self.number);
+        let waiting = std::mem::take(&mut inner.watermark.waiting);
+        home.committed
+            .fetch_max(inner.watermark.advance(0, &waiting), Ordering::AcqRel);
+        drop(inner);
+        waiting.iter().for_each(|submitter| submitter.notify());
+    }
+
+    /// Submits one part to each group that has one of the queues, which were all in `known`.
+    fn distribute(
+        self: &Arc<Self>,
+        known: GroupId,
+        entry: Option<Bytes>,
+        mut settles: &[SettleRange],
+        origin: Origin,
+    ) {
+        let queues = entry
+            .iter()
+            .flat_map(queues_of)
+            .chain(settles.iter().map(|settle| settle.queue));
+        // Each queue is looked up once, because it may move again meanwhile.
+        let located = BTreeMap::from_iter(
+            queues.map(|queue| (queue, self.forwarding.group_of(queue, known))),
+        );
+        let groups = BTreeSet::from_iter(located.values());
+        if origin == Origin::Transaction && entry.is_some() && groups.len() > 1 {
+            self.progress
+                .lock()
+                .deferred
+                .extend_from_slice(std::mem::take(&mut settles));
+        }
+        for group in groups {
+            let is_here = |queue| located.get(&queue) == Some(group);
+            let entry = entry
+                .as_ref()
+                .and_then(|entry| select_queues(entry, is_here));
+            let settles = Vec::from_iter(
+                settles
+                    .iter()
+                    .filter(|settle| is_here(settle.queue))
+                    .copied(),
+            );
+            match self.forwarding.session(*group) {
+                Some(session) => {
+                    _ = session.submit_finished(entry, &settles, (None, None), origin, Some(self))
+                }
+                // The part never commits, so nothing is confirmed.
+                None => _ = self.add_part(),
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Whether a submission names a queue that has left this session's group.
+    pub(in crate::session) fn names_departed(
+        &self,
+        entry: Option<&Bytes>,
+        settles: &[SettleRange],
+    ) -> bool {
+        let mut queues = entry
+            .into_iter()
+            .flat_map(queues_of)
+            .chain(settles.iter().map(|settle| settle.queue));
+        queues.any(|queue| self.forwarding.group_of(queue, self.group) != self.group)
+    }
+
+    /// Submits to the present groups of the queues, and returns the number to wait for. `split` is
+    /// set if the submission is a part already.
+    #[cold]
+    pub(in crate::session) fn forward<'a>(
+        &'a self,
+        mut inner: MutexGuard<'a, SessionState>,
+        (entry, settles): (Option<Bytes>, &[SettleRange]),
+        (notify, refused): (Option<Arc<dyn Notify>>, Option<&Refused>),
+        origin: Origin,
+        split: Option<&Arc<Split>>,
+    ) -> u64 {
+        let submitting = match split {
+            Some(split) => split.add_part(),
+            None => {
+                let placeholder = Batch {
+                    notify,
+                    ..Batch::unobserved(Vec::new(), BatchContent::Empty)
+                };
+                let number = inner.submit(placeholder, false);
+                Split::new(self, &mut inner.watermark, number, refused.cloned())
+            }
+        };
+        self.pump(inner);
+        submitting.distribute(self.group, entry, settles, origin);
+        submitting.commit_part(Vec::new());
+        submitting.number
+    }
+
+    fn submit_released(&self, settle: Settlement, split: &Arc<Split>) {
+        let mut inner = self.inner.lock();
+        if let Some(next) = self.successor(&inner, settle.queue) {
+            drop(inner);
+            return next.submit_released(settle, split);
+        }
+        let split = Some(split.add_part());
+        inner.submit(
+            Batch {
+                split,
+                ..Batch::unobserved(vec![settle], BatchContent::Empty)
+            },
+            false,
+        );
+        self.pump(inner);
+    }
+}

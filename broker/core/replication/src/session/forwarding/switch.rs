@@ -1,0 +1,277 @@
+//! Hands the consumers, requests and uncommitted batches of moved queues to their new sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_cluster::GroupId;
+use leveret_queue::internal::select_queues;
+use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange};
+
+use super::Forwarding;
+use super::split::{Split, queues_of};
+use crate::leader::uses_queue;
+use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
+use crate::session::Session;
+use crate::session::consumer::{Consumer, Unacked};
+use crate::session::state::{Batch, PendingRequest, SessionState};
+
+/// A queue that has changed its group.
+#[derive(Clone, Copy, Debug)]
+pub struct MovedQueue {
+    /// The queue's id.
+    pub queue: QueueId,
+    /// Its group until now.
+    pub source: GroupId,
+    /// Its group from now on.
+    pub target: GroupId,
+}
+
+/// The session of a group that has taken part in a switch.
+#[derive(Debug)]
+pub struct SwitchedSession {
+    /// The session.
+    pub session: Arc<Session>,
+    /// The group's number of switches.
+    pub switches: u32,
+    /// The session's last batch that the group applied before queues left it.
+    pub cut: u64,
+}
+
+impl SwitchedSession {
+    /// Reattaches if the group's next leader has announced itself before [`Forwarding::switch`].
+    pub fn resume(&self) {
+        let mut inner = self.session.inner.lock();
+        match inner.announced.take() {
+            Some(leader) => self.session.reattach(inner, Some(leader)),
+            None => self.session.pump(inner),
+        }
+    }
+}
+
+/// What one session hands to another.
+#[derive(Default)]
+struct Handed {
+    consumers: Vec<Consumer>,
+    batches: Vec<Batch>,
+    requests: Vec<PendingRequest>,
+}
+
+impl Forwarding {
+    /// Moves queues between `sessions` in one step, before any client can see their new groups. It
+    /// sends nothing: [`SwitchedSession::resume`] must follow. Calls must not overlap.
+    pub fn switch(&self, sessions: &[SwitchedSession], moved: &[MovedQueue]) {
+        let mut locked = BTreeMap::new();
+        for SwitchedSession {
+            session, switches, ..
+        } in sessions
+        {
+            let mut inner = session.inner.lock();
+            (inner.switches, inner.leader) = (*switches, None);
+            inner.has_departures |= moved.iter().any(|queue| queue.source == session.group);
+            inner.send_queue.clear();
+            inner.revoke_grants();
+            session.suspend_lease(&mut inner);
+            locked.insert(session.group, (session, inner));
+        }
+        if moved.is_empty() {
+            return;
+        }
+        let mut table = self.table.write();
+        table
+            .queues
+            .extend(moved.iter().map(|moved| (moved.queue, moved.target)));
+        table
+            .sources
+            .extend(moved.iter().map(|moved| (moved.queue, moved.source)));
+        table.sessions.extend(
+            locked
+                .iter()
+                .map(|(group, (session, _))| (*group, Arc::downgrade(session))),
+        );
+        drop(table);
+        self.version.fetch_add(1, Ordering::AcqRel);
+        for SwitchedSession {
+            session: source,
+            cut,
+            ..
+        } in sessions
+        {
+            let Some((_, inner)) = locked.get_mut(&source.group) else {
+                continue;
+            };
+            for (group, handed) in source.give_up(inner, *cut) {
+                let (target, inner) = locked
+                    .get_mut(&group)
+                    .expect("a switch counts in both of its groups");
+                if !handed.consumers.is_empty() {
+                    target.inherit_lease(inner, source);
+                }
+                target.take_over(inner, handed);
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Removes all that belongs to queues in other groups.
+    fn give_up(&self, inner: &mut SessionState, cut: u64) -> BTreeMap<GroupId, Handed> {
+        let mut handed = BTreeMap::<GroupId, Handed>::new();
+        let departed = |queue| {
+            Some(self.forwarding.group_of(queue, self.group)).filter(|group| *group != self.group)
+        };
+        let mut uncommitted = std::mem::take(&mut inner.uncommitted);
+        // The copy includes the earlier batches. The source's next leader reports them.
+        for batch in uncommitted.iter_mut().filter(|batch| batch.number > cut) {
+            self.split_batch(inner, batch, &mut handed);
+        }
+        inner.uncommitted = uncommitted;
+        for (id, pending) in std::mem::take(&mut inner.requests) {
+            let queue = match pending.msg {
+                ToLeader::Cancel { key, .. } => inner.consumer(key).map(|consumer| consumer.queue),
+                _ => uses_queue(&pending.msg),
+            };
+            match queue.and_then(departed) {
+                Some(group) => handed.entry(group).or_default().requests.push(pending),
+                None => _ = inner.requests.insert(id, pending),
+            }
+        }
+        let consumers = inner.consumers.iter().flatten();
+        for (key, group) in Vec::from_iter(
+            consumers.filter_map(|consumer| Some((consumer.key, departed(consumer.queue)?))),
+        ) {
+            handed
+                .entry(group)
+                .or_default()
+                .consumers
+                .extend(inner.take_consumer(key));
+        }
+        // A connection that waits for this session's lease may need another one now.
+        inner.verification.wake_all();
+        handed
+    }
+
+    /// Leaves in `batch` only the part for this session's group.
+    fn split_batch(
+        &self,
+        inner: &mut SessionState,
+        batch: &mut Batch,
+        handed: &mut BTreeMap<GroupId, Handed>,
+    ) {
+        let group_of = |queue| self.forwarding.group_of(queue, self.group);
+        let mut queues = match &batch.content {
+            BatchContent::Empty => Vec::new(),
+            BatchContent::Publishes(entry) => queues_of(entry),
+            BatchContent::Annotations(added) => vec![added.queue],
+        };
+        queues.extend(batch.settles.iter().map(|settle| settle.queue));
+        let groups = BTreeSet::from_iter(queues.into_iter().map(group_of));
+        if groups.iter().all(|group| *group == self.group) {
+            return;
+        }
+        let new = || {
+            Split::new(
+                self,
+                &mut inner.watermark,
+                batch.number,
+                batch.refused.take(),
+            )
+        };
+        let split = Arc::clone(batch.split.get_or_insert_with(new));
+        let content = std::mem::replace(&mut batch.content, BatchContent::Empty);
+        let mut mode = std::mem::replace(&mut batch.mode, SettleMode::Prompt);
+        let mut settles = std::mem::take(&mut batch.settles);
+        if mode == SettleMode::UnlessRefused && groups.len() > 1 {
+            mode = SettleMode::Prompt;
+            settles
+                .drain(..)
+                .for_each(|settle| defer(inner, settle, &split));
+        }
+        for group in groups {
+            let is_here = |queue| group_of(queue) == group;
+            let content = match &content {
+                BatchContent::Publishes(entry) => select_queues(entry, is_here)
+                    .map_or(BatchContent::Empty, BatchContent::Publishes),
+                BatchContent::Annotations(added) if is_here(added.queue) => content.clone(),
+                BatchContent::Annotations(_) | BatchContent::Empty => BatchContent::Empty,
+            };
+            let settles = settles
+                .extract_if(.., |settle| is_here(settle.queue))
+                .collect();
+            if group == self.group {
+                (batch.content, batch.settles) = (content, settles);
+                continue;
+            }
+            handed.entry(group).or_default().batches.push(Batch {
+                mode,
+                is_marked: batch.is_marked,
+                is_awaited: batch.is_awaited,
+                split: Some(split.add_part()),
+                ..Batch::unobserved(settles, content)
+            });
+        }
+    }
+
+    /// Adds what another session has given up. The next reattach sends it.
+    fn take_over(&self, inner: &mut SessionState, handed: Handed) {
+        for mut consumer in handed.consumers {
+            leveret_host::reached("a consumer follows its queue to another group");
+            if consumer.registration.is_none() {
+                consumer.registration = self.forwarding.register(consumer.key, consumer.queue);
+            }
+            consumer.pool = consumer.pool.map(|_| inner.pools.join(&consumer.spec.link));
+            consumer.delayed_in = 0;
+            let index = inner.free_cell();
+            inner.adopted.insert(consumer.key, index);
+            inner.consumers[index] = Some(consumer);
+        }
+        for batch in handed.batches {
+            inner.submit(batch, false);
+        }
+        for mut pending in handed.requests {
+            if let ToLeader::Attach { attach, .. } = &mut pending.msg
+                && let Some(consumer) = inner.consumer(attach.key)
+            {
+                *attach = consumer.attach(attach.key);
+            }
+            inner.last_request += 1;
+            inner.requests.insert(inner.last_request, pending);
+        }
+    }
+}
+
+/// Postpones a transaction's settle. Its consumer holds the messages again, so that it claims them.
+fn defer(inner: &mut SessionState, settle: Settlement, split: &Split) {
+    let mut progress = split.progress.lock();
+    let Some(consumer) = settle.consumer.and_then(|key| inner.consumer(key)) else {
+        return progress.released.push(settle);
+    };
+    let Settlement {
+        queue, how, ranges, ..
+    } = settle;
+    for range in ranges {
+        let first = range.cause.join(consumer.held.given() + 1, how);
+        for seq in (range.first..).take(range.count as usize) {
+            // The reattach assigns the delivery number.
+            consumer.held.add(Unacked {
+                number: Some(NonZeroU64::MIN),
+                seq,
+            });
+        }
+        if let Some(limiter) = consumer
+            .spec
+            .limiter
+            .as_ref()
+            .filter(|limiter| !limiter.is_credit())
+        {
+            limiter.occupy(range.count);
+        }
+        let (slot, count) = (ConsumerSlot::from_key(consumer.key), range.count);
+        progress.deferred.push(SettleRange {
+            queue,
+            how,
+            range: UnackedRange { slot, first, count },
+        });
+    }
+}

@@ -1,0 +1,54 @@
+//! Changes to an entry whose queues move to another group.
+
+use super::EntryBuilder;
+use crate::QueueId;
+use crate::entry::{
+    COPIES, DUPLICATE, HEADER, KIND_ENQUEUE, MESSAGE_HEADER, OP_HEADER, u16_at, u32_at,
+};
+
+impl EntryBuilder {
+    pub(crate) fn mark_as_copies(&mut self) {
+        self.buf[1] |= COPIES;
+    }
+
+    /// Removes all other queues from an entry that was just reopened. Their slots in the messages
+    /// become those of duplicates, which are confirmed and not stored.
+    pub(crate) fn retain_queues(&mut self, keeps: impl Fn(QueueId) -> bool) {
+        let (mut numbers, mut kept) = (Vec::new(), 0);
+        self.slots.retain(|slot| {
+            let stays = keeps(slot.queue);
+            numbers.push(stays.then_some(kept));
+            kept += u16::from(stays);
+            stays
+        });
+        let renumber = |slot: u16| *numbers.get(usize::from(slot))?;
+        self.keys
+            .retain_mut(|key| renumber(key.slot).map(|slot| key.slot = slot).is_some());
+        let (mut at, mut end) = (HEADER, HEADER);
+        while let (Some(slots), Some(length)) =
+            (u16_at(&self.buf, at + 2), u32_at(&self.buf, at + 4))
+        {
+            let is_message = self.buf[at] == KIND_ENQUEUE;
+            let first = at
+                + if is_message {
+                    MESSAGE_HEADER
+                } else {
+                    OP_HEADER
+                };
+            let mut stays = is_message;
+            for place in (first..).step_by(2).take(slots.into()) {
+                let slot = u16_at(&self.buf, place).and_then(renumber);
+                stays |= slot.is_some();
+                self.buf[place..place + 2]
+                    .copy_from_slice(&slot.unwrap_or(DUPLICATE).to_le_bytes());
+            }
+            if stays {
+                self.buf.copy_within(at..at + length as usize, end);
+                end += length as usize;
+            }
+            self.ops -= u32::from(!stays);
+            at += length as usize;
+        }
+        self.buf.truncate(end);
+    }
+}

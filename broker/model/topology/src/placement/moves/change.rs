@@ -1,0 +1,251 @@
+//! The commands that request, start, switch and abort moves.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, OpenMove, ReplicaChoice, destination,
+    is_misplaced,
+};
+use crate::model::{QueueId, QueueInfo};
+use crate::outcome::Outcome;
+use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT};
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// A change of the [`Moves`](super::Moves). It needs cluster version 8.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveChange {
+    /// Chooses the replicas of these queues.
+    Choose(Vec<QueueId>, ReplicaChoice),
+    /// Sends each queue to another group of its class.
+    Assign(Vec<(QueueId, u32)>),
+    /// Gives the class of this placed group a further group, unless it has all that it may have.
+    Widen(u32),
+    /// Opens a move for those of `queues` that have the same destination as the first.
+    Start {
+        /// The group of the queues.
+        source: u32,
+        /// The target if the queues are to be on every node.
+        base: u32,
+        /// See [`OpenMove::token`].
+        token: u64,
+        /// The queues.
+        queues: Vec<QueueId>,
+    },
+    /// Records [`OpenMove::percent`] for the move with this id.
+    Progress(u64, u8),
+    /// Closes a move, and gives its queues to the target. Both groups must have committed its fence.
+    Switch {
+        /// The move's id.
+        id: u64,
+        /// The node, the boot number and the last applied batch of each session of the source.
+        cut: Vec<(u64, u64, u64)>,
+    },
+    /// Closes the move with this id, and leaves its queues in the source.
+    Abort(u64, MoveObstacle),
+}
+
+fn is_durable(group: u32) -> bool {
+    group < PLACED_DURABLE.end
+}
+
+/// Whether a queue's destination has a group that is in no move, or can get one. `base` is as in
+/// [`MoveChange::Start`].
+pub fn can_start_move(topology: &Topology, queue: &QueueInfo, base: u32) -> bool {
+    let is_free = |group| topology.table.moves.of_group(group).is_none();
+    is_free(queue.group)
+        && match destination(topology, queue) {
+            Destination::Group(group) => is_free(group),
+            Destination::Everywhere => is_free(base),
+            Destination::Class(class) => {
+                let groups = || topology.groups_of(&class, is_durable(queue.group));
+                groups().count() < topology.groups_wanted(&class)
+                    || groups().any(|(id, _)| is_free(id))
+            }
+        }
+}
+
+impl Topology {
+    pub(crate) fn apply_move_change(
+        &mut self,
+        index: u64,
+        change: &MoveChange,
+    ) -> Result<Outcome, Refusal> {
+        if !self.has_moves() {
+            return Err(Refusal::precondition(
+                "moving queues needs a cluster whose upgrade is finalized",
+            ));
+        }
+        let mut outcome = Outcome {
+            changed: true,
+            ..Outcome::default()
+        };
+        let closed = || Refusal::precondition("the move has ended");
+        match change {
+            MoveChange::Choose(queues, choice) => {
+                for id in queues {
+                    if let Some(queue) = self.queue_by_id(*id).cloned() {
+                        self.choose_replicas(&queue, *choice);
+                    }
+                }
+            }
+            MoveChange::Assign(queues) => queues
+                .iter()
+                .for_each(|(id, group)| self.assign(*id, *group)),
+            MoveChange::Widen(group) => {
+                let durable = is_durable(*group);
+                if let Some(class) = self.class_in(*group).cloned()
+                    && self.groups_of(&class, durable).count() < self.groups_wanted(&class)
+                {
+                    let nodes = self.initial_nodes(&class, durable);
+                    self.add_group(index, class, durable, &nodes);
+                }
+            }
+            MoveChange::Start {
+                source,
+                base,
+                token,
+                queues,
+            } => {
+                self.start_move(index, (*source, *base), *token, queues)?;
+            }
+            MoveChange::Progress(id, percent) => {
+                let open = self.table.moves.open.iter_mut().find(|open| open.id == *id);
+                let open = open.ok_or_else(closed)?;
+                open.percent = *percent;
+                let queues = open.queues.clone();
+                self.table.moves.set_obstacle(&queues, None);
+            }
+            MoveChange::Switch { id, cut } => {
+                let open = self.table.moves.close(*id).ok_or_else(closed)?;
+                self.switch(&open, cut, &mut outcome);
+            }
+            MoveChange::Abort(id, obstacle) => {
+                let open = self.table.moves.close(*id).ok_or_else(closed)?;
+                self.table.moves.set_obstacle(&open.queues, Some(obstacle));
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Whether two groups have the same class and durability.
+    pub(super) fn are_alike(&self, group: u32, other: u32) -> bool {
+        let is_placed = |id| PLACED_DURABLE.contains(&id) || PLACED_TRANSIENT.contains(&id);
+        is_durable(group) == is_durable(other)
+            && is_placed(group) == is_placed(other)
+            && self.class_in(group) == self.class_in(other)
+    }
+
+    fn start_move(
+        &mut self,
+        id: u64,
+        (source, base): (u32, u32),
+        token: u64,
+        queues: &[QueueId],
+    ) -> Result<(), Refusal> {
+        let busy = || Refusal::precondition("no target group is free");
+        let wishes = &self.table.moves.wishes;
+        let known = queues
+            .iter()
+            .take(MOVE_QUEUES_MAX)
+            .filter_map(|id| self.queue_by_id(*id));
+        let wishing = known.filter(|queue| queue.group == source && wishes.contains_key(&queue.id));
+        let (misplaced, met): (Vec<_>, Vec<_>) = wishing
+            .cloned()
+            .partition(|queue| is_misplaced(self, queue));
+        if let Some(first) = misplaced.first() {
+            if !can_start_move(self, first, base) {
+                return Err(busy());
+            }
+            let wanted = destination(self, first);
+            let along = misplaced
+                .iter()
+                .filter(|queue| destination(self, queue) == wanted);
+            let mut queues: Vec<QueueId> = along.map(|queue| queue.id).collect();
+            queues.sort_unstable();
+            queues.dedup();
+            let target = match wanted {
+                Destination::Group(group) => group,
+                Destination::Everywhere => base,
+                Destination::Class(class) => {
+                    let open = self.table.moves.open.iter();
+                    let moving = Vec::from_iter(open.flat_map(|open| [open.source, open.target]));
+                    self.choose_group_except(&moving, id, class, is_durable(source), source)
+                        .ok_or_else(busy)?
+                }
+            };
+            self.history(source);
+            self.history(target);
+            self.table.moves.open.push(OpenMove {
+                id,
+                source,
+                target,
+                token,
+                queues,
+                percent: 0,
+            });
+            self.table.moves.revision += 1;
+        }
+        // The default count, or the name of an ending queue, has changed since the wish.
+        for queue in met {
+            self.table.moves.wishes.remove(&queue.id);
+        }
+        Ok(())
+    }
+
+    fn history(&mut self, group: u32) -> &mut GroupHistory {
+        let generation = self.formed(group).map_or(0, |formed| formed.generation);
+        self.table
+            .moves
+            .groups
+            .entry(group)
+            .or_insert(GroupHistory {
+                first_range: generation,
+                highest_range: generation,
+                ..GroupHistory::default()
+            })
+    }
+
+    fn switch(&mut self, open: &OpenMove, cut: &[(u64, u64, u64)], outcome: &mut Outcome) {
+        let source = self.history(open.source);
+        source.switches += 1;
+        source
+            .cut
+            .extend(cut.iter().map(|&(node, boot, batch)| (node, (boot, batch))));
+        let highest_range = source.highest_range;
+        let target = self.history(open.target);
+        target.switches += 1;
+        target.highest_range = target.highest_range.max(highest_range);
+        for id in &open.queues {
+            let Some(before) = self.queue_by_id(*id).cloned() else {
+                continue;
+            };
+            self.table.moves.wishes.remove(id);
+            self.table.count_queue(open.source, -1);
+            self.table.count_queue(open.target, 1);
+            if before.auto_delete {
+                self.history(open.source).arrived.remove(id);
+                self.history(open.target).arrived.insert(*id);
+            }
+            let after = QueueInfo {
+                group: open.target,
+                ..QueueInfo::clone(&before)
+            };
+            if let Some(vhost) = self.vhosts.get_mut(&before.vhost) {
+                vhost.replace_queue(before, after, outcome);
+            }
+        }
+    }
+
+    /// A placed group that has no queue and expects none, for a class that finds no unused id.
+    pub(in crate::placement) fn unused_group(&self, mut ids: std::ops::Range<u32>) -> Option<u32> {
+        let moves = &self.table.moves;
+        let is_unused = |id: &u32| {
+            self.queues_in(*id) == 0
+                && moves.of_group(*id).is_none()
+                && moves.wishes.values().all(|wish| wish.group != Some(*id))
+        };
+        ids.find(is_unused).filter(|_| self.has_moves())
+    }
+}

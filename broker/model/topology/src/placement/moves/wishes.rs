@@ -1,0 +1,200 @@
+//! Decides which queues are to move. Only a change of a queue's request, or an operator, moves it.
+
+use std::sync::Arc;
+
+use leveret_bytes::internal::ClusterFeature;
+use serde::{Deserialize, Serialize};
+
+use super::Wish;
+use crate::command::SetPolicy;
+use crate::model::{Arguments, Name, QueueId, QueueInfo};
+use crate::outcome::Outcome;
+use crate::pattern::Pattern;
+use crate::placement::{ReplicaClass, ReplicaRequest};
+use crate::policy::Effective;
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+const TARGET_SIZE: &str = "target-group-size";
+
+/// An operator's choice for one queue. It holds until a policy changes the queue's request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaChoice {
+    /// The replicas that the queue's arguments and policies ask for.
+    Policy,
+    /// A replica on every node.
+    All,
+    /// This many replicas.
+    Count(u8),
+}
+
+/// Where a queue is to be.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Destination {
+    /// In this group.
+    Group(u32),
+    /// In any base group.
+    Everywhere,
+    /// In any group of this class.
+    Class(ReplicaClass),
+}
+
+/// The replicas that a queue asks for, if any: by an operator's choice, its policies or its arguments.
+pub fn requested_replicas(topology: &Topology, queue: &QueueInfo) -> Option<ReplicaRequest> {
+    match topology.table.moves.choices.get(&queue.id) {
+        Some(ReplicaChoice::All) => Some(ReplicaRequest::All),
+        Some(ReplicaChoice::Count(count)) => Some(ReplicaRequest::Count((*count).into())),
+        Some(ReplicaChoice::Policy) | None => topology.policy_request(queue),
+    }
+}
+
+/// Where a queue is to be.
+pub fn destination(topology: &Topology, queue: &QueueInfo) -> Destination {
+    let wish = topology.table.moves.wishes.get(&queue.id);
+    match wish.and_then(|wish| wish.group) {
+        Some(group) => Destination::Group(group),
+        None => topology
+            .class_for(requested_replicas(topology, queue))
+            .map_or(Destination::Everywhere, Destination::Class),
+    }
+}
+
+/// Whether a queue of a cluster is not at its [`destination`].
+pub fn is_misplaced(topology: &Topology, queue: &QueueInfo) -> bool {
+    topology.has_placement() && !topology.is_at(queue.group, &destination(topology, queue))
+}
+
+impl Topology {
+    pub(crate) fn has_moves(&self) -> bool {
+        !self.nodes.is_empty() && ClusterFeature::QueueMoves.is_on(self)
+    }
+
+    pub(super) fn class_in(&self, group: u32) -> Option<&ReplicaClass> {
+        self.placed_group(group).map(|placed| &placed.class)
+    }
+
+    pub(super) fn is_at(&self, group: u32, destination: &Destination) -> bool {
+        match destination {
+            Destination::Group(chosen) => group == *chosen,
+            Destination::Everywhere => self.class_in(group).is_none(),
+            Destination::Class(class) => self.class_in(group) == Some(class),
+        }
+    }
+
+    /// The request of `target-group-size`. As in RabbitMQ, the larger of two policies' values counts.
+    pub(crate) fn target_size(&self, policies: Effective<'_>) -> Option<ReplicaRequest> {
+        let both = policies.policy.into_iter().chain(policies.operator);
+        let sizes = both.filter_map(|policy| policy.definition.get(TARGET_SIZE)?.as_u64());
+        sizes
+            .max()
+            .filter(|_| self.has_moves())
+            .map(ReplicaRequest::Count)
+    }
+
+    fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
+        let vhost = self.vhost(&queue.vhost)?;
+        if queue.arguments.marks().has_strict_policies {
+            // As at the declare, a policy chooses the replicas even if the queue ignores its other keys.
+            let policies = vhost.queue_policies(&queue.name, queue.kind, &Arguments::new());
+            let ha_mode = policies.queue_settings(&queue.arguments).ha_mode;
+            return self
+                .target_size(policies)
+                .or_else(|| ReplicaRequest::of(&queue.arguments, ha_mode.as_ref()));
+        }
+        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
+        let policies = Effective {
+            policy: policy.and_then(|name| vhost.policies.get(name)),
+            operator: operator.and_then(|name| vhost.operator_policies.get(name)),
+        };
+        self.target_size(policies)
+            .or_else(|| queue.requested_replicas())
+    }
+
+    /// Runs `change` of the policy `name`, and moves the queues whose request it changes. `set` is
+    /// the new policy, unless it is deleted.
+    pub(crate) fn moving_queues(
+        &mut self,
+        (vhost, name): (&Name, &Name),
+        set: Option<&SetPolicy>,
+        change: impl FnOnce(&mut Topology) -> Result<Outcome, Refusal>,
+    ) -> Result<Outcome, Refusal> {
+        let existing = self.vhost(vhost).into_iter().flat_map(|vhost| {
+            vhost
+                .policies
+                .values()
+                .chain(vhost.operator_policies.values())
+        });
+        let asks_for_replicas = existing
+            .map(|policy| &policy.definition)
+            .chain(set.map(|set| &set.definition))
+            .any(|keys| keys.contains_key("ha-mode") || keys.contains_key(TARGET_SIZE));
+        // The hold of a restore displaces operator policies only for a while.
+        if !asks_for_replicas || !self.has_moves() || crate::is_restore_policy(name) {
+            return change(self);
+        }
+        let mut patterns = Vec::from_iter(set.and_then(|set| Pattern::new(&set.pattern).ok()));
+        let mut before = Vec::new();
+        if let Some(vhost) = self.vhost(vhost) {
+            let previous =
+                [&vhost.policies, &vhost.operator_policies].map(|policies| policies.get(name));
+            patterns.extend(
+                previous
+                    .into_iter()
+                    .flatten()
+                    .map(|policy| policy.pattern.clone()),
+            );
+            let matching = vhost
+                .queues
+                .iter()
+                .filter(|queue| patterns.iter().any(|pattern| pattern.is_match(&queue.name)));
+            before.extend(matching.map(|queue| (Arc::clone(queue), self.policy_request(queue))));
+        }
+        let outcome = change(self)?;
+        for (queue, request) in before {
+            if let Some(queue) = self.queue(vhost, &queue.name).cloned()
+                && self.policy_request(&queue) != request
+            {
+                self.choose_replicas(&queue, ReplicaChoice::Policy);
+            }
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn choose_replicas(&mut self, queue: &QueueInfo, choice: ReplicaChoice) {
+        match choice {
+            ReplicaChoice::Policy => self.table.moves.choices.remove(&queue.id),
+            _ => self.table.moves.choices.insert(queue.id, choice),
+        };
+        self.wish(queue, None);
+    }
+
+    /// Sends a queue that is not moving to another group of its class and durability.
+    pub(super) fn assign(&mut self, id: QueueId, group: u32) {
+        if let Some(queue) = self.queue_by_id(id).cloned()
+            && !self.table.moves.wishes.contains_key(&id)
+            && self.are_alike(queue.group, group)
+        {
+            self.wish(&queue, Some(group));
+        }
+    }
+
+    /// Replaces a queue's wish, and aborts its move if that leads elsewhere.
+    fn wish(&mut self, queue: &QueueInfo, group: Option<u32>) {
+        let obstacle = None;
+        self.table
+            .moves
+            .wishes
+            .insert(queue.id, Wish { group, obstacle });
+        let destination = destination(self, queue);
+        let open = self.table.moves.of_queue(queue.id);
+        let is_met = self.is_at(queue.group, &destination);
+        let astray = open.filter(|open| is_met || !self.is_at(open.target, &destination));
+        if let Some(id) = astray.map(|open| open.id) {
+            self.table.moves.close(id);
+        }
+        if is_met {
+            self.table.moves.wishes.remove(&queue.id);
+        }
+    }
+}

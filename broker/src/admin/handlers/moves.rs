@@ -1,0 +1,184 @@
+//! Commands that move queues between groups.
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::check_membership;
+use leveret_node::Node;
+use leveret_node::internal::{PlannedMove, QueueMoves};
+use leveret_topology::internal::{
+    MoveDestination, Moves, ReplicaChoice, destination, is_misplaced,
+};
+use leveret_topology::{Pattern, QueueId, QueueInfo};
+use serde_json::json;
+
+use super::operations::worded;
+use super::replicas::{move_failure, move_timeout, queue_of, rebalanced_kind};
+use super::{Result, arg, rows};
+
+/// Selects queues by `--vhost-pattern` and `--queue-pattern`.
+fn selection(request: &Request) -> Result<impl Fn(&QueueInfo) -> bool> {
+    let pattern = |option: &str| {
+        Pattern::new(request.option(option).unwrap_or(""))
+            .map_err(|error| Failure::new(exit::DATA_ERROR, format!("--{option}: {error}")))
+    };
+    let (vhosts, names) = (pattern("vhost-pattern")?, pattern("queue-pattern")?);
+    Ok(move |queue: &QueueInfo| vhosts.is_match(&queue.vhost) && names.is_match(&queue.name))
+}
+
+/// The selected queues for which `is_wanted` holds. The patterns run without the topology's lock.
+fn selected(
+    node: &Node,
+    request: &Request,
+    is_wanted: impl Fn(&QueueInfo) -> bool,
+) -> Result<Vec<QueueId>> {
+    let matches = selection(request)?;
+    let queues = Vec::from_iter(node.topology().queues().cloned());
+    Ok(queues
+        .iter()
+        .filter(|queue| matches(queue) && is_wanted(queue))
+        .map(|queue| queue.id)
+        .collect())
+}
+
+fn count(text: &str) -> Result<u8> {
+    let invalid = || {
+        Failure::new(
+            exit::DATA_ERROR,
+            format!("the number of replicas must be from 1 to 255, not '{text}'"),
+        )
+    };
+    text.parse()
+        .ok()
+        .filter(|count| *count > 0)
+        .ok_or_else(invalid)
+}
+
+/// Moves queues, and lists the number of replicas of each.
+fn choose(node: &Node, request: &Request, queues: &[QueueId], choice: ReplicaChoice) -> Result {
+    let moves = QueueMoves(node.admin());
+    if !queues.is_empty() {
+        moves.choose(queues, choice).map_err(move_failure)?;
+        moves
+            .wait(queues, move_timeout(request))
+            .map_err(move_failure)?;
+    }
+    let row = |id: &QueueId| {
+        let queue = node.topology().queue_by_id(*id).cloned()?;
+        let size = node.topology().holders_of(queue.group).len();
+        Some(vec![
+            json!(queue.vhost),
+            json!(queue.name),
+            json!(size),
+            json!("ok"),
+        ])
+    };
+    let listed = queues.iter().filter(|_| !request.flag("errors-only"));
+    rows(
+        &["vhost", "name", "size", "result"],
+        listed.filter_map(row).collect(),
+    )
+}
+
+/// `set_replicas QUEUE COUNT|all|policy`.
+pub fn set_replicas(node: &Node, request: &Request) -> Result {
+    let choice = match arg(request, 1)? {
+        "all" => ReplicaChoice::All,
+        "policy" => ReplicaChoice::Policy,
+        number => ReplicaChoice::Count(count(number)?),
+    };
+    choose(node, request, &[queue_of(node, request)?.id], choice)
+}
+
+/// `grow_to_count COUNT`: no queue loses a replica that it has or asks for.
+pub fn grow_to_count(node: &Node, request: &Request) -> Result {
+    check_membership(request.option("membership")).map_err(worded)?;
+    let wanted = count(arg(request, 0)?)?;
+    let has_fewer = |queue: &QueueInfo| {
+        let topology = node.topology();
+        let is_growing = Moves::of(&topology).wishes.contains_key(&queue.id)
+            && match destination(&topology, queue) {
+                MoveDestination::Everywhere => true,
+                MoveDestination::Class(class) => class.count > wanted,
+                MoveDestination::Group(_) => false,
+            };
+        !is_growing
+            && topology
+                .placed_group(queue.group)
+                .is_some_and(|group| group.replicas_wanted() < wanted.into())
+    };
+    choose(
+        node,
+        request,
+        &selected(node, request, has_fewer)?,
+        ReplicaChoice::Count(wanted),
+    )
+}
+
+/// `apply_replica_policies`: moves the queues that differ from their request and are not moving.
+pub fn apply_policies(node: &Node, request: &Request) -> Result {
+    let differs = |queue: &QueueInfo| {
+        let topology = node.topology();
+        is_misplaced(&topology, queue) && !Moves::of(&topology).wishes.contains_key(&queue.id)
+    };
+    choose(
+        node,
+        request,
+        &selected(node, request, differs)?,
+        ReplicaChoice::Policy,
+    )
+}
+
+fn plan(node: &Node, request: &Request) -> Result<Vec<PlannedMove>> {
+    let kind = rebalanced_kind(request)?;
+    if !request.flag("move-queues") {
+        return Ok(Vec::new());
+    }
+    let matches = selection(request)?;
+    let may_move =
+        |queue: &QueueInfo| (kind == "all" || kind == queue.kind.as_str()) && matches(queue);
+    Ok(QueueMoves(node.admin()).plan(node.queue_reports(), may_move))
+}
+
+/// `rebalance KIND --dry-run`: lists the queues that would move.
+pub fn list_plan(node: &Node, request: &Request) -> Result {
+    if !request.flag("move-queues") {
+        let text = "Without --move-queues, only leaders move. Nothing was changed (--dry-run).";
+        return rebalanced_kind(request).map(|_| Output::Message(text.to_owned()).into());
+    }
+    let row = |planned: &PlannedMove| {
+        let (queue, target) = (
+            &planned.queue,
+            planned.target.map_or(json!("new"), |group| json!(group)),
+        );
+        vec![
+            json!(queue.vhost),
+            json!(queue.name),
+            json!(planned.traffic),
+            json!(planned.bytes),
+            json!(queue.group),
+            target,
+        ]
+    };
+    let columns = [
+        "vhost",
+        "name",
+        "messages_per_second",
+        "message_bytes",
+        "from_group",
+        "to_group",
+    ];
+    rows(&columns, plan(node, request)?.iter().map(row).collect())
+}
+
+/// The part of `rebalance` that moves queues. Returns their number.
+pub fn spread(node: &Node, request: &Request) -> Result<usize> {
+    let (moves, mut plan) = (QueueMoves(node.admin()), plan(node, request)?);
+    moves.begin(&mut plan).map_err(move_failure)?;
+    let queues = Vec::from_iter(
+        plan.iter()
+            .filter_map(|planned| planned.target.and(Some(planned.queue.id))),
+    );
+    moves
+        .wait(&queues, move_timeout(request))
+        .map_err(move_failure)?;
+    Ok(queues.len())
+}
