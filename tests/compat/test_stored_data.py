@@ -15,6 +15,7 @@ import pytest
 import stored_amqp10
 import stored_delays
 import stored_message_keys
+import stored_moves
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
@@ -230,6 +231,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
+    stored_moves.check(nodes, expected.get("moved_queues", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))

@@ -27,6 +27,7 @@ import methods
 import stored_amqp10
 import stored_delays
 import stored_message_keys
+import stored_moves
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
@@ -382,6 +383,7 @@ class Writer:
         self.federation(2)
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
+        stored_moves.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -420,6 +422,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "moved_queues": KEYS,
             "paused_queues": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
@@ -460,6 +463,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_mqtt.listen(nodes)
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
+        stored_moves.write(nodes, KEYS[0])
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         nodes.stop()

@@ -1,0 +1,200 @@
+"""Queues move between groups while they serve."""
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+import pytest
+from harness.cluster import ctl, name_of, rows
+from test_nodes import DEADLINE_S, PERSISTENT, bodies, connect, until
+from test_placement import assert_kept, fill, listed, members, numbered
+from test_power import opened
+
+SETTINGS = {"cluster.queue_groups": 1, "cluster.move_interval": "0"}
+ONE = {"ha-mode": "exactly", "ha-params": 1}
+ALL = {"ha-mode": "all"}
+
+
+def set_policy(node, prefix, definition):
+    ctl(node, "set_policy", prefix, f"^{prefix}", json.dumps(definition))
+
+
+def sizes(node):
+    return {queue: len(names) for queue, names in members(node).items()}
+
+
+def await_sizes(node, expected):
+    until(lambda: sizes(node) == expected, f"the queues have {expected} replicas", describe=lambda: (sizes(node), listed(node, "replica_move")))
+
+
+def named(cluster, name):
+    return next(node for node in cluster.nodes if name_of(node) == name)
+
+
+def take(consumer, count):
+    taken = [next(consumer) for _ in range(count)]
+    assert all(method for method, _, _ in taken), "a delivery did not arrive"
+    return taken
+
+
+def test_a_raised_policy_mirrors_an_existing_queue_and_its_node_may_then_fail(cluster_of):
+    cluster = cluster_of(SETTINGS)
+    set_policy(cluster.nodes[0], "orders", ONE)
+    fill(cluster.nodes[0], ["orders"])
+    holder = named(cluster, *members(cluster.nodes[0])["orders"])
+    other = next(node for node in cluster.nodes if node is not holder)
+    connection, channel = opened(other)
+    consumer = channel.consume("orders", inactivity_timeout=DEADLINE_S)
+    [(held, _, _)] = take(consumer, 1)
+
+    set_policy(other, "orders", ALL)
+    ctl(other, "sync_queue", "orders")
+    assert sizes(other) == {"orders": 3}
+    holder.kill()
+    # The consumer attached in the group that is down now.
+    channel.basic_ack(held.delivery_tag)
+    channel.basic_publish("", "orders", b"later", PERSISTENT)
+    assert [body for _, _, body in take(consumer, 1)] == [b"later"]
+    connection.close()
+    with connect(other) as connection:
+        assert bodies(connection.channel(), "orders", 1) == [b"later"]
+    holder.start()
+
+
+def test_clients_notice_nothing_of_moves_up_and_down(cluster_of):
+    first, second, third = cluster_of(SETTINGS).nodes
+    connection, channel = opened(third)
+    kinds = {"work": {"x-max-priority": 3}, "log": {"x-queue-type": "stream"}, "neighbour": {}, "batch": {}}
+    for queue, arguments in kinds.items():
+        channel.queue_declare(queue, durable=True, arguments=arguments)
+        if queue != "batch":
+            channel.queue_bind(queue, "amq.fanout")
+    readers = {queue: connection.channel() for queue in ("work", "log")}
+    for reader in readers.values():
+        reader.basic_qos(prefetch_count=5)
+    work = readers["work"].consume("work", inactivity_timeout=DEADLINE_S)
+    log = readers["log"].consume("log", arguments={"x-stream-offset": "first"}, inactivity_timeout=DEADLINE_S)
+    transaction = connection.channel()
+    transaction.tx_select()
+    has_moved = threading.Event()
+
+    def publish():
+        own, publisher = opened(second)
+        sent = 0
+        while sent < 10 or not has_moved.wait(0.005):
+            publisher.basic_publish("amq.fanout", "", b"%d" % sent, PERSISTENT)
+            sent += 1
+        own.close()
+        return sent
+
+    def receive(queue, consumer):
+        [delivery] = take(consumer, 1)
+        readers[queue].basic_ack(delivery[0].delivery_tag)
+        return delivery
+
+    worked, logged = [], []
+    with ThreadPoolExecutor() as pool:
+        publishing = pool.submit(publish)
+        try:
+            for count in ("1", "3", "all"):
+                worked.append(receive("work", work))
+                logged.append(receive("log", log))
+                transaction.basic_publish("", "batch", count.encode(), PERSISTENT)
+                for queue in ("work", "log", "batch"):
+                    ctl(first, "set_replicas", queue, count)
+                await_sizes(first, {**dict.fromkeys(kinds, 1 if count == "1" else 3), "neighbour": 3})
+        finally:
+            has_moved.set()
+        sent = publishing.result()
+    ctl(first, "set_replicas", "batch", "3")
+    transaction.tx_commit()
+    assert bodies(channel, "batch", 3) == [b"1", b"3", b"all"]
+    worked += [receive("work", work) for _ in range(sent - len(worked))]
+    logged += [receive("log", log) for _ in range(sent - len(logged))]
+    assert [int(body) for _, _, body in worked] == list(range(sent))
+    assert [(properties.headers["x-stream-offset"], int(body)) for _, properties, body in logged] == [(at, at) for at in range(sent)]
+    expected = {"work": 0, "log": sent, "neighbour": sent, "batch": 0}
+    until(lambda: listed(first, "messages") == expected, f"the queues have {expected}", describe=lambda: listed(first, "messages"))
+    connection.close()
+
+
+def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(cluster_of):
+    cluster = cluster_of(SETTINGS)
+    first, full = cluster.nodes[0], cluster.nodes[2]
+    ctl(first, "set_policy", "--priority=-1", "home", ".*", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(first)]}))
+    queues = fill(first, ["grown", "sized", "refused"])
+    for wrong in ("0", "256", "many"):
+        assert "from 1 to 255" in ctl(first, "set_replicas", "grown", wrong, code=65)
+    assert rows(first, "grow_to_count", "3", "--queue-pattern", "^grown$") == [{"vhost": "/", "name": "grown", "size": 3, "result": "ok"}]
+    assert rows(first, "grow_to_count", "1") == []
+    set_policy(first, "sized", {"target-group-size": 3})
+    await_sizes(first, {"grown": 3, "sized": 3, "refused": 1})
+    assert listed(first, "requested_replicas") == {"grown": 3, "sized": 3, "refused": [name_of(first)]}
+    ctl(first, "clear_policy", "sized")
+    ctl(first, "set_replicas", "grown", "policy")
+    await_sizes(first, dict.fromkeys(queues, 1))
+
+    ctl(full, "set_disk_free_limit", str(1 << 60))
+    assert f"{name_of(full)} has no room" in ctl(first, "set_replicas", "refused", "all", code=69)
+    assert "has no room" in listed(first, "replica_move")["refused"]
+    assert "has no room" in ctl(first, "doctor", code=None)
+    ctl(full, "set_disk_free_limit", "1000000")
+    await_sizes(first, {"grown": 1, "sized": 1, "refused": 3})
+    assert_kept(first, queues)
+
+
+def test_rebalance_separates_large_queues(cluster_of):
+    first = cluster_of({**SETTINGS, "cluster.queue_groups": 2}).nodes[0]
+    set_policy(first, "queue", {"ha-mode": "nodes", "ha-params": [name_of(first)]})
+    connection, channel = opened(first)
+    for queue in fill(first, numbered(4)):
+        channel.basic_publish("", queue, bytes(300_000), PERSISTENT)
+    connection.close()
+    # One move puts them all into one group of a class that may have eight.
+    set_policy(first, "queue", {"ha-mode": "exactly", "ha-params": 3})
+    await_sizes(first, dict.fromkeys(numbered(4), 3))
+    plan = rows(first, "rebalance", "all", "--move-queues", "--dry-run")
+    assert [(move["message_bytes"], move["to_group"]) for move in plan] == [(300_007, "new")] * 3
+    assert "another group: 3" in ctl(first, "rebalance", "all", "--move-queues")
+    assert rows(first, "rebalance", "all", "--move-queues", "--dry-run") == []
+    assert_kept(first, numbered(4))
+
+
+def test_a_queue_that_differs_from_its_request_waits_for_the_doctors_command(cluster_of):
+    cluster = cluster_of(SETTINGS)
+    first = cluster.nodes[0]
+    fill(first, ["older"])
+    first.stop()
+    first.settings["cluster.default_replicas"] = 1
+    first.start()
+    until(lambda: "apply_replica_policies" in ctl(first, "doctor", code=None), "the doctor names the queue")
+    assert sizes(first) == {"older": 3}
+    ctl(first, "apply_replica_policies")
+    await_sizes(first, {"older": 1})
+    assert "apply_replica_policies" not in ctl(first, "doctor", code=None)
+    assert_kept(first, ["older"])
+
+
+@pytest.mark.parametrize("victims", ((0,), (1,), (0, 1, 2)), ids=("source", "target", "all"))
+def test_a_move_finishes_by_itself_after_a_kill_during_the_copy(cluster_of, victims):
+    cluster = cluster_of({**SETTINGS, "cluster.catch_up_bytes_per_second": "8MiB"})
+    source, target, third = cluster.nodes
+    set_policy(third, "large", {"ha-mode": "nodes", "ha-params": [name_of(source)]})
+    connection, channel = opened(source)
+    channel.queue_declare("large", durable=True, arguments={"x-max-priority": 2})
+    sent = [(at % 3, b"%08d" % at * 25_000) for at in range(200)]
+    for priority, body in sent:
+        channel.basic_publish("", "large", body, pika.BasicProperties(delivery_mode=2, priority=priority))
+    connection.close()
+    set_policy(third, "large", {"ha-mode": "nodes", "ha-params": [name_of(target)]})
+    until(lambda: listed(third, "replica_move")["large"] not in ("waiting", "copying: 0 %"), "the copy has begun")
+    for victim in victims:
+        cluster.nodes[victim].kill()
+    cluster.start()
+    ctl(third, "sync_queue", "large")
+    assert members(third) == {"large": {name_of(target)}}
+    target.kill()
+    target.start()
+    with connect(target) as connection:
+        assert bodies(connection.channel(), "large", len(sent)) == [body for _, body in sorted(sent, key=lambda message: -message[0])]
