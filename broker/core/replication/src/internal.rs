@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::leader::ext::GroupExt;
+pub use crate::leader::handover::{begin_handover, cancel_handover, keeps_notes};
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::suspects::suspend_node;
 pub use crate::proposals::entry::head as metadata_entry_head;

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use crate::amendment::QueueAmendments;
+use crate::handover::SeqSet;
 use crate::ready::Hot;
 use crate::{
     Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
@@ -53,6 +54,8 @@ pub struct QueueCapture {
     ttls: TtlHistory,
     /// Messages below this sequence number may have been delivered.
     delivered_end: Seq,
+    /// The further messages that may have been delivered.
+    pub(crate) marks: SeqSet,
     levels: Vec<Level>,
     pub(crate) amendments: Option<Box<QueueAmendments>>,
 }
@@ -71,6 +74,7 @@ impl QueueCapture {
             is_stream,
             ttls,
             delivered_end,
+            marks: SeqSet::default(),
             levels: Vec::new(),
             amendments: None,
         }
@@ -80,6 +84,9 @@ impl QueueCapture {
     pub fn of_replica(id: QueueId, replica: &Replica, is_stream: bool) -> Option<QueueCapture> {
         let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
         capture.amendments = replica.amendments().0.get(&id).cloned();
+        if let Some(notes) = replica.notes(id) {
+            capture.marks.clone_from(&notes.marks);
+        }
         Some(capture)
     }
 
@@ -330,7 +337,8 @@ impl QueueCapture {
     fn position(&self, seq: Seq, message: &Message, redelivered: bool) -> Position {
         let ttl_ms = self.ttls.of(seq).into_iter().chain(message.expiration_ms());
         let ttl_ms = ttl_ms.min().filter(|_| !self.is_stream);
-        let was_delivered = !self.is_stream && (redelivered || seq < self.delivered_end);
+        let was_delivered = !self.is_stream
+            && (redelivered || seq < self.delivered_end || self.marks.contains(seq));
         Position {
             queue: self.id,
             seq,

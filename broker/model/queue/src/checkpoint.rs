@@ -15,7 +15,7 @@
 //! Runs, returns and TTLs ascend by number.
 
 mod compact;
-mod sections;
+pub(crate) mod sections;
 
 use std::collections::BTreeMap;
 

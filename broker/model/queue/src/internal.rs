@@ -1,8 +1,12 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::checkpoint::sections::append_notes;
+pub use crate::handover::GroupNotes;
 pub use crate::machine::ext::MachineExt;
+pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::queue::with_budgets;
+pub use crate::replica::whole::{WholeQueue, install_piece};
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::tenant::{Budgets, Tenant};

@@ -27,6 +27,7 @@ pub mod dispatch;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
+mod handover;
 #[doc(hidden)]
 pub mod history;
 #[doc(hidden)]

@@ -7,6 +7,7 @@ use std::ops::{ControlFlow, Range};
 
 use rustc_hash::FxHashMap;
 
+use crate::handover::Delivered;
 use crate::ready::{Hot, read_run};
 use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError};
 
@@ -59,7 +60,7 @@ pub struct Listing {
     seqs: Range<Seq>,
     pieces: Vec<Piece>,
     pieces_max: usize,
-    redelivered_below: Seq,
+    inherited: Delivered,
 }
 
 /// The last message that was read in each segment. The parts of a split run all point to its start,
@@ -72,14 +73,14 @@ impl Listing {
         queue: QueueId,
         seqs: Range<Seq>,
         pieces_max: usize,
-        redelivered_below: Seq,
+        inherited: Delivered,
     ) -> Listing {
         Listing {
             queue,
             seqs: seqs.start..seqs.end.max(seqs.start),
             pieces: Vec::new(),
             pieces_max: pieces_max.max(1),
-            redelivered_below,
+            inherited,
         }
     }
 
@@ -171,7 +172,7 @@ impl Listing {
         {
             let mut is_last = |seq, location, message: &Message| {
                 let redelivered =
-                    redelivered.unwrap_or(seq < self.redelivered_below || message.may_be_again());
+                    redelivered.unwrap_or(self.inherited.contains(seq) || message.may_be_again());
                 let pick = Pick {
                     seq,
                     size: message.body_len(),

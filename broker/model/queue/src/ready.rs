@@ -10,6 +10,7 @@
 //! A stream is entirely in the tail, except for the oldest messages, which are loaded for retention
 //! checks.
 
+mod forecast;
 mod hot;
 mod keyed;
 mod level;
@@ -35,6 +36,7 @@ pub(crate) use self::seek::Seek;
 pub(crate) use self::shed::shrink;
 pub(crate) use self::slice::{ByTime, read_run};
 use crate::dispatch::Dispatch;
+use crate::handover::Delivered;
 use crate::{Location, QueueId, RunSet, Seq, Store, StoreError};
 
 /// All ready messages of a queue, by priority level.
@@ -337,10 +339,13 @@ impl Ready {
         })
     }
 
-    /// The number of messages that consumers may reclaim. On disk, these are the ones below `end`.
-    pub fn claimable(&self, end: Seq) -> u64 {
+    /// The number of messages that consumers may reclaim. On disk, these are the `inherited` ones.
+    pub fn claimable(&self, inherited: &Delivered) -> u64 {
         let parts = self.parts().map(|(_, hot, tail)| {
-            hot.filter(|hot| hot.claimable).count() as u64 + tail.count_below(end)
+            let marked = inherited.marks.iter().take_while(|_| !tail.is_empty());
+            let marked = marked.filter(|seq| tail.contains(*seq)).count();
+            (hot.filter(|hot| hot.claimable).count() + marked) as u64
+                + tail.count_below(inherited.below)
         });
         parts.sum()
     }

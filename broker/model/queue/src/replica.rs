@@ -7,6 +7,8 @@
 //! A replica holds no time, bodies or consumers, and no settings except priority levels and the TTL
 //! history.
 
+pub(crate) mod whole;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use crate::checkpoint::{Format, Load, Sections, StateReader};
 use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader};
+use crate::handover::Notes;
 use crate::state::{self, Keeps, Target, Targets};
 use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
 
@@ -61,11 +64,13 @@ struct Mirrored {
     /// Set if the queue is marked for deletion ([`Part::Leaving`]); true for an if-empty delete.
     leaving: Option<bool>,
     state: QueueState,
+    notes: Option<Box<Notes>>,
 }
 
 const FLAG_USED: u32 = 1;
 const FLAG_LEAVING: u32 = 2;
 const FLAG_EMPTY: u32 = 4;
+const FLAG_NOTES: u32 = 8;
 
 impl Mirrored {
     fn flags(&self) -> u32 {
@@ -74,7 +79,9 @@ impl Mirrored {
             Some(false) => FLAG_LEAVING,
             Some(true) => FLAG_LEAVING | FLAG_EMPTY,
         };
-        (u32::from(self.used) * FLAG_USED) | leaving
+        (u32::from(self.used) * FLAG_USED)
+            | (u32::from(self.notes.is_some()) * FLAG_NOTES)
+            | leaving
     }
 }
 
@@ -116,6 +123,14 @@ impl Targets for Queues<'_> {
         self.2
     }
 
+    fn notes(&mut self, id: QueueId) -> Option<&mut Notes> {
+        self.0.get_mut(&id)?.notes.as_deref_mut()
+    }
+
+    fn notes_or_default(&mut self, id: QueueId) -> Option<&mut Notes> {
+        Some(self.0.get_mut(&id)?.notes.get_or_insert_default().as_mut())
+    }
+
     fn keeps_settled(&self) -> bool {
         self.1
     }
@@ -139,6 +154,7 @@ impl Replica {
             used: false,
             leaving: None,
             state: QueueState::fresh(),
+            notes: None,
         });
     }
 
@@ -159,6 +175,28 @@ impl Replica {
     pub fn adopt_amendments(&mut self, id: QueueId, all: &Amendments) {
         let live = self.queue(id).and_then(|state| all.live(id, state));
         self.amendments.0.extend(live.map(|live| (id, live)));
+    }
+
+    /// Adds the notes of an adopted queue.
+    pub(crate) fn adopt_notes(&mut self, id: QueueId, notes: Notes) {
+        if let (Some(queue), Some(planned)) = (self.queues.get_mut(&id), &notes.planned) {
+            queue.state.delivered_end = planned.delivered_below;
+            queue.notes = Some(Box::new(notes));
+        }
+    }
+
+    pub(crate) fn notes(&self, id: QueueId) -> Option<&Notes> {
+        self.queues.get(&id)?.notes.as_deref()
+    }
+
+    /// Allows for a lost entry, which may have marked any message as delivered.
+    fn doubt_notes(&mut self) {
+        for Mirrored { state, notes, .. } in self.queues.values_mut() {
+            if let Some(notes) = notes {
+                notes.planned = None;
+                state.delivered_end = state.delivered_end.max(state.next_seq);
+            }
+        }
     }
 
     pub(crate) fn amendments(&self) -> &Amendments {
@@ -260,6 +298,9 @@ impl Replica {
                 } => self.apply_part(*session, *number, entry, location, barrier)?,
                 Part::Forget(session) => {
                     self.sessions.remove(session);
+                    if *session == SessionId::FILLER {
+                        self.doubt_notes();
+                    }
                     PartOutcome::Applied
                 }
                 Part::Create {
@@ -344,6 +385,9 @@ impl Replica {
                 state::use_up(&reader, &mut queues)?;
             }
         }
+        if outcome == PartOutcome::Applied && reader.has_pieces() {
+            self.install_pieces(&reader)?;
+        }
         Ok(outcome)
     }
 
@@ -420,6 +464,9 @@ impl Replica {
                 put(first);
                 put(ttl);
             }
+            if let Some(notes) = &queue.notes {
+                notes.digest_words(&mut put);
+            }
             put(u64::MAX);
         }
         self.amendments.digest_words(&mut put);
@@ -432,7 +479,7 @@ impl Replica {
     /// sessions × { node u64, incarnation u64, last u64 }                     ascending
     /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
     /// sections                                                               see crate::checkpoint
-    /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) if-empty
+    /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) if-empty, 8 records of notes follow the state
     /// ```
     pub fn encode(&self) -> Vec<u8> {
         self.encode_as(Format::Plain)
@@ -459,6 +506,9 @@ impl Replica {
             out.extend_from_slice(&u32::from(queue.max_priority).to_le_bytes());
             out.extend_from_slice(&queue.flags().to_le_bytes());
             format.encode_state(&queue.state, &mut out);
+            if let Some(notes) = &queue.notes {
+                notes.encode(&mut out);
+            }
         }
         crate::checkpoint::append_keys(&self.keys, &mut out);
         crate::checkpoint::append_amendments(&self.amendments, &mut out);
@@ -501,7 +551,7 @@ impl Replica {
         for _ in 0..queues {
             let id = c.u64()?;
             let (max_priority, flags) = (u8::try_from(c.u32()?), c.u32()?);
-            let leaving = match flags & !FLAG_USED {
+            let leaving = match flags & !(FLAG_USED | FLAG_NOTES) {
                 0 => None,
                 FLAG_LEAVING => Some(false),
                 both if both == FLAG_LEAVING | FLAG_EMPTY => Some(true),
@@ -512,6 +562,7 @@ impl Replica {
             };
             next = id.checked_add(1);
             let state = states.read(&mut c)?;
+            let notes = (flags & FLAG_NOTES != 0).then(|| Notes::decode(&mut c).map(Box::new));
             let last = state.levels.iter().filter_map(RunSet::location_max).max();
             replica.floor = replica
                 .floor
@@ -523,6 +574,7 @@ impl Replica {
                     used: flags & FLAG_USED != 0,
                     leaving,
                     state,
+                    notes: notes.transpose()?,
                 },
             );
         }

@@ -5,9 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::ByteReader;
+
 use crate::amendment::Amendments;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
+use crate::handover::Notes;
 use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
 
 /// A queue's replicated state, as stored in a checkpoint. At the same index, replicas differ only
@@ -17,7 +20,7 @@ pub struct QueueState {
     /// The next message's number.
     pub next_seq: Seq,
     /// Messages below this number may have been delivered. In a local group it is exact only after
-    /// a clean shutdown.
+    /// a clean shutdown. A replica also marks single messages above it, from version 8 on.
     pub delivered_end: Seq,
     /// Bytes of the live messages' bodies.
     pub bytes: u64,
@@ -88,7 +91,7 @@ impl QueueState {
         }
     }
 
-    fn settle(&mut self, range: SettledRange) {
+    fn settle(&mut self, range: SettledRange, keeps_watermark: bool) {
         let mut removed = 0;
         // Messages leave from the highest level first, so the lower ones are rarely searched.
         for level in self.levels.iter_mut().rev().filter(|l| !l.is_empty()) {
@@ -98,7 +101,9 @@ impl QueueState {
             }
         }
         let end = range.first.saturating_add(u64::from(range.count));
-        self.delivered_end = self.delivered_end.max(end);
+        if !keeps_watermark {
+            self.delivered_end = self.delivered_end.max(end);
+        }
         if removed == 0 {
             return;
         }
@@ -155,6 +160,12 @@ pub(crate) trait Targets {
     /// The amendments of the queues' messages.
     fn amendments(&mut self) -> &mut Amendments;
 
+    /// A queue's notes, if it has any.
+    fn notes(&mut self, id: QueueId) -> Option<&mut Notes>;
+
+    /// A queue's notes, unless the queue is unknown.
+    fn notes_or_default(&mut self, id: QueueId) -> Option<&mut Notes>;
+
     /// Whether settled messages stay live.
     fn keeps_settled(&self) -> bool {
         false
@@ -194,7 +205,16 @@ pub(crate) fn apply(
                 if let Some(id) = named(&table, slot)
                     && let Some(target) = queues.target(id)
                 {
-                    op.ranges().for_each(|range| target.state.settle(range));
+                    let keeps_watermark = reader.keeps_watermark();
+                    op.ranges()
+                        .for_each(|range| target.state.settle(range, keeps_watermark));
+                    if let Some(notes) = queues.notes(id).filter(|notes| !notes.marks.is_empty()) {
+                        for SettledRange { first, count, .. } in op.ranges() {
+                            notes
+                                .marks
+                                .remove(first..first.saturating_add(count.into()));
+                        }
+                    }
                     let amendments = queues.amendments();
                     for SettledRange { first, count, .. } in op.ranges() {
                         amendments.remove(id, first..first.saturating_add(count.into()));
@@ -219,8 +239,8 @@ pub(crate) fn apply(
                 }
             }
             Op::Deliver(slot) => {
-                if let Some(target) = named(&table, slot).and_then(|id| queues.target(id)) {
-                    target.state.delivered_end = target.state.delivered_end.max(op.end());
+                if let Some(id) = named(&table, slot) {
+                    apply_deliver(&op, id, queues)?;
                 }
             }
             Op::Ttl(slot) => set_ttl(&op, named(&table, slot), queues),
@@ -255,6 +275,21 @@ pub(crate) fn use_up(
             Op::Ttl(slot) => set_ttl(&op, named(&table, slot), queues),
             Op::Settle(..) | Op::Return(_) | Op::Deliver(_) | Op::Relocated => {}
         }
+    }
+    Ok(())
+}
+
+fn apply_deliver(op: &OpRef<'_>, id: QueueId, queues: &mut impl Targets) -> Result<(), EntryError> {
+    let mut exact = None;
+    if let Some(records) = op.notes()
+        && let Some(notes) = queues.notes_or_default(id)
+    {
+        exact = notes.apply(&mut ByteReader::new(records))?;
+    } else if let Some(notes) = queues.notes(id) {
+        notes.marks.remove(0..op.end());
+    }
+    if let Some(Target { state, .. }) = queues.target(id) {
+        state.delivered_end = exact.unwrap_or(state.delivered_end.max(op.end()));
     }
     Ok(())
 }

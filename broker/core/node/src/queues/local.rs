@@ -16,8 +16,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::{GroupId, GroupLog};
 use leveret_queue::entry::MemoryGauge;
+use leveret_queue::internal::allow_notes;
 use leveret_queue::{Effects, Location, Machine, QueueId, Seq};
 use leveret_replication::BodyStore;
+use leveret_replication::internal::keeps_notes;
 use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_storage::AppendError;
 use leveret_trace::Tracing;
@@ -120,6 +122,7 @@ impl QueueGroup {
         if leveret_host::is_simulated() {
             assert_eq!(state.machine.check(), Ok(()), "group {}", self.id);
         }
+        allow_notes(&mut state.effects, || keeps_notes(&self.store));
         Self::log_settles(state);
         if let Some(failure) = state.effects.failure.take() {
             self.store.read_failures().report(self.id, failure);

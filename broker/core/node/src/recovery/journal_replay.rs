@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::entry::Overflowed;
+use leveret_queue::internal::Handover;
 use leveret_queue::{Machine, Settings, checkpoint};
 use leveret_replication::index;
 use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
@@ -92,13 +93,14 @@ impl Replica for Recovery {
             return Ok(());
         }
         self.missing.remove(&group);
-        let (queues, sections) = match &self.index_dir {
+        let (queues, mut sections) = match &self.index_dir {
             Some((disk, dir)) => index::decode(&**disk, dir, group, |load| {
                 checkpoint::decode_whole(state, load)
             })?,
             None => checkpoint::decode_whole(state, &mut |_| None)?,
         };
         let machine = self.machine(group)?;
+        machine.restore_notes(&mut sections);
         machine.restore_keys(sections.keys);
         machine.restore_amendments(sections.amendments);
         for (id, state) in queues {

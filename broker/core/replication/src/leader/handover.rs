@@ -1,12 +1,130 @@
-//! Lets a leader finish its dead letters and commit its delivery counts before a planned change of
-//! leader. The next leader sends every dead letter again whose settlement is not committed, and
-//! knows only the committed counts.
+//! The leader's part in a planned change of leader: it finishes its dead letters, freezes, and
+//! commits its queues' notes. Below data version 8 it commits only its delivery counts.
+//!
+//! A frozen leader never serves again in its era, so the notes stay exact. The sessions resend to
+//! the next leader whatever it has ignored.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
-use super::ReplicatedGroup;
-use super::state::AfterCommit;
-use crate::protocol::SessionId;
+use leveret_bytes::internal::DataFeature;
+use leveret_host::Age;
+use leveret_queue::internal::{Handover, allow_notes};
+use leveret_queue::{ConsumerSlot, QueueId};
+use rustc_hash::FxHashMap;
+
+use super::state::{AfterCommit, LeaderState, PeerSession};
+use super::{BATCH_BYTES_MAX, ReplicatedGroup};
+use crate::BodyStore;
+use crate::protocol::{SessionId, ToLeader};
+
+/// Whether the node's logs and checkpoints may have the notes of queues.
+pub fn keeps_notes(store: &BodyStore) -> bool {
+    store
+        .index()
+        .store()
+        .is_some_and(|store| DataFeature::LeaderState.is_on(&store))
+}
+
+/// Freezes a group's leader, which may be replaced once the result is drained. Returns `None` if
+/// this node does not lead.
+pub fn begin_handover(group: &ReplicatedGroup) -> Option<DeliveryPause> {
+    if !keeps_notes(&group.store) {
+        return DeliveryPause::begin(group);
+    }
+    let mut guard = group.state.lock_for("become_leader");
+    let leading = guard.leading.as_mut()?;
+    let now_ms = leading.began.0 + leading.began.1.age().as_millis() as u64;
+    group.hand_over(leading, now_ms);
+    let barrier = Arc::default();
+    group.when_committed(
+        leading,
+        SessionId::LEADER,
+        AfterCommit::Release(Arc::clone(&barrier)),
+        now_ms,
+    );
+    group.unlock_and_flush(guard, now_ms);
+    Some(DeliveryPause {
+        _token: Arc::default(),
+        barrier,
+    })
+}
+
+/// Makes a frozen leader of `term` start a new era, because no other node has taken over.
+pub fn cancel_handover(group: &ReplicatedGroup, term: u64) {
+    let is_frozen = |leading: &LeaderState| leading.is_frozen && leading.epoch.term == term;
+    if group.state.lock().leading.as_deref().is_some_and(is_frozen) {
+        group.step_down();
+    }
+}
+
+/// Names each consumer by its node and its key.
+fn consumer_names(
+    peers: &FxHashMap<SessionId, PeerSession>,
+) -> FxHashMap<(QueueId, ConsumerSlot), u64> {
+    let mut names = FxHashMap::default();
+    for (session, peer) in peers {
+        for (key, consumer) in &peer.consumers {
+            names.insert(
+                (consumer.queue, consumer.slot),
+                session.node.reverse_bits() ^ key,
+            );
+        }
+    }
+    names
+}
+
+impl LeaderState {
+    /// Whether a session's message is left to the next leader. The last deliveries may still need
+    /// their lease.
+    pub(super) fn ignores(&self, msg: &ToLeader) -> bool {
+        self.is_frozen && !matches!(msg, ToLeader::LeaseProbe { .. })
+    }
+
+    /// Continues the round robins of the previous leader.
+    pub(super) fn resume_rounds(&mut self) {
+        let names = LazyCell::new(|| consumer_names(&self.peers));
+        self.machine
+            .resume_rounds(&|queue, slot| names.get(&(queue, slot)).copied());
+    }
+}
+
+impl ReplicatedGroup {
+    /// Freezes the leader, and adds the notes of all queues to its entries. Needs data version 8.
+    pub(super) fn hand_over(&self, leading: &mut LeaderState, now_ms: u64) {
+        if std::mem::replace(&mut leading.is_frozen, true) {
+            return;
+        }
+        leveret_host::reached("a leader hands its notes over");
+        leading.deferred.clear();
+        leading.until_ms = u64::MAX;
+        allow_notes(&mut leading.effects, || true);
+        let names = consumer_names(&leading.peers);
+        let name_of = |queue, slot| names.get(&(queue, slot)).copied();
+        for id in leading.machine.stop_serving(now_ms, &mut leading.effects) {
+            leading
+                .machine
+                .hand_over(id, &name_of, now_ms, &*self.store, &mut leading.effects);
+            if leading.effects.journal.len() >= BATCH_BYTES_MAX {
+                self.collect_effects(leading, now_ms);
+                let action = leading.take_batch(&self.gauge);
+                self.actions.lock().push_back(action);
+            }
+        }
+        self.collect_effects(leading, now_ms);
+        leading.propose_now();
+    }
+
+    /// Adds counters to an entry that is due, so that they cost no commit of their own.
+    pub(super) fn log_counters(&self, leading: &mut LeaderState, now_ms: u64) {
+        if allow_notes(&mut leading.effects, || keeps_notes(&self.store))
+            && leading.is_due(now_ms)
+            && leading.machine.log_counters(now_ms, &mut leading.effects)
+        {
+            self.collect_effects(leading, now_ms);
+        }
+    }
+}
 
 /// Keeps a leader from sending dead letters and due messages until it is dropped.
 #[derive(Debug)]

@@ -28,7 +28,7 @@ mod checkpoint;
 mod damage;
 mod dedup;
 pub(crate) mod ext;
-mod handover;
+pub(crate) mod handover;
 pub(crate) mod host;
 mod link;
 mod loading;
@@ -272,6 +272,7 @@ impl ReplicatedGroup {
                 assert_eq!(leading.machine.check(), Ok(()), "group {}", self.id);
             }
             self.collect_effects(leading, now_ms);
+            self.log_counters(leading, now_ms);
             let announce = |action| self.actions.lock().push_back(action);
             leading.throttle.update(&leading.machine, now_ms, announce);
             let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
+use leveret_queue::internal::Handover;
 use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -168,6 +169,9 @@ impl ReplicatedGroup {
         machine.number_from(self.first_seq.load(Ordering::Acquire));
         machine.used_below(formed);
         let mut batch = BatchBuilder::default();
+        let mut effects = Effects::default();
+        machine.take_over(&mut effects);
+        effects.take_journal().for_each(|entry| batch.own(entry));
         // Remove queues that were deleted while no leader could log it. A queue's id is the index
         // of the command that created it, so an id above `metadata` is new, not deleted.
         for (queue, stored) in state.replica.queues() {
@@ -205,7 +209,9 @@ impl ReplicatedGroup {
         state.leading = Some(Box::new(LeaderState {
             epoch,
             machine,
-            effects: Effects::default(),
+            effects,
+            is_frozen: false,
+            began: (now_ms, leveret_host::now()),
             peers: FxHashMap::default(),
             pools: Default::default(),
             batch: BatchBuilder::default(),

@@ -82,6 +82,10 @@ impl ReplicatedGroup {
         replica: &Replica,
         now_ms: u64,
     ) {
+        if leading.is_frozen {
+            leading.until_ms = u64::MAX;
+            return;
+        }
         if !leading.machine.is_armed() || !leading.leadership_proven {
             return;
         }
@@ -102,6 +106,7 @@ impl ReplicatedGroup {
             self.admit_publishes(leading, publishes, None, now_ms);
         }
         self.await_suspects(leading, now_ms);
+        leading.resume_rounds();
         leading
             .machine
             .go(now_ms, &*self.store, &mut leading.effects);

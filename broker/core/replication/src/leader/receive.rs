@@ -98,6 +98,9 @@ impl ReplicatedGroup {
         msg: ToLeader,
         now_ms: u64,
     ) -> bool {
+        if leading.ignores(&msg) {
+            return true;
+        }
         if leading.is_stale(session) {
             // The sender has restarted since, and the replica may have forgotten which of its
             // batches were applied.

@@ -114,6 +114,7 @@ impl ReplicatedGroup {
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
             msg if leading.machine.is_armed()
+                && !leading.is_frozen
                 && !matches!(msg, ToLeader::Credit { .. } | ToLeader::Release { .. }) =>
             {
                 leading.deferred.push((session, msg));
@@ -138,6 +139,9 @@ impl ReplicatedGroup {
         msg: ToLeader,
         now_ms: u64,
     ) {
+        if leading.ignores(&msg) {
+            return;
+        }
         let store = &*self.store;
         let msg = leading.park_if_deleting(session, msg);
         let Some(msg) = msg.and_then(|msg| leading.suspects.park(session, msg)) else {

@@ -91,6 +91,10 @@ pub(super) struct LeaderState {
     pub(super) epoch: LeaderEpoch,
     pub(super) machine: Machine,
     pub(super) effects: Effects,
+    /// The leader has logged its last notes, and ignores the sessions for the rest of its era.
+    pub(super) is_frozen: bool,
+    /// The start of the era, by the machine's clock and by the host's.
+    pub(super) began: (u64, std::time::Instant),
     pub(super) peers: FxHashMap<SessionId, PeerSession>,
     pub(super) pools: super::pool::Pools,
     /// The Raft entry that is being filled.

@@ -4,6 +4,7 @@
 //! sections := { tag u32, length u64, bytes }*      ascending by tag; none is empty
 //! tag 1: deduplication keys
 //! tag 2: amendments, from data version 7
+//! tag 3: { queue id u64, records }*, the notes of a standalone node, from data version 8
 //! ```
 
 use leveret_bytes::ByteReader;
@@ -11,9 +12,11 @@ use leveret_bytes::ByteReader;
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryError;
+use crate::handover::GroupNotes;
 
 const KEYS: u32 = 1;
 const AMENDMENTS: u32 = 2;
+const NOTES: u32 = 3;
 /// The size of a tag and a length.
 const HEADER_BYTES: usize = 12;
 
@@ -23,6 +26,7 @@ const HEADER_BYTES: usize = 12;
 pub struct Sections {
     /// The deduplication keys.
     pub keys: SeenKeys,
+    pub(crate) notes: GroupNotes,
     /// What consumers have added to messages.
     pub amendments: Amendments,
 }
@@ -40,6 +44,7 @@ impl Sections {
             let bytes = c.bytes(usize::try_from(length).unwrap_or(usize::MAX))?;
             match tag {
                 KEYS => sections.keys = SeenKeys::decode(&mut ByteReader::new(bytes))?,
+                NOTES => sections.notes = GroupNotes::decode(&mut ByteReader::new(bytes))?,
                 AMENDMENTS => {
                     sections.amendments = Amendments::decode(&mut ByteReader::new(bytes))?
                 }
@@ -65,6 +70,11 @@ fn append(tag: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 /// Appends the keys of journaled messages to the output of [`super::encode_as`].
 pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
     append(KEYS, out, |out| keys.encode(out));
+}
+
+/// Appends notes to the output of [`append_amendments`].
+pub fn append_notes(notes: &GroupNotes, out: &mut Vec<u8>) {
+    append(NOTES, out, |out| notes.encode(out));
 }
 
 /// Appends amendments to the output of [`append_keys`].

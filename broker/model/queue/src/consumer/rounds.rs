@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Consumer, Consumers};
+use super::{Consumer, ConsumerSlot, Consumers};
 
 /// The indexes of an active consumer's neighbours in its round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +90,26 @@ impl Consumers {
     pub(super) fn rotate_round(&mut self) {
         if let Some((priority, first)) = self.rounds.highest {
             self.rounds.highest = Some((priority, self.neighbours(first).next));
+        }
+    }
+
+    /// The slots of the active consumers, in the order in which they get messages.
+    pub fn turns(&self) -> impl Iterator<Item = ConsumerSlot> {
+        self.active().map(|consumer| ConsumerSlot {
+            index: self.neighbours(consumer.neighbours.next).previous,
+            generation: consumer.generation,
+        })
+    }
+
+    /// Sorts each round.
+    pub fn sort_turns(&mut self, position: impl Fn(ConsumerSlot) -> usize) {
+        let mut slots = Vec::from_iter(self.turns());
+        slots.sort_by_cached_key(|slot| position(*slot));
+        for slot in slots {
+            if let Some(priority) = self.peek(slot).map(|consumer| consumer.spec.priority) {
+                self.leave_round(slot.index, priority);
+                self.join_round(slot.index, priority);
+            }
         }
     }
 

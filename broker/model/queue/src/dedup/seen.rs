@@ -69,6 +69,37 @@ impl SeenKeys {
         }
     }
 
+    /// The keys of one queue.
+    pub(crate) fn only(&self, queue: QueueId) -> SeenKeys {
+        let sets = self
+            .of(queue)
+            .map(|(scope, log)| ((queue, scope), log.clone()));
+        SeenKeys {
+            sets: sets.collect(),
+        }
+    }
+
+    /// Each key with its scope.
+    pub(crate) fn words(&self) -> impl Iterator<Item = [u64; 5]> {
+        self.sets.iter().flat_map(|((_, scope), log)| {
+            log.iter()
+                .map(Seen::words)
+                .map(move |[seq, expires_ms, low, high]| [scope.0, seq, expires_ms, low, high])
+        })
+    }
+
+    /// Reads and adds an item of [`SeenKeys::words`].
+    pub(crate) fn add_words(
+        &mut self,
+        queue: QueueId,
+        input: &mut ByteReader<'_>,
+    ) -> Result<(), EntryError> {
+        let (scope, seq, expires_ms) = (Scope(input.u64()?), input.u64()?, input.u64()?);
+        let seen = Seen::new(seq, Key([input.u64()?, input.u64()?]), expires_ms, false);
+        self.sets.entry((queue, scope)).or_default().push(seen);
+        Ok(())
+    }
+
     /// Removes the keys in [`Scope::QUEUED`] whose messages `state` lacks.
     pub(crate) fn keep_live(&mut self, queue: QueueId, state: &QueueState) {
         let Some(log) = self.sets.get(&(queue, Scope::QUEUED)) else {

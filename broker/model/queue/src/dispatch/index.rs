@@ -1,9 +1,12 @@
 //! The key index: follows each message of a queue, and keeps the keys in the order of their turns.
 
+mod handover;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::handover::Inheritance;
 use super::keys::{KeyId, Keys, Status};
 use super::lanes::Lanes;
 use super::slots::{Slot, State};
@@ -45,6 +48,7 @@ pub(crate) struct KeyIndex {
     turn: u64,
     /// The bucket of a new key.
     first_bucket: Bucket,
+    inherited: Inheritance,
     /// The levels below this one all have priority 0.
     normal_levels: u8,
     coverage: Vec<Coverage>,
@@ -61,7 +65,7 @@ pub(crate) struct KeyIndex {
     /// The node's indexes use all the memory that they may, and the virtual host has used its share.
     pub is_full: bool,
     /// There is memory for *spent* keys, which have no messages and wait for their buckets to fill.
-    keeps_spent: bool,
+    pub keeps_spent: bool,
     /// The messages that slices of indexing have examined, and the time of the last slice.
     pub scanned: u64,
     pub scanned_ms: Option<u64>,
@@ -76,7 +80,6 @@ impl KeyIndex {
         rules: KeyRules,
         max_level: u8,
         normal_levels: u8,
-        first_bucket: Bucket,
         tenant: Option<Arc<Tenant>>,
     ) -> KeyIndex {
         KeyIndex {
@@ -88,7 +91,8 @@ impl KeyIndex {
             requeued: BTreeSet::new(),
             blocked_keys: 0,
             turn: 0,
-            first_bucket,
+            first_bucket: Bucket::default(),
+            inherited: Inheritance::default(),
             normal_levels,
             coverage: vec![Coverage::default(); usize::from(max_level) + 1],
             incomplete: Some(max_level),
@@ -129,6 +133,7 @@ impl KeyIndex {
         }
         let emptiest = rules.rate.map_or(Bucket::default(), |it| it.empty(now_ms));
         self.first_bucket = self.first_bucket.min(emptiest);
+        self.inherited.emptiest = self.inherited.emptiest.min(emptiest);
         for id in self.keys.ids() {
             let key = &mut self.keys[id];
             key.bucket = key.bucket.min(emptiest);
@@ -209,7 +214,9 @@ impl KeyIndex {
         Slot {
             previous: 0,
             next: 0,
-            key: self.keys.id_of(&name, self.first_bucket),
+            key: self.keys.id_of(&name, |digest| {
+                self.first_bucket.max(self.inherited.bucket(digest))
+            }),
             level,
             priority: self.priority_of(level),
             state: State::Out,
@@ -394,7 +401,11 @@ impl KeyIndex {
                 let rank = match key.status {
                     _ if !self.rules.is_fair => seq,
                     Status::Eligible(_) => key.rank,
-                    _ => self.turn,
+                    _ => self
+                        .inherited
+                        .ranks
+                        .remove(&key.digest)
+                        .unwrap_or(self.turn),
                 };
                 (Status::Eligible(priority), rank)
             }
@@ -447,6 +458,7 @@ impl KeyIndex {
 
     pub(super) fn advance(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.inherited.expire(now_ms);
         for _ in 0..WOKEN_MAX {
             match self.throttled.first() {
                 Some(&(at_ms, id)) if at_ms <= now_ms => self.schedule(id),

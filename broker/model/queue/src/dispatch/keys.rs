@@ -33,6 +33,8 @@ pub(super) struct Key {
     /// Empty for the messages without a key.
     pub name: Box<[u8]>,
     hash: u32,
+    /// Identifies the key to other leaders.
+    pub digest: u64,
     /// Its ready messages of priority 0.
     pub lane: Lane,
     pub ready: u32,
@@ -64,6 +66,12 @@ fn at(pages: &[Vec<Key>], id: KeyId) -> &Key {
     &pages[id as usize / PAGE_KEYS][id as usize % PAGE_KEYS]
 }
 
+/// The name's 64-bit FNV-1a hash. Stored notes depend on this.
+fn digest_of(name: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    name.iter().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
 /// The table uses both the lowest and the highest bits of a hash.
 fn widen(hash: u32) -> u64 {
     u64::from(hash) << 32 | u64::from(hash)
@@ -88,8 +96,9 @@ impl Keys {
         self.ids.len()
     }
 
-    /// Finds a key, or adds it with `bucket`.
-    pub fn id_of(&mut self, name: &[u8], bucket: Bucket) -> KeyId {
+    /// Finds a key, or adds it with the bucket for its digest.
+    pub fn id_of(&mut self, name: &[u8], bucket_of: impl FnOnce(u64) -> Bucket) -> KeyId {
+        let whole_name = name;
         let mut hasher = self.seed.build_hasher();
         hasher.write(name);
         let hash = hasher.finish();
@@ -106,10 +115,12 @@ impl Keys {
             self.pages[id / PAGE_KEYS].push(Key::default());
             id as KeyId
         });
+        let digest = digest_of(whole_name);
         self[id] = Key {
             name: name.into(),
             hash,
-            bucket,
+            digest,
+            bucket: bucket_of(digest),
             ..Key::default()
         };
         self.name_bytes += name.len();

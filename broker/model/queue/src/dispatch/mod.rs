@@ -1,7 +1,7 @@
 //! Decides which ready message goes next, and when, in a queue with message keys or a rate.
 //!
 //! The messages stay in the ready list, and this part only chooses among them. Only the leader has
-//! its state, which is not logged. `docs/internals/keys.md` has the design.
+//! its state, apart from the tokens. `docs/internals/keys.md` has the design.
 
 mod index;
 mod keys;
@@ -71,6 +71,12 @@ pub struct Rules {
     pub rate: Option<Rate>,
     /// The delay of a [`crate::Retry`] doubles with each requeue.
     pub is_backoff_exponential: bool,
+}
+
+impl Rules {
+    pub(crate) fn key_rate(&self) -> Option<Rate> {
+        self.keys.as_ref()?.rate
+    }
 }
 
 /// The state of a queue that has [`Rules`].

@@ -1,12 +1,32 @@
 //! A token bucket whose state is one time (the generic cell rate algorithm).
 
+use crate::QueueClock;
+
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The time, in nanoseconds, at which a bucket is full again. The default is a full bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Bucket(u64);
+pub(crate) struct Bucket(pub u64);
 
 impl Bucket {
+    /// Converts a bucket in steady time to queue time.
+    pub fn to_queue(self, clock: &QueueClock) -> Bucket {
+        self.converted(|ms| clock.to_queue(ms))
+    }
+
+    /// Converts a bucket in queue time to steady time.
+    pub fn to_steady(self, clock: &QueueClock) -> Bucket {
+        self.converted(|ms| clock.to_steady(ms))
+    }
+
+    fn converted(self, convert: impl Fn(u64) -> u64) -> Bucket {
+        if self == Bucket::default() {
+            return self;
+        }
+        let whole_ns = convert(self.0 / NS_PER_MS).saturating_mul(NS_PER_MS);
+        Bucket(whole_ns.saturating_add(self.0 % NS_PER_MS))
+    }
+
     pub fn full_ms(self) -> u64 {
         self.0.div_ceil(NS_PER_MS)
     }
@@ -29,6 +49,11 @@ impl Rate {
             interval_ns,
             refill_ns,
         }
+    }
+
+    /// Whether an empty bucket needs more than a second for its next token.
+    pub(crate) fn is_slow(self) -> bool {
+        self.interval_ns > 1000 * NS_PER_MS
     }
 
     /// A bucket that is empty at `now_ms`.

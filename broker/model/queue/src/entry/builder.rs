@@ -2,6 +2,7 @@
 
 mod admission;
 mod large;
+mod notes;
 mod omitted;
 
 use std::sync::Arc;

@@ -8,6 +8,7 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
+//!                                     4: its settles leave the delivery watermark alone; from version 8 on
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -49,6 +50,10 @@
 //! Deliver (5)   slots = 1; replicated queues only
 //!         8  slot u16, 6 reserved
 //!        16  end u64, reserved u64      numbers up to here (exclusive) may be delivered from now on
+//!            with op flag 1, from version 8 on and in any queue, it changes the queue's notes:
+//!        16  0 u64, records, zeros up to a multiple of 16          see `handover/records.rs`
+//!            with op flag 2, in an entry with flag 8, it installs the state of a moving queue:
+//!        16  0 u64, length u32, piece, zeros as above              see `replica/whole.rs`
 //!
 //! Ttl (6)       slots = 1; beside the messages of a queue that has, or had, a `message-ttl`
 //!         8  slot u16, 6 reserved
@@ -98,6 +103,13 @@ pub(crate) const FLAGS_HAND_ON: u8 = 16 | 32;
 pub(crate) const FLAG_AMENDED: u8 = 64;
 /// Flag of a Return op that has an amendment in place of delivery counts.
 pub(crate) const RETURN_AMENDS: u8 = 1;
+/// Flag of a Deliver op that has records of notes in place of a watermark.
+pub(crate) const DELIVER_NOTES: u8 = 1;
+/// Flag of a Deliver op that has a piece of a moving queue, and the flag of its entry.
+pub(crate) const DELIVER_PIECE: u8 = 2;
+pub(crate) const HAS_PIECES: u8 = 8;
+/// Entry flag: a settled message says nothing about the delivery of older ones.
+pub(crate) const KEEPS_WATERMARK: u8 = 4;
 
 /// How long a queue keeps a dead letter or a due message for its targets. The message carries this
 /// into a target that passes it on, so that no later hop is weaker than the first.

@@ -136,6 +136,23 @@ impl<'a> OpRef<'a> {
         Some((input.u64().ok()?, Amendment::read(&mut input)?))
     }
 
+    /// The records of a Deliver op that changes its queue's notes.
+    pub(crate) fn notes(&self) -> Option<&'a [u8]> {
+        let has_notes = self
+            .bytes
+            .starts_with(&[KIND_DELIVER, super::DELIVER_NOTES]);
+        self.bytes.get(24..).filter(|_| has_notes)
+    }
+
+    /// The piece of a moving queue in a Deliver op.
+    pub(crate) fn piece(&self) -> Option<&'a [u8]> {
+        let has_piece = self
+            .bytes
+            .starts_with(&[KIND_DELIVER, super::DELIVER_PIECE]);
+        let length = u32_at(self.bytes, 24).filter(|_| has_piece)?;
+        self.bytes.get(28..)?.get(..length as usize)
+    }
+
     /// Where a Deliver op ends: numbers below may be delivered.
     pub fn end(&self) -> Seq {
         u64_at(self.bytes, 16).unwrap_or(0)
@@ -210,6 +227,18 @@ impl<'a> EntryReader<'a> {
     #[inline]
     fn has_refused(&self) -> bool {
         self.entry.get(1).is_some_and(|it| it & HAS_REFUSED != 0)
+    }
+
+    pub(crate) fn has_pieces(&self) -> bool {
+        self.entry
+            .get(1)
+            .is_some_and(|flags| flags & super::HAS_PIECES != 0)
+    }
+
+    pub(crate) fn keeps_watermark(&self) -> bool {
+        self.entry
+            .get(1)
+            .is_some_and(|flags| flags & super::KEEPS_WATERMARK != 0)
     }
 
     /// The slots and numbers of the messages that their queues refuse and pass on, sorted.

@@ -15,8 +15,9 @@ impl Machine {
     pub fn capture(&self, id: QueueId) -> Option<QueueCapture> {
         let queue = self.queues.get(&id)?;
         let is_stream = queue.stream.is_some();
-        let (ttls, delivered_end) = (queue.ttls_in_force(), queue.redelivered_below);
+        let (ttls, delivered_end) = (queue.ttls_in_force(), queue.inherited.below);
         let mut capture = QueueCapture::new(id, queue.next_seq, is_stream, ttls, delivered_end);
+        capture.marks.clone_from(&queue.inherited.marks);
         capture.amendments.clone_from(&queue.amendments);
         // A stream's consumers hold only the numbers of messages that are also ready.
         if !is_stream {

@@ -160,7 +160,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
     let refill = Refill {
         queue: queue.id,
         store: ctx.store,
-        redelivered_below: queue.redelivered_below,
+        inherited: &queue.inherited,
         returns: &queue.returns,
     };
     let mut taken = Vec::new();

@@ -81,11 +81,7 @@ impl Machine {
         }
         if is_mirrored {
             self.note_admitted(entry, &passed_on);
-            for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
-                if let Some(queue) = self.queues.get_mut(&slot.queue) {
-                    queue.foresee(now_ms, effects);
-                }
-            }
+            self.foresee(entry, now_ms, effects);
         }
         outcome
     }

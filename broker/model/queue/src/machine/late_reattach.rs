@@ -22,7 +22,7 @@ impl LateReattach for Machine {
     fn await_late_reattach(&mut self) -> Vec<QueueId> {
         let waiting = self.queues.values_mut().filter_map(|queue| {
             queue.awaits_reattach =
-                queue.stream.is_none() && queue.ready.claimable(queue.redelivered_below) > 0;
+                queue.stream.is_none() && queue.ready.claimable(&queue.inherited) > 0;
             queue.awaits_reattach.then_some(queue.id)
         });
         waiting.collect()

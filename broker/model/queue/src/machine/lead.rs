@@ -9,8 +9,11 @@ use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 
+use leveret_bytes::ByteReader;
+
 use super::{Effects, Lead, Machine};
 use crate::entry::{EntryError, EntryReader, Op, Part, SETTLED_PURGED, SessionId};
+use crate::handover::Notes;
 use crate::history::{Event, is_observed, report};
 use crate::queue::{Ahead, Queue, Stream, marked};
 use crate::{
@@ -21,7 +24,8 @@ use crate::{
 impl Queue {
     /// Continues with the consumers that have reattached to a new leader.
     pub(super) fn end_reattach(&mut self, now_ms: u64) {
-        self.last_used_ms = now_ms;
+        let idle_ms = self.planned.as_ref().map_or(0, |planned| planned.idle_ms);
+        self.last_used_ms = now_ms.saturating_sub(idle_ms);
         if self.settings.single_active_consumer && !self.consumers.kept {
             let next = self.consumers.next_single();
             self.consumers.make_single(next);
@@ -65,9 +69,11 @@ impl Machine {
                 queue.announced = true;
                 queue.had_consumer = replica.was_used(id);
                 queue.use_recorded = queue.had_consumer;
-                let delivered_end = state.delivered_end.min(state.next_seq);
                 queue.amendments = replica.amendments().live(id, state);
-                queue.adopt(state.clone(), delivered_end);
+                queue.adopt(
+                    state.clone(),
+                    replica.notes(id).cloned().unwrap_or_default(),
+                );
             }
         }
         machine.adopt_keys(replica.seen_keys());
@@ -210,8 +216,16 @@ impl Machine {
             match op.op {
                 Op::Enqueue => enqueues = true,
                 Op::Deliver(slot) => {
-                    if let Some(id) = reader.queue(slot) {
+                    let notes = op
+                        .notes()
+                        .and_then(|records| Notes::decode(&mut ByteReader::new(records)).ok());
+                    let marks = notes.unwrap_or_default().marks;
+                    if let Some(id) = reader
+                        .queue(slot)
+                        .filter(|_| op.end() > 0 || !marks.is_empty())
+                    {
                         self.with(id, now_ms, store, effects, |queue, ctx| {
+                            queue.ahead.commit(&marks);
                             queue.may_deliver(op.end(), ctx);
                         });
                     }
@@ -328,8 +342,8 @@ impl Machine {
 }
 
 impl Queue {
-    /// Takes over restored state. `delivered_end`: numbers below it may have been delivered.
-    pub(super) fn adopt(&mut self, state: QueueState, delivered_end: Seq) {
+    /// Takes over restored state.
+    pub(super) fn adopt(&mut self, state: QueueState, notes: Notes) {
         self.tally.inherit(state.messages());
         if is_observed() {
             let stored = state.levels.iter().flat_map(|runs| runs.ranges());
@@ -340,8 +354,7 @@ impl Queue {
             **stream = Stream::new(self.next_seq);
         }
         self.restored_below = self.next_seq;
-        self.delivered_end = delivered_end;
-        self.redelivered_below = delivered_end;
+        self.adopt_notes(notes, state.delivered_end);
         self.journaled_bytes = state.bytes;
         self.may_have_restored_expiration = self.stream.is_none();
         self.returns = state

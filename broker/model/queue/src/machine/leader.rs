@@ -468,7 +468,7 @@ impl Machine {
                 continue;
             };
             if queue.consumers.attached == 0 && queue.stream.is_none() {
-                examined += queue.ready.pack_heads(queue.redelivered_below);
+                examined += queue.ready.pack_heads(&queue.inherited);
             }
             let held = queue.consumers.iter_mut().flat_map(|c| c.held_mut());
             for hot in queue.ready.hot_mut().chain(held) {

@@ -13,6 +13,7 @@ mod dedup;
 mod entries;
 mod export;
 pub(crate) mod ext;
+pub(crate) mod handover;
 pub(crate) mod late_reattach;
 mod lead;
 mod leader;
@@ -37,6 +38,7 @@ use crate::account::Tally;
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
+use crate::handover::GroupNotes;
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
     DeadReason, Depth, Link, Message, QueueId, QueueState, Seq, Settings, Share, Store, StoreError,
@@ -104,6 +106,7 @@ pub struct Effects {
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
+    pub(crate) notes: handover::NoteLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
@@ -137,7 +140,16 @@ impl Effects {
     /// Takes the entries to journal, in order. There are several only if a queue table filled up.
     pub fn take_journal(&mut self) -> impl Iterator<Item = EntryBuilder> {
         let last = (!self.journal.is_empty()).then(|| std::mem::take(&mut self.journal));
-        std::mem::take(&mut self.full).into_iter().chain(last)
+        let keeps_watermark = self.notes.are_allowed;
+        std::mem::take(&mut self.full)
+            .into_iter()
+            .chain(last)
+            .map(move |mut entry| {
+                if keeps_watermark {
+                    entry.keep_watermark();
+                }
+                entry
+            })
     }
 
     /// Takes the counts of the messages that were discarded since the last call.
@@ -218,6 +230,7 @@ pub struct Machine {
     queues: FxHashMap<QueueId, Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
     replay_keys: SeenKeys,
+    replay_notes: GroupNotes,
     replay_amendments: Amendments,
     /// The queues that have deduplication keys.
     keyed: BTreeSet<QueueId>,
@@ -251,6 +264,7 @@ impl Machine {
             queues: FxHashMap::default(),
             replay: FxHashMap::default(),
             replay_keys: SeenKeys::default(),
+            replay_notes: GroupNotes::default(),
             replay_amendments: Amendments::default(),
             keyed: BTreeSet::new(),
             timers: BinaryHeap::new(),

@@ -62,7 +62,7 @@ impl Machine {
         unacked: &[Seq],
     ) -> Option<Listing> {
         let queue = self.listable(id)?;
-        let mut listing = Listing::new(id, seqs, pieces_max, queue.redelivered_below);
+        let mut listing = Listing::new(id, seqs, pieces_max, queue.inherited.clone());
         queue.list(&mut listing);
         if !unacked.is_empty() && queue.stream.is_none() {
             let held = queue

@@ -8,6 +8,7 @@ use rustc_hash::FxHashMap;
 use super::{Effects, MOVED_AT_ONCE, Machine};
 use crate::amendment::Amendments;
 use crate::entry::{EntryBuf, EntryError, EntryReader};
+use crate::handover::{GroupNotes, Notes};
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::state::{self, Keeps, Target, Targets};
@@ -18,11 +19,21 @@ struct Replaying<'a> {
     queues: &'a FxHashMap<QueueId, Box<Queue>>,
     states: &'a mut FxHashMap<QueueId, QueueState>,
     amendments: &'a mut Amendments,
+    notes: &'a mut GroupNotes,
 }
 
 impl Targets for Replaying<'_> {
     fn amendments(&mut self) -> &mut Amendments {
         self.amendments
+    }
+
+    fn notes(&mut self, id: QueueId) -> Option<&mut Notes> {
+        self.notes.0.get_mut(&id)
+    }
+
+    fn notes_or_default(&mut self, id: QueueId) -> Option<&mut Notes> {
+        self.queues.get(&id)?;
+        Some(self.notes.0.entry(id).or_default())
     }
 
     fn target(&mut self, id: QueueId) -> Option<Target<'_>> {
@@ -59,6 +70,7 @@ impl Machine {
             queues: &self.queues,
             states: &mut self.replay,
             amendments: &mut self.replay_amendments,
+            notes: &mut self.replay_notes,
         };
         state::apply(&reader, location, Location::START, &mut queues)
     }
@@ -78,21 +90,25 @@ impl Machine {
         }
         self.adopt_keys(&keys);
         let amendments = std::mem::take(&mut self.replay_amendments);
-        for (id, state) in std::mem::take(&mut self.replay) {
+        let mut all_notes = std::mem::take(&mut self.replay_notes);
+        for (id, mut state) in std::mem::take(&mut self.replay) {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
-            let delivered_end = if clean {
-                state.delivered_end
-            } else {
-                state.next_seq
-            };
+            let mut notes = all_notes.0.remove(&id).unwrap_or_default();
+            if !clean {
+                (state.delivered_end, notes.planned) = (state.next_seq, None);
+            } else if let Some(planned) = &notes.planned {
+                state.delivered_end = planned.delivered_below;
+            }
             queue.amendments = amendments.live(id, &state);
-            queue.adopt(state, delivered_end);
+            queue.adopt(state, notes);
             queue.began_ms = now_ms;
             if clean && !queue.settings.sure_dead_letters {
-                // A clean shutdown settled every dead letter that was sent.
+                // A clean shutdown settled every dead letter that was sent. The messages that went
+                // through an earlier crash count as delivered.
                 queue.restored_below = 0;
+                queue.doubted_below = queue.doubted_below.min(queue.delivered_end);
             }
         }
         for queue in self.queues.values_mut() {

@@ -72,7 +72,7 @@ impl Slice {
         if let paged @ 1.. = std::mem::take(&mut self.paged) {
             queue.usage.get_or_insert_default().paged += paged;
         }
-        let packed = queue.ready.pack_heads(queue.redelivered_below);
+        let packed = queue.ready.pack_heads(&queue.inherited);
         self.seen += packed;
         self.evicted += packed;
     }

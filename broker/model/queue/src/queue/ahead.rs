@@ -1,8 +1,12 @@
 //! The delivery watermark of a replicated queue. It is committed before messages below it are
-//! delivered, so the next leader marks only those as redelivered.
+//! delivered, so the next leader marks only those as redelivered. Messages that overtake others get
+//! single `marks` instead.
+
+mod marks;
 
 use std::ops::RangeInclusive;
 
+use self::marks::Marks;
 use super::{Ctx, Queue};
 use crate::Seq;
 use crate::machine::Effects;
@@ -22,6 +26,7 @@ pub(crate) struct Ahead {
     asked: Seq,
     step: u64,
     asked_ms: u64,
+    marks: Option<Box<Marks>>,
 }
 
 impl Ahead {
@@ -35,13 +40,14 @@ impl Ahead {
             asked: end,
             step: *STEP.start(),
             asked_ms: 0,
+            marks: None,
         }
     }
 
     /// Whether a message may be delivered.
     #[inline]
     pub fn covers(&self, seq: Seq) -> bool {
-        seq < self.end
+        seq < self.end || self.marks.as_ref().is_some_and(|marks| marks.covers(seq))
     }
 
     /// The watermark to propose for `seq` and its successors; `None` if the last proposal suffices.
@@ -67,22 +73,58 @@ impl Ahead {
 impl Queue {
     /// Advances the watermark ahead of deliveries, which have reached `seq` or soon will.
     #[inline]
-    pub fn keep_ahead(&mut self, seq: Seq, now_ms: u64, effects: &mut Effects) {
+    fn keep_ahead(&mut self, seq: Seq, now_ms: u64, effects: &mut Effects) {
         if let Some(end) = self.ahead.next(seq, now_ms) {
             effects.make_room();
             effects.journal.deliver(self.id, end);
         }
     }
 
+    /// Whether the log may mark single messages of this queue.
+    #[inline]
+    fn uses_marks(&self, effects: &Effects) -> bool {
+        self.ahead.end != Seq::MAX && effects.notes.are_allowed
+    }
+
+    /// Logs that a message and its successors may be delivered.
+    pub(super) fn cover(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
+        match self.uses_marks(ctx.effects)
+            && (!self.ready.is_in_order() || self.ready.has_older(seq))
+        {
+            true => self.mark_ahead(Some(seq), ctx),
+            false => self.keep_ahead(seq, ctx.now_ms, ctx.effects),
+        }
+    }
+
+    /// Keeps the log ahead of the deliveries that follow the recent ones.
+    #[inline]
+    pub(super) fn stay_ahead(&mut self, ctx: &mut Ctx<'_>) {
+        let mut reached = self.delivered_end;
+        if self.uses_marks(ctx.effects) {
+            if !self.ready.is_in_order() {
+                return self.mark_ahead(None, ctx);
+            }
+            reached = self
+                .ready
+                .firsts()
+                .fold(reached, |reached, (first, _)| reached.min(first));
+        }
+        self.keep_ahead(reached, ctx.now_ms, ctx.effects);
+    }
+
     /// Advances the watermark at admission if consumers are waiting for the new messages. Their
     /// delivery then needs no entry of its own.
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
+        // The watermark also passes the messages that wait for their keys.
+        let may_pass =
+            !self.uses_marks(effects) || self.ready.messages() <= self.unacked + *STEP.start();
         let is_next = self.ready.is_empty()
-            || self
-                .ready
-                .key_index()
-                .is_some_and(|it| it.is_complete() && it.next().is_none());
+            || may_pass
+                && self
+                    .ready
+                    .key_index()
+                    .is_some_and(|it| it.is_complete() && it.next().is_none());
         if is_next && self.consumers.has_free_window() {
             self.keep_ahead(last, now_ms, effects);
         }
@@ -91,6 +133,7 @@ impl Queue {
     /// Applies a committed watermark and delivers the messages below `end`.
     pub fn may_deliver(&mut self, end: Seq, ctx: &mut Ctx<'_>) {
         self.ahead.end = self.ahead.end.max(end);
+        self.ahead.forget(&(0..end));
         self.run_staged(ctx);
     }
 }

@@ -363,6 +363,7 @@ fn queue_max(store: &dyn Store) -> (usize, u64) {
 /// Whether `queue` must not send: the node is at its bound, or the leader hands over.
 fn is_paused(queue: QueueId, ctx: &Ctx<'_>) -> bool {
     ctx.effects.dead_letter_pause.strong_count() > 0
+        || ctx.effects.notes.is_frozen
         || ctx
             .store
             .under_way()

@@ -129,7 +129,7 @@ impl Queue {
         let turn = self.turn;
         let finished = self.hand_out(ctx);
         if self.turn != turn {
-            self.keep_ahead(self.delivered_end, ctx.now_ms, ctx.effects);
+            self.stay_ahead(ctx);
         }
         if self.consumers.attached as usize > SEARCH_MAX {
             self.skip_exhausted(ctx);
@@ -174,7 +174,7 @@ impl Queue {
             let next = self.ready.next_seq();
             if let Some(seq) = next.filter(|seq| !self.ahead.covers(*seq)) {
                 ctx.effects.is_awaited = true;
-                self.keep_ahead(seq, ctx.now_ms, ctx.effects);
+                self.cover(seq, ctx);
                 return Ok(true);
             }
             if !self.may_take(index, ctx) {
@@ -294,7 +294,7 @@ impl Queue {
         let counts = self.settings.count_deliveries;
         self.turn += 1;
         let turn = self.turn;
-        self.delivered_end = self.delivered_end.max(hot.seq.saturating_add(1));
+        self.note_delivery(hot.seq, ctx);
         hot.claimable = false;
         if hot.redelivered {
             self.counters.redelivered += 1;

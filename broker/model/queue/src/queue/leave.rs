@@ -56,6 +56,8 @@ impl Queue {
     #[inline]
     pub fn depart(&mut self, seqs: Range<Seq>, reason: Reason) {
         self.tally.depart(reason, seqs.end - seqs.start);
+        self.delivered.marks.remove(seqs.clone());
+        self.ahead.forget(&seqs);
         self.amendments.take_if(|all| all.remove(seqs.clone()));
         report(self.id, || Event::Left(seqs, reason));
     }

@@ -130,10 +130,7 @@ impl Queue {
     /// Restored dead letters that are not read yet never cause a refusal.
     pub fn capacity(&self, new: u32, is_armed: bool, now_ms: u64) -> Capacity {
         let (claimable, claimable_end) = match is_armed {
-            true => (
-                self.ready.claimable(self.redelivered_below),
-                self.redelivered_below,
-            ),
+            true => (self.ready.claimable(&self.inherited), self.inherited.below),
             false => (0, 0),
         };
         let marked = Length::of(self.uncounted_marks(claimable_end));

@@ -7,7 +7,7 @@
 //! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
 //! counts towards a length limit; `waiting`: messages that wait for the broker; `usage`:
 //! measurements for operators; `amend`: failed deliveries and annotations; `rules`: message keys
-//! and rates.
+//! and rates; `handover`: the state for the next leader; `ledger`: the rates' part of that.
 
 mod ahead;
 mod amend;
@@ -17,7 +17,9 @@ mod delay_queue;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod handover;
 mod leave;
+mod ledger;
 mod length;
 mod parked;
 mod purge;
@@ -51,6 +53,7 @@ use crate::account::{Reason, Tally};
 use crate::amendment::QueueAmendments;
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
+use crate::handover::{Delivered, Planned};
 use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
 use crate::ready::{Hot, Ready, Refill};
@@ -71,7 +74,7 @@ pub struct Depth {
     pub consumers: u32,
 }
 
-/// A queue's event counters since it was created on this node.
+/// A queue's event counters. They continue after a restart or a change of leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Enqueued.
@@ -126,8 +129,10 @@ pub(crate) struct Queue {
     pub unacked_bytes: u64,
     /// Deliveries so far.
     pub turn: u64,
-    /// Numbers up to here may have been delivered (exclusive).
+    /// No message from this number on has been delivered.
     pub delivered_end: Seq,
+    /// The messages that this machine has delivered, and the `inherited` ones.
+    pub delivered: Delivered,
     pub ahead: Ahead,
     /// The timer's deadline; `u64::MAX` if unset.
     pub timer_ms: u64,
@@ -153,6 +158,8 @@ pub(crate) struct Queue {
     /// The store may have other rules for the queue than it last loaded.
     has_stale_rules: bool,
     has_loaded_rules: bool,
+    /// The queue has run since its counters were logged.
+    has_unlogged_counters: bool,
     /// The delivery limit has come or gone since the counts of the unacked messages were logged.
     has_stale_counts: bool,
     /// `x-expires` has elapsed, and the queue has not been used since.
@@ -192,10 +199,15 @@ pub(crate) struct Queue {
     pub dead: Option<Box<Dead>>,
     /// Delivery counts of restored messages.
     pub returns: FxHashMap<Seq, u32>,
-    /// Restored messages below this number count as delivered before.
-    pub redelivered_below: Seq,
-    /// Messages below this number predate this leader or process, whose predecessor may have
-    /// dead-lettered them.
+    /// The restored messages that count as delivered before.
+    pub inherited: Delivered,
+    /// The state from a planned handover, until the queue has resumed its turns.
+    pub planned: Option<Box<Planned>>,
+    /// Set in a queue with a delivery rate.
+    ledger: Option<Box<ledger::Ledger>>,
+    /// An earlier leader or process may have dead-lettered the messages below this number.
+    pub doubted_below: Seq,
+    /// Messages below this number predate this leader or process.
     pub restored_below: Seq,
     pub began_ms: u64,
     /// Allocated on first use.
@@ -253,7 +265,12 @@ impl Queue {
             dead: None,
             delivered_end: 0,
             ahead: Ahead::UNLIMITED,
-            redelivered_below: 0,
+            delivered: Delivered::default(),
+            inherited: Delivered::default(),
+            planned: None,
+            ledger: None,
+            has_unlogged_counters: false,
+            doubted_below: 0,
             restored_below: 0,
             began_ms: now_ms,
             returns: FxHashMap::default(),
@@ -277,6 +294,9 @@ impl Queue {
     pub fn used(&mut self, now_ms: u64) {
         self.last_used_ms = now_ms;
         self.expired = false;
+        if let Some(planned) = &mut self.planned {
+            planned.idle_ms = 0;
+        }
     }
 
     pub fn depth(&self) -> Depth {
@@ -333,7 +353,7 @@ impl Queue {
         let refill = Refill {
             queue: self.id,
             store,
-            redelivered_below: self.redelivered_below,
+            inherited: &self.inherited,
             returns: &self.returns,
         };
         (&mut self.ready, refill, &self.ttls)
@@ -374,6 +394,7 @@ impl Queue {
             return false;
         }
         self.follow_rules(ctx);
+        self.note_activity(ctx);
         if self.has_stale_counts {
             self.log_held_counts(ctx);
         }
@@ -408,6 +429,7 @@ impl Queue {
     }
 
     fn try_run(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        self.resume_turns(ctx)?;
         if self.reserved.is_some() {
             self.expire_reservations(ctx.now_ms, ctx);
         }
@@ -458,13 +480,11 @@ impl Queue {
         // Doubt makes a deadline later, and the earlier leader may have had none.
         let (mut clock, now_ms) = (ctx.store.clock(), ctx.now_ms);
         clock.doubt_ms = 0;
-        // A clean restart resets `restored_below`. `redelivered_below` still covers the messages
-        // that went through an earlier crash.
-        hot.seq < self.restored_below.max(self.redelivered_below)
+        hot.seq < self.doubted_below
             && match reason {
                 // A reattached consumer does not report whether its messages were redelivered.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => {
-                    hot.redelivered || hot.seq < self.redelivered_below
+                    hot.redelivered || self.inherited.contains(hot.seq)
                 }
                 DeadReason::Expired if self.settings.is_delay_queue() => {
                     let message = hot.message.as_ref();
@@ -536,6 +556,7 @@ impl Queue {
     /// Removes expired messages and reads the first other one. Returns `false` if more have expired
     /// than one slice removes.
     fn load_front(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        self.resume_turns(ctx)?;
         self.take_marked(ctx)?;
         if self.parked.is_some() && !self.run_retries(ctx)? {
             return Ok(false);
@@ -591,8 +612,8 @@ impl Queue {
             return Ok(None);
         }
         hot.claimable = false;
-        self.delivered_end = self.delivered_end.max(hot.seq.saturating_add(1));
-        self.keep_ahead(hot.seq, ctx.now_ms, ctx.effects);
+        self.note_delivery(hot.seq, ctx);
+        self.cover(hot.seq, ctx);
         if hot.redelivered {
             self.counters.redelivered += 1;
         }
@@ -610,7 +631,7 @@ impl Queue {
         let refill = Refill {
             queue: self.id,
             store,
-            redelivered_below: self.redelivered_below,
+            inherited: &self.inherited,
             returns: &self.returns,
         };
         let found = self

@@ -70,7 +70,7 @@ impl Queue {
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
         if count > 0 {
-            self.reset_key_index(true, ctx);
+            self.reset_key_index(ctx);
         }
         let on_disk: u64 = tails.iter().map(RunSet::len).sum();
         let seqs = || {

@@ -2,7 +2,7 @@
 //! key index, releases keys and sets the timer.
 
 use super::{Ahead, Ctx, Queue};
-use crate::dispatch::{Bucket, KeyIndex, Rate, Rules};
+use crate::dispatch::{KeyIndex, Rules};
 use crate::ready::{Hot, read_run};
 use crate::{Location, Run, Seq, StoreError};
 
@@ -16,7 +16,7 @@ const FULL_POLL_MS: u64 = 1000;
 impl Queue {
     /// Brings the rules and their clock up to date. Call it before anything is delivered.
     #[inline]
-    pub(super) fn follow_rules(&mut self, ctx: &Ctx<'_>) {
+    pub(super) fn follow_rules(&mut self, ctx: &mut Ctx<'_>) {
         if self.has_stale_rules {
             self.load_rules(ctx);
         }
@@ -25,20 +25,23 @@ impl Queue {
             if let Some(index) = &mut dispatch.index {
                 index.follow_budget(ctx.store);
             }
+            self.maintain_ledger(ctx);
         }
     }
 
     #[cold]
-    fn load_rules(&mut self, ctx: &Ctx<'_>) {
+    fn load_rules(&mut self, ctx: &mut Ctx<'_>) {
         self.has_stale_rules = false;
         if let Some(restored) = &mut self.keys {
             restored.charge_tenant(self.id, ctx.store);
         }
-        // The previous leader or process may have used up the burst of each rate.
-        let is_taking_over =
-            !std::mem::replace(&mut self.has_loaded_rules, true) && self.delivered_end > 0;
-        let rules = ctx.store.dispatch_rules(self.id);
-        if rules == Rules::default() || self.stream.is_some() || self.settings.is_delay_queue() {
+        let rules = match self.stream.is_some() || self.settings.is_delay_queue() {
+            true => Rules::default(),
+            false => ctx.store.dispatch_rules(self.id),
+        };
+        let bucket = self.follow_rates(&rules, ctx);
+        self.has_loaded_rules = true;
+        if rules == Rules::default() {
             if let Some(unused) = self.ready.dispatch.take() {
                 ctx.store.dispose(unused);
             }
@@ -46,13 +49,7 @@ impl Queue {
         }
         let dispatch = self.ready.dispatch.get_or_insert_default();
         let before = std::mem::replace(&mut dispatch.rules, rules);
-        if let Some(empty) = dispatch.rules.rate.map(|rate| rate.empty(ctx.now_ms)) {
-            dispatch.bucket = if is_taking_over {
-                empty
-            } else {
-                dispatch.bucket.min(empty)
-            };
-        }
+        dispatch.bucket = bucket;
         let keys = dispatch.rules.keys.as_ref();
         if before.keys.as_ref() == keys {
             return;
@@ -66,30 +63,26 @@ impl Queue {
         }
         let kept = dispatch.index.as_mut().zip(keys);
         if !kept.is_some_and(|(index, keys)| index.change_rules(keys, ctx.now_ms)) {
-            let had_rate = before.keys.is_some_and(|it| it.rate.is_some());
-            self.reset_key_index(is_taking_over || had_rate, ctx);
+            self.reset_key_index(ctx);
         }
     }
 
-    /// Starts the index again, if the queue has keys. `empties_buckets` is for rates that were in use.
-    pub(super) fn reset_key_index(&mut self, empties_buckets: bool, ctx: &Ctx<'_>) {
+    /// Starts the index again, if the queue has keys.
+    pub(super) fn reset_key_index(&mut self, ctx: &Ctx<'_>) {
         let (max_level, normal_levels) = (self.settings.max_priority, self.ready.normal_levels());
         let Some(dispatch) = &mut self.ready.dispatch else {
             return;
         };
         let index = dispatch.rules.keys.clone().map(|rules| {
-            let used = rules
-                .rate
-                .filter(|_| empties_buckets && self.delivered_end > 0);
-            let bucket = used.map_or(Bucket::default(), |it: Rate| it.empty(ctx.now_ms));
             let tenant = ctx.store.tenant(self.id);
-            Box::new(KeyIndex::new(
-                rules,
-                max_level,
-                normal_levels,
-                bucket,
-                tenant,
-            ))
+            let mut index = Box::new(KeyIndex::new(rules, max_level, normal_levels, tenant));
+            if let Some(ledger) = &self.ledger {
+                index.inherit_tokens(&ledger.tokens, ctx.store.clock(), ctx.now_ms);
+            }
+            if let Some(planned) = &self.planned {
+                index.inherit_turns(&planned.turns.keys);
+            }
+            index
         });
         if let Some(unused) = std::mem::replace(&mut dispatch.index, index) {
             if unused.settling > 0 {
@@ -196,6 +189,7 @@ impl Queue {
         if !indexes_first {
             self.index_in_background(ctx);
         }
+        self.log_marks(ctx.effects);
         // Settles need an entry of their own only if the queue has no other work.
         ctx.effects.is_awaited |= self.admitted.0 == 0
             && self
@@ -268,6 +262,8 @@ impl Queue {
             return false;
         };
         if is_settled && ctx.is_mirrored && index.hold_until_commit(seq) {
+            // The mark of the key's next message commits together with this settle.
+            self.mark_blocked_by(seq, ctx);
             return true;
         }
         index.remove(seq);

@@ -1,5 +1,6 @@
 //! A message that a queue tracks one by one, and how one is made of a message that was read back.
 
+use crate::handover::Delivered;
 use crate::{Location, Message, QueueId, Seq, Store, Stored};
 
 /// A message that is tracked individually rather than in a run.
@@ -53,7 +54,7 @@ impl Hot {
 pub(crate) struct Refill<'a> {
     pub queue: QueueId,
     pub store: &'a dyn Store,
-    pub redelivered_below: Seq,
+    pub inherited: &'a Delivered,
     pub returns: &'a rustc_hash::FxHashMap<Seq, u32>,
 }
 
@@ -61,7 +62,7 @@ impl Refill<'_> {
     /// A message that was read back.
     pub(super) fn hot(&self, stored: Stored, level: u8) -> Hot {
         let paged = !stored.location.is_journaled();
-        let restored = stored.seq < self.redelivered_below;
+        let restored = self.inherited.contains(stored.seq);
         Hot {
             seq: stored.seq,
             size: stored.message.body_len(),

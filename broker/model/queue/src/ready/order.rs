@@ -146,6 +146,27 @@ impl Ready {
         }
     }
 
+    /// The position in the cycle of priorities, and the first `max` requeued messages.
+    pub fn turns(&self, max: usize) -> (u8, Vec<Seq>) {
+        let Some(order) = &self.order else {
+            return Default::default();
+        };
+        let requeued = order.requeued.iter().take(max);
+        let ready = requeued.filter(|requeued| is_ready(&self.levels, **requeued));
+        (order.turn, ready.map(|(seq, _)| *seq).collect())
+    }
+
+    /// Continues from [`Ready::turns`]. The requeued messages must be [loaded](Ready::load).
+    pub fn resume_turns(&mut self, turn: u8, requeued: &[Seq]) {
+        let Some(order) = &mut self.order else { return };
+        order.turn = turn.min(HIGH_SHARE);
+        for &seq in requeued.iter().rev() {
+            if let Some(level) = self.levels.iter().position(|level| level.has_requeued(seq)) {
+                order.requeued.push_front((seq, level as u8));
+            }
+        }
+    }
+
     /// The number and level of the next message.
     pub(super) fn choose(&self) -> Option<(Seq, u8)> {
         let order = self.order.as_ref()?;

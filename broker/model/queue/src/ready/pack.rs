@@ -2,21 +2,22 @@
 
 use super::keyed::short_run_barrier;
 use super::{Hot, Ready};
-use crate::{RunSet, Seq};
+use crate::RunSet;
+use crate::handover::Delivered;
 
 impl Ready {
     /// Turns the messages in each head that are on disk into runs of the tail, which frees their bodies and about 50
     /// bytes each. The first message stays, because the queue's timer needs its deadline. Returns
     /// how many messages were packed.
     ///
-    /// Messages below `redelivered_below` get their marks back when they are read.
-    pub fn pack_heads(&mut self, redelivered_below: Seq) -> usize {
+    /// The `inherited` messages get their marks back when they are read.
+    pub fn pack_heads(&mut self, inherited: &Delivered) -> usize {
         /// Bounds the work of one call. The rest follows with the next call.
         const MESSAGES_MAX: usize = 16 * 1024;
         let (mut packed, has_keys) = (0, self.key_index().is_some());
         for level in &mut self.levels {
             let fits_run = |hot: &Hot| {
-                let is_restored = hot.seq < redelivered_below;
+                let is_restored = inherited.contains(hot.seq);
                 let is_plain = hot.redelivered == is_restored && hot.claimable == is_restored;
                 is_plain && hot.returns == 0 && hot.location.is_some()
             };

@@ -1,5 +1,5 @@
 //! Planned changes of leader. They wait for the group's dead letters and due messages in flight,
-//! which the next leader would repeat, and then for the delivery counts, which it would miss.
+//! which the next leader would repeat, and then for the commit of the queues' notes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
+use leveret_replication::internal::{begin_handover, cancel_handover};
 use leveret_replication::leader::{DeadLetterPause, DeliveryPause};
 
 use crate::replicas::groups::Mirrored;
@@ -17,14 +18,14 @@ use crate::replicas::leadership::Leadership;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for the next of them. Its target may be unavailable.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest wait for delivery counts to commit. Consumers wait meanwhile.
-const COUNTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for the notes to commit. The group's clients wait meanwhile.
+const NOTES_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// After this time, a leader whose transfer has failed resumes dead letters and deliveries.
+/// After this time, a leader whose transfer has failed serves again.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Transfers the leadership of `raft`, whose queue group is `queues`. If dead letters or delivery
-/// counts are in flight, it returns at once and leaves the transfer to a task.
+/// Transfers the leadership of `raft`, whose queue group is `queues`. If dead letters or notes
+/// are in flight, it returns at once and leaves the transfer to a task.
 pub(crate) async fn transfer(
     queues: Option<&Mirrored>,
     raft: &Arc<NodeGroup>,
@@ -37,20 +38,22 @@ pub(crate) async fn transfer(
     let (raft, term) = (Arc::clone(raft), group.leader_term());
     // Deliveries pause last, because dead letters can take seconds.
     let mut deliveries = match pause.outstanding() {
-        0 => DeliveryPause::begin(&group),
+        0 => begin_handover(&group),
         _ => None,
     };
     let is_drained = deliveries.as_ref().is_some_and(DeliveryPause::is_drained);
     if is_drained {
-        raft.transfer_leader(to).await?;
+        raft.transfer_leader(to)
+            .await
+            .inspect_err(|_| cancel_handover(&group, term))?;
     }
     leveret_host::spawn(async move {
         if !is_drained {
             drain(std::slice::from_mut(&mut pause), || ()).await;
             if deliveries.is_none() && group.leader_term() == term {
-                deliveries = DeliveryPause::begin(&group);
+                deliveries = begin_handover(&group);
             }
-            commit_counts(deliveries.as_slice(), || ()).await;
+            commit_notes(deliveries.as_slice(), || true).await;
             if group.leader_term() == term
                 && let Err(error) = raft.transfer_leader(to).await
             {
@@ -62,14 +65,15 @@ pub(crate) async fn transfer(
         while group.leader_term() == term && leveret_host::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        cancel_handover(&group, term);
     });
     Ok(())
 }
 
-/// Holds back the dead letters and counted deliveries of a node that stops.
+/// Holds back the dead letters and deliveries of a node that stops.
 pub(crate) type Pauses = (Vec<DeadLetterPause>, Vec<DeliveryPause>);
 
-/// Finishes the dead letters of a node that stops, and commits its delivery counts.
+/// Finishes the dead letters of a node that stops, and commits its queues' notes.
 pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     let Leadership {
         base,
@@ -88,19 +92,20 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    let pause = |it: &Mirrored| DeliveryPause::begin(&it.group);
+    let pause = |it: &Mirrored| begin_handover(&it.group);
     let deliveries: Vec<_> = groups.all_groups().filter_map(pause).collect();
-    if detector.has_majority() {
-        commit_counts(&deliveries, propose).await;
-    }
+    commit_notes(&deliveries, || {
+        propose();
+        detector.has_majority()
+    })
+    .await;
     (pauses, deliveries)
 }
 
-/// Waits until the paused groups have committed their delivery counts, and calls `poll` meanwhile.
-async fn commit_counts(pauses: &[DeliveryPause], poll: impl Fn()) {
+/// Waits until the paused groups have committed their notes, or `poll` returns `false`.
+async fn commit_notes(pauses: &[DeliveryPause], poll: impl Fn() -> bool) {
     let start = leveret_host::now();
-    while !pauses.iter().all(DeliveryPause::is_drained) && start.age() < COUNTS_TIMEOUT {
-        poll();
+    while !pauses.iter().all(DeliveryPause::is_drained) && start.age() < NOTES_TIMEOUT && poll() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

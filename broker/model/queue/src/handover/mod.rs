@@ -1,0 +1,96 @@
+//! The state that a queue's leader hands on besides the messages. Needs data version 8.
+//!
+//! `Queue::notes` sorts every field of a queue by the way in which it survives. The fields that no
+//! other op logs become [`Notes`]. Each handover destructures those, so a new field does not compile
+//! until all of them handle it. `docs/internals/handover.md` has the design.
+
+mod delivered;
+pub(crate) mod records;
+mod tokens;
+
+use std::collections::BTreeMap;
+
+use leveret_bytes::ByteReader;
+
+pub(crate) use self::delivered::{Delivered, SeqSet};
+pub(crate) use self::tokens::{KeyBuckets, Tokens};
+use crate::{Counters, EntryError, QueueId, Seq};
+
+/// The most requeued messages, keys or consumers whose order a handover keeps.
+pub(crate) const TURNS_MAX: usize = 4096;
+
+/// One queue's notes, as a replica or a checkpoint has them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Notes {
+    /// The messages above the delivery watermark that may have been delivered.
+    pub marks: SeqSet,
+    pub counters: Counters,
+    /// Set in a queue with a delivery rate.
+    pub tokens: Option<Box<Tokens>>,
+    /// Set from a planned handover until the queue serves again. The other fields are exact then.
+    pub planned: Option<Box<Planned>>,
+}
+
+/// The state that only a planned handover keeps.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Planned {
+    /// The exact delivery watermark.
+    pub delivered_below: Seq,
+    /// No dead-letter target has a live message from this number on.
+    pub doubted_below: Seq,
+    /// The time that counts towards `x-expires`.
+    pub idle_ms: u64,
+    pub turns: Turns,
+}
+
+/// The order of the next deliveries, where the messages alone do not determine it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Turns {
+    /// The position in the cycle of high and normal priority.
+    pub priority: u8,
+    /// The requeued messages that go first.
+    pub requeued: Vec<Seq>,
+    /// The digests of the keys that take turns.
+    pub keys: Vec<u64>,
+    /// The names of the consumers in the round robin.
+    pub consumers: Vec<u64>,
+}
+
+impl Notes {
+    /// The records that a backup keeps, in pieces of at most 64 KiB.
+    pub fn backup_pieces(&self) -> Vec<Vec<u8>> {
+        let Notes {
+            tokens,
+            // Each message of a backup has its own redelivered flag.
+            marks: _,
+            // A restore makes a new queue, which counts its messages as published.
+            counters: _,
+            planned: _,
+        } = self;
+        tokens
+            .as_deref()
+            .map(records::token_pieces)
+            .unwrap_or_default()
+    }
+}
+
+/// The notes of a standalone node's group, for its checkpoint.
+#[derive(Debug, Default)]
+pub struct GroupNotes(pub(crate) BTreeMap<QueueId, Notes>);
+
+impl GroupNotes {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for (id, notes) in &self.0 {
+            out.extend_from_slice(&id.to_le_bytes());
+            notes.encode(out);
+        }
+    }
+
+    pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<GroupNotes, EntryError> {
+        let mut all = GroupNotes::default();
+        while !input.is_empty() {
+            all.0.insert(input.u64()?, Notes::decode(input)?);
+        }
+        Ok(all)
+    }
+}

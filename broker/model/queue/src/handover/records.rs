@@ -1,0 +1,240 @@
+//! The encoding of [`Notes`]. Log entries, checkpoints and backups use the same records.
+//!
+//! ```text
+//! records := { tag u8, length, body }*, 0 u8        the end of the input also ends them
+//! tag 1  Planned     delivered_below, doubted_below, idle_ms, priority turn,
+//!                    3 × { count, count × number }: requeued messages, keys, consumers
+//!                    it replaces the delivery watermark, and removes all marks
+//!     2  Taken       removes Planned
+//!     3  Marks       { first sequence number / 64, 64 bits }*
+//!     4  Counters    the ten fields of `Counters`
+//!     5  Tokens      now_ms, the queue's bucket, that of any key, { key digest, bucket }*
+//!     6  NoTokens    removes all buckets
+//! ```
+//! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
+//! unknown tag is an error, because a replica that skipped it would differ from its peers.
+
+use leveret_bytes::ByteReader;
+
+use super::delivered::WORD_SEQS;
+use super::{Notes, Planned, SeqSet, TURNS_MAX, Tokens, Turns};
+use crate::dispatch::Bucket;
+use crate::{Counters, EntryError, Seq, varint};
+
+const END: u8 = 0;
+const PLANNED: u8 = 1;
+const TAKEN: u8 = 2;
+const MARKS: u8 = 3;
+const COUNTERS: u8 = 4;
+const TOKENS: u8 = 5;
+const NO_TOKENS: u8 = 6;
+
+pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
+pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
+
+/// The most keys in one record. Each takes up to 20 bytes.
+const RECORD_KEYS: usize = 3000;
+/// Sums of counters up to this value cannot overflow.
+const COUNT_MAX: u64 = 1 << 60;
+
+fn record(tag: u8, numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    let (mut record, mut body) = (vec![tag], Vec::new());
+    numbers
+        .into_iter()
+        .for_each(|number| varint::put(&mut body, number));
+    varint::put(&mut record, body.len() as u64);
+    record.extend(body);
+    record
+}
+
+pub(crate) fn marks(marks: &SeqSet) -> Vec<u8> {
+    record(MARKS, marks.words().flat_map(|(at, bits)| [at, bits]))
+}
+
+fn fields(counters: &mut Counters) -> [&mut u64; 10] {
+    let Counters {
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    } = counters;
+    [
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    ]
+}
+
+pub(crate) fn counters(mut counters: Counters) -> Vec<u8> {
+    record(COUNTERS, fields(&mut counters).map(|count| *count))
+}
+
+/// The buckets of the queue and of the `changed` keys.
+pub(crate) fn tokens(
+    tokens: &Tokens,
+    changed: impl IntoIterator<Item = (u64, Bucket)>,
+    now_ms: u64,
+) -> Vec<u8> {
+    let Tokens {
+        queue,
+        any_key,
+        keys: _,
+    } = tokens;
+    let keys = changed
+        .into_iter()
+        .flat_map(|(digest, bucket)| [digest, bucket.0]);
+    record(TOKENS, [now_ms, queue.0, any_key.0].into_iter().chain(keys))
+}
+
+/// All buckets, in at least one record.
+pub(crate) fn token_pieces(all: &Tokens) -> Vec<Vec<u8>> {
+    let (mut keys, count) = (all.keys.iter(), all.keys.len().div_ceil(RECORD_KEYS).max(1));
+    (0..count)
+        .map(|_| tokens(all, keys.by_ref().take(RECORD_KEYS), 0))
+        .collect()
+}
+
+fn planned(planned: &Planned) -> Vec<u8> {
+    let Planned {
+        delivered_below,
+        doubted_below,
+        idle_ms,
+        turns:
+            Turns {
+                priority,
+                requeued,
+                keys,
+                consumers,
+            },
+    } = planned;
+    let mut numbers = vec![
+        *delivered_below,
+        *doubted_below,
+        *idle_ms,
+        u64::from(*priority),
+    ];
+    for list in [requeued, keys, consumers] {
+        numbers.push(list.len() as u64);
+        numbers.extend(list);
+    }
+    record(PLANNED, numbers)
+}
+
+fn read_up_to(body: &mut ByteReader<'_>, max: u64) -> Result<u64, EntryError> {
+    match body.varint::<u64>()? {
+        number if number <= max => Ok(number),
+        _ => body.malformed(),
+    }
+}
+
+fn read_list(body: &mut ByteReader<'_>) -> Result<Vec<u64>, EntryError> {
+    (0..read_up_to(body, TURNS_MAX as u64)?)
+        .map(|_| read_up_to(body, u64::MAX))
+        .collect()
+}
+
+fn read_planned(body: &mut ByteReader<'_>) -> Result<Planned, EntryError> {
+    Ok(Planned {
+        delivered_below: body.varint()?,
+        doubted_below: body.varint()?,
+        idle_ms: body.varint()?,
+        turns: Turns {
+            priority: body.varint()?,
+            requeued: read_list(body)?,
+            keys: read_list(body)?,
+            consumers: read_list(body)?,
+        },
+    })
+}
+
+impl Notes {
+    pub fn records(&self) -> Vec<Vec<u8>> {
+        let Notes {
+            marks,
+            counters,
+            tokens,
+            planned,
+        } = self;
+        let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
+        records.extend((!marks.is_empty()).then(|| self::marks(marks)));
+        records.push(self::counters(*counters));
+        records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
+        records
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.records().iter().for_each(|record| out.extend(record));
+        out.push(END);
+    }
+
+    pub fn decode(input: &mut ByteReader<'_>) -> Result<Notes, EntryError> {
+        let mut notes = Notes::default();
+        notes.apply(input)?;
+        Ok(notes)
+    }
+
+    /// Applies records. Returns the new delivery watermark, if they replace it.
+    pub fn apply(&mut self, input: &mut ByteReader<'_>) -> Result<Option<Seq>, EntryError> {
+        let mut watermark = None;
+        while let Ok(tag @ 1..) = input.u8() {
+            let length = input.varint()?;
+            let body = &mut ByteReader::new(input.bytes(length)?);
+            match tag {
+                PLANNED => {
+                    let planned = self.planned.insert(Box::new(read_planned(body)?));
+                    (watermark, self.marks) = (Some(planned.delivered_below), SeqSet::default());
+                }
+                TAKEN => self.planned = None,
+                MARKS => {
+                    while !body.is_empty() {
+                        let at = read_up_to(body, Seq::MAX / WORD_SEQS)?;
+                        self.marks.insert_word(at, body.varint()?);
+                    }
+                }
+                COUNTERS => {
+                    for count in fields(&mut self.counters) {
+                        *count = body.varint::<u64>()?.min(COUNT_MAX);
+                    }
+                }
+                TOKENS => {
+                    let (tokens, now_ms) = (self.tokens.get_or_insert_default(), body.varint()?);
+                    tokens.queue = Bucket(body.varint()?);
+                    tokens.any_key = Bucket(body.varint()?);
+                    while !body.is_empty() {
+                        tokens
+                            .keys
+                            .set(body.varint()?, Bucket(body.varint()?), now_ms);
+                    }
+                }
+                NO_TOKENS => self.tokens = None,
+                _ => return input.malformed(),
+            }
+            if !body.is_empty() {
+                return input.malformed();
+            }
+        }
+        Ok(watermark)
+    }
+
+    /// Passes the notes to a replica's digest.
+    pub fn digest_words(&self, put: &mut impl FnMut(u64)) {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        for word in bytes.chunks(size_of::<u64>()) {
+            put(word.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
+        }
+    }
+}

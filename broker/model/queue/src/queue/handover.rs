@@ -1,0 +1,247 @@
+//! Lists all that a queue knows, and how each part reaches its next leader or process.
+
+use super::ledger::Ledger;
+use super::{Ctx, Queue};
+use crate::handover::{Delivered, Notes, Planned, TURNS_MAX, Turns, records};
+use crate::machine::Effects;
+use crate::machine::handover::ConsumerNames;
+use crate::{Counters, Seq, StoreError};
+
+impl Queue {
+    /// The notes of a planned handover. Each field of a queue needs a place in this list, and the
+    /// ones that clients can observe need a row in `docs/concepts/handovers.md`.
+    pub fn notes(&self, names: ConsumerNames<'_>, now_ms: u64) -> Notes {
+        let Queue {
+            // The metadata has these.
+            id,
+            settings: _,
+            is_paused: _,
+            // The log has these at all times. The notes add the order of `ready`, and which of the
+            // `dead` letters a target may have.
+            next_seq: _,
+            ready,
+            dead,
+            returns: _,
+            parked: _,
+            amendments: _,
+            keys: _,
+            ttls: _,
+            announced: _,
+            had_consumer: _,
+            use_recorded: _,
+            // The notes have these.
+            delivered,
+            counters: _,
+            ledger,
+            doubted_below,
+            last_used_ms,
+            planned,
+            has_loaded_rules,
+            awaits_reattach,
+            // Sessions reattach their consumers, with their unacked messages, active roles and
+            // stream offsets. The notes add the round robin.
+            consumers,
+            unacked: _,
+            unacked_bytes: _,
+            stream: _,
+            // The successor derives these from the above.
+            delivered_end: _,
+            inherited: _,
+            ahead: _,
+            restored_below: _,
+            journaled_messages: _,
+            journaled_bytes: _,
+            has_expiration: _,
+            may_have_restored_expiration: _,
+            waiting: _,
+            expired: _,
+            timer_ms: _,
+            began_ms: _,
+            // Work in progress, which commits first or starts again.
+            admitted: _,
+            fresh_from: _,
+            reading: _,
+            reserved: _,
+            returning: _,
+            has_stale_rules: _,
+            has_stale_counts: _,
+            has_unlogged_counters: _,
+            // Each node measures these for itself.
+            tally: _,
+            usage: _,
+            journal_writes: _,
+            turn: _,
+            congested_turn: _,
+            is_blocked: _,
+            active_ms: _,
+        } = self;
+        let current_turns = || {
+            let (priority, requeued) = ready.turns(TURNS_MAX);
+            let round = consumers
+                .turns()
+                .take(TURNS_MAX)
+                .filter(|_| consumers.attached > 1);
+            Turns {
+                priority,
+                requeued,
+                keys: ready
+                    .key_index()
+                    .map(|index| index.turns(TURNS_MAX))
+                    .unwrap_or_default(),
+                consumers: round.filter_map(|slot| names(*id, slot)).collect(),
+            }
+        };
+        let letters = dead.iter().flat_map(|dead| dead.hot());
+        let exact = Planned {
+            delivered_below: delivered.below,
+            doubted_below: letters.fold(*doubted_below, |end, hot| {
+                end.max(hot.seq.saturating_add(1))
+            }),
+            idle_ms: match consumers.attached == 0 && !awaits_reattach {
+                true => now_ms.saturating_sub(*last_used_ms),
+                false => 0,
+            },
+            turns: planned
+                .as_ref()
+                .map_or_else(current_turns, |unused| unused.turns.clone()),
+        };
+        Notes {
+            marks: delivered.marks.clone(),
+            counters: self.counters_with_admitted(),
+            tokens: ledger
+                .as_ref()
+                .map(|ledger| Box::new(ledger.tokens.clone())),
+            // The tokens allow for an earlier failure only once the rules are loaded.
+            planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
+        }
+    }
+
+    /// Takes over the notes of restored messages. `watermark` belongs to the notes' marks.
+    pub fn adopt_notes(&mut self, notes: Notes, watermark: Seq) {
+        let Notes {
+            marks,
+            counters,
+            tokens,
+            planned,
+        } = notes;
+        self.inherited = Delivered::new(watermark, marks, self.next_seq);
+        self.delivered = self.inherited.clone();
+        self.delivered_end = self.delivered.end();
+        self.counters = counters;
+        self.ledger = tokens.map(|tokens| Ledger::of(*tokens));
+        self.doubted_below = match planned.as_deref() {
+            Some(Planned {
+                doubted_below,
+                // It has become the watermark.
+                delivered_below: _,
+                // `end_reattach` continues it. A restarted node gives clients a whole period.
+                idle_ms: _,
+                // See `resume_turns`.
+                turns: _,
+            }) => *doubted_below,
+            None => self.next_seq,
+        };
+        self.planned = planned;
+    }
+
+    /// Continues the order of deliveries from a planned handover. Call it before any delivery.
+    #[inline]
+    pub(super) fn resume_turns(&mut self, ctx: &Ctx<'_>) -> Result<(), StoreError> {
+        let Some(planned) = &self.planned else {
+            return Ok(());
+        };
+        // The key index and the round robin have already taken their parts.
+        let Turns {
+            priority,
+            requeued,
+            keys: _,
+            consumers: _,
+        } = planned.turns.clone();
+        let mut sorted = requeued.clone();
+        sorted.sort_unstable();
+        let (ready, refill, _) = self.refill(ctx.store);
+        for run in sorted.chunk_by(|a, b| b - a == 1) {
+            let seqs = run[0]..run[0].saturating_add(run.len() as u64);
+            // The delivery of an unreadable message reports the failure.
+            if ready
+                .load(&refill, &seqs, &mut { usize::MAX })
+                .is_err_and(|error| error.is_deferred())
+            {
+                return Err(StoreError::deferred());
+            }
+        }
+        ready.resume_turns(priority, &requeued);
+        self.planned = None;
+        Ok(())
+    }
+
+    /// Logs the notes of a frozen leader.
+    pub fn hand_over_notes(&mut self, names: ConsumerNames<'_>, ctx: &mut Ctx<'_>) {
+        self.follow_rules(ctx);
+        self.complete_ledger(ctx);
+        let notes = Notes {
+            tokens: None,
+            ..self.notes(names, ctx.now_ms)
+        };
+        let mut records = Vec::new();
+        notes.encode(&mut records);
+        ctx.effects.log_notes(self.id, &records);
+    }
+
+    /// Whether the queue's notes would differ from those of a new queue.
+    pub fn has_notes(&self) -> bool {
+        self.next_seq > 1
+            || self.counters != Counters::default()
+            || self.ledger.is_some()
+            || self.consumers.attached > 1
+            || self.settings.expires_ms.is_some()
+    }
+
+    /// Whether the log takes notes of this queue.
+    #[inline]
+    pub(super) fn logs_notes(&self, ctx: &Ctx<'_>) -> bool {
+        let is_in_log = if ctx.is_mirrored {
+            self.announced
+        } else {
+            self.settings.durable
+        };
+        is_in_log && ctx.effects.notes.are_allowed
+    }
+
+    /// Records the delivery of a message that has just left the ready list.
+    #[inline]
+    pub(super) fn note_delivery(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
+        self.delivered_end = self.delivered_end.max(seq.saturating_add(1));
+        if self.stream.is_some() {
+            return;
+        }
+        self.delivered
+            .insert(seq, self.reserved.is_none() && !self.ready.has_older(seq));
+        self.use_forecast(seq, ctx);
+        if self.ready.dispatch.is_some() {
+            self.note_spent(seq, ctx);
+        }
+    }
+
+    /// Has the counters of a replicated queue logged with a later entry.
+    #[inline]
+    pub(super) fn note_activity(&mut self, ctx: &mut Ctx<'_>) {
+        if ctx.is_mirrored && !self.has_unlogged_counters && self.logs_notes(ctx) {
+            self.has_unlogged_counters = true;
+            ctx.effects.notes.active.push_back(self.id);
+        }
+    }
+
+    pub fn log_counters(&mut self, effects: &mut Effects) {
+        self.has_unlogged_counters = false;
+        effects.log_notes(self.id, &records::counters(self.counters_with_admitted()));
+    }
+
+    /// The counters as they are once all that precedes them in the log is applied.
+    fn counters_with_admitted(&self) -> Counters {
+        Counters {
+            published: self.counters.published + self.admitted.0,
+            ..self.counters
+        }
+    }
+}
