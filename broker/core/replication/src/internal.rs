@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::leader::ext::GroupExt;
+pub use crate::leader::handover::{begin_handover, cancel_handover, keeps_notes};
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::moves::{
     GroupMoves, Outgoing, Round, Step, StepState, close_account, is_fenced, offer_step,

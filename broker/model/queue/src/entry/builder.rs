@@ -3,6 +3,7 @@
 mod admission;
 mod large;
 mod moved;
+mod notes;
 mod omitted;
 
 use std::sync::Arc;
