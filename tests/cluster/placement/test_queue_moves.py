@@ -126,7 +126,7 @@ def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(
     queues = fill(first, ["grown", "sized", "refused"])
     for wrong in ("0", "256", "many"):
         assert "from 1 to 255" in ctl(first, "set_replicas", "grown", wrong, code=65)
-    assert rows(first, "grow_to_count", "3", "--queue-pattern", "^grown$") == [{"vhost": "/", "name": "grown", "size": 3, "result": "ok"}]
+    assert rows(first, "grow_to_count", "3", "all", "--queue-pattern", "^grown$") == [{"vhost": "/", "name": "grown", "size": 3, "result": "ok"}]
     assert rows(first, "grow_to_count", "1") == []
     set_policy(first, "sized", {"target-group-size": 3})
     await_sizes(first, {"grown": 3, "sized": 3, "refused": 1})

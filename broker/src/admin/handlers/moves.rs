@@ -1,7 +1,7 @@
 //! Commands that move queues between groups.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::check_membership;
+use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::internal::{PlannedMove, QueueMoves};
 use leveret_topology::internal::{
@@ -88,10 +88,15 @@ pub fn set_replicas(node: &Node, request: &Request) -> Result {
     choose(node, request, &[queue_of(node, request)?.id], choice)
 }
 
-/// `grow_to_count COUNT`: no queue loses a replica that it has or asks for.
+/// `grow_to_count COUNT all|even`: no queue loses a replica that it has or asks for.
 pub fn grow_to_count(node: &Node, request: &Request) -> Result {
     check_membership(request.option("membership")).map_err(worded)?;
     let wanted = count(arg(request, 0)?)?;
+    let only_even =
+        grows_only_even(request.args.get(1).map_or("all", |strategy| strategy)).map_err(worded)?;
+    let is_selected = |replicas: usize| {
+        replicas < usize::from(wanted) && (!only_even || replicas.is_multiple_of(2))
+    };
     let has_fewer = |queue: &QueueInfo| {
         let topology = node.topology();
         let is_growing = Moves::of(&topology).wishes.contains_key(&queue.id)
@@ -103,7 +108,7 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
         !is_growing
             && topology
                 .placed_group(queue.group)
-                .is_some_and(|group| group.replicas_wanted() < wanted.into())
+                .is_some_and(|group| is_selected(group.replicas_wanted()))
     };
     choose(
         node,

@@ -120,8 +120,8 @@ pub(super) const OTHER: &[Command] = &[
         .banner("Changing the replicas of queue {0} to {1}..."),
     command("grow_to_count")
         .about("Gives each matching queue with fewer replicas this many")
-        .usage("<count> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--errors-only]")
-        .args(1, 1)
+        .usage("<count> [all|even] [--vhost-pattern <pattern>] [--queue-pattern <pattern>]")
+        .args(1, 2)
         .switches(REPLICA_SWITCHES)
         .tools(&[Queues])
         .banner("Growing queues to {0} replicas..."),

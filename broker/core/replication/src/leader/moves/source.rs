@@ -260,14 +260,10 @@ impl Outgoing {
     }
 
     /// After the fence and the last round: returns the entries with the queues' remaining state, and
-    /// adds their deletes to `step`.
+    /// makes `step` empty the copies of deleted queues.
     pub fn state_entries(&self, step: &mut Step) -> Option<Vec<Bytes>> {
         let state = self.group.state.lock_for("move");
-        let (watch, replica) = (state.moving.watch.as_ref()?, &state.replica);
-        let leaving = replica.leaving().filter(|(id, _)| watch.0.contains_key(id));
-        step.leaving = leaving
-            .map(|(id, if_empty)| (id, if_empty.into()))
-            .collect();
+        let replica = state.moving.watch.as_ref().and(Some(&state.replica))?;
         let queues = BTreeMap::from_iter(
             self.queues
                 .iter()

@@ -22,8 +22,6 @@ pub struct Step {
     pub is_last: bool,
     /// The queues that begin empty with this step, each with its highest priority level.
     pub created: Vec<(QueueId, u8)>,
-    /// The queues whose deletion the source has decided, each with its if-empty flag.
-    pub leaving: Vec<(QueueId, u8)>,
     /// Queue entries with messages or state.
     pub entries: Vec<Bytes>,
 }
@@ -39,12 +37,10 @@ impl Step {
         out.put_u64_le(self.id);
         out.put_u64_le(self.number);
         out.put_u8(self.is_last.into());
-        for list in [&self.created, &self.leaving] {
-            out.put_u32_le(list.len() as u32);
-            for (queue, argument) in list {
-                out.put_u64_le(*queue);
-                out.put_u8(*argument);
-            }
+        out.put_u32_le(self.created.len() as u32);
+        for (queue, max_priority) in &self.created {
+            out.put_u64_le(*queue);
+            out.put_u8(*max_priority);
         }
         for entry in &self.entries {
             out.put_u32_le(entry.len() as u32);
@@ -62,10 +58,8 @@ impl Step {
             is_last,
             ..Step::default()
         };
-        for list in [&mut step.created, &mut step.leaving] {
-            for _ in 0..input.count(9).ok()? {
-                list.push((input.u64().ok()?, input.u8().ok()?));
-            }
+        for _ in 0..input.count(9).ok()? {
+            step.created.push((input.u64().ok()?, input.u8().ok()?));
         }
         while !input.is_empty() {
             let length = input.count(1).ok()?;
@@ -124,9 +118,6 @@ pub fn offer_step(group: &ReplicatedGroup, step: &Step, now_ms: u64) -> StepStat
         leading
             .batch
             .entry(SessionId::LEADER, 0, &EntryBuf::shared(entry.clone()));
-    }
-    for (queue, if_empty) in &step.leaving {
-        leading.batch.leaving(*queue, *if_empty != 0);
     }
     MoveMark::Incoming.set(&mut leading.batch, step.id);
     MoveMark::Step.set(&mut leading.batch, step.number);
