@@ -77,6 +77,7 @@ fn ungrouped_command() -> Command {
         .subcommand(config_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
+        .subcommand(ctl_command("calls", "Shows which RPC service is slow; short for `leveret ctl calls`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
         .subcommands(leveret_backup::commands())
         .subcommand(leveret_backup::check::command())
@@ -190,7 +191,7 @@ pub fn main() -> ExitCode {
         Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
         Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
         Some(("migrate", matches)) => migrate(matches),
-        Some((name @ ("ctl" | "status" | "trace"), matches)) => {
+        Some((name @ ("ctl" | "status" | "calls" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
             let verb = (name != "ctl").then(|| name.to_owned());
             let words = verb.into_iter().chain(words.cloned()).collect();

@@ -9,7 +9,10 @@ use leveret_ctl::suggest;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a broker", &["server", "local-cluster"]),
     ("Try a queue", &["declare", "publish", "consume"]),
-    ("Operate", &["status", "ctl", "trace", "config", "check"]),
+    (
+        "Operate",
+        &["status", "ctl", "calls", "trace", "config", "check"],
+    ),
     ("Move data", &["messages", "backup", "restore", "migrate"]),
 ];
 

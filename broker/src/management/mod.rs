@@ -4,15 +4,16 @@
 //! request delays an AMQP connection. `broker` gives the API access to the node.
 
 mod broker;
+mod calls;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::{set_command_sink, set_connection_source};
+use leveret_management::internal::{set_call_source, set_command_sink, set_connection_source};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, calls_of};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
@@ -74,6 +75,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
+    set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));

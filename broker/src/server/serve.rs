@@ -76,6 +76,7 @@ pub(super) async fn serve(
     leveret_topology::wording::choose(node.configuration().behaviour.rabbitmq_4);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
+    let calls = Arc::clone(leveret_node::internal::calls_of(&node)).start();
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
     let (listeners, services) = match started {
         Ok(started) => started,
@@ -93,6 +94,7 @@ pub(super) async fn serve(
     let keeper = leveret_host::spawn(Arc::clone(node.sessions()).keep_stored());
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     let vhost_bytes = leveret_host::spawn(vhost_bytes);
+    let calls = leveret_host::spawn(calls);
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
@@ -189,6 +191,7 @@ pub(super) async fn serve(
     let _ = events.await;
     sampler.abort();
     vhost_bytes.abort();
+    calls.abort();
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;

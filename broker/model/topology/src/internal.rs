@@ -1,6 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::call_view::has_call_view;
 pub use crate::codec::parameters::{
     ShovelId, imported_hash, is_reserved_parameter, kept_cluster_name, restore_marker,
     shovel_position, shovel_positions,

@@ -21,6 +21,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod call_view;
 mod codec;
 mod command;
 mod compat;

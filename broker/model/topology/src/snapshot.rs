@@ -66,6 +66,8 @@ struct VhostRecord {
     default_queue_type: Option<QueueType>,
     #[serde(default)]
     tracing: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    call_view: bool,
     #[serde(default)]
     protected_from_deletion: bool,
     #[serde(default)]
@@ -305,6 +307,7 @@ impl VhostRecord {
             tags: vhost.tags.clone(),
             default_queue_type: vhost.default_queue_type,
             tracing: vhost.tracing,
+            call_view: vhost.call_view,
             protected_from_deletion: vhost.protected_from_deletion,
             limits: vhost.limits,
             permissions: vhost.permissions.clone(),
@@ -372,6 +375,7 @@ impl VhostRecord {
             tags: self.tags,
             default_queue_type: self.default_queue_type,
             tracing: self.tracing,
+            call_view: self.call_view,
             protected_from_deletion: self.protected_from_deletion,
             limits: self.limits,
             permissions: self.permissions,

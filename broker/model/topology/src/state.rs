@@ -56,6 +56,7 @@ pub struct VHost {
     pub(crate) tags: Vec<Name>,
     pub(crate) default_queue_type: Option<QueueType>,
     pub(crate) tracing: bool,
+    pub(crate) call_view: bool,
     pub(crate) protected_from_deletion: bool,
     pub(crate) limits: AllVhostLimits,
     /// By user.
@@ -119,6 +120,7 @@ impl VHost {
             tags: Vec::new(),
             default_queue_type: None,
             tracing: false,
+            call_view: false,
             protected_from_deletion: false,
             limits: AllVhostLimits::default(),
             permissions: BTreeMap::new(),

@@ -178,6 +178,9 @@ fn execute(
         "wait" => return crate::wait::run(&target, &request, limit, console),
         "report" => return crate::report::run(&target, &request, console),
         "trace" => return crate::trace::run(&target, &request, format, console),
+        "calls" if request.flag("watch") => {
+            return crate::watch::run(&target, &request, limit, invocation, format, console);
+        }
         "doctor" => {
             let reply = send(&target, &request, limit);
             return crate::doctor::show(&request, reply, invocation, format, console);

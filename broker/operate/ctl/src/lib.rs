@@ -59,6 +59,7 @@ mod usage;
 mod validate;
 pub mod verbs;
 mod wait;
+mod watch;
 
 pub use offline::salt;
 pub use tools::Tool;

@@ -7,6 +7,7 @@ import { overview } from "./views/overview.js";
 import { connections, connection, channels, channel } from "./views/connections.js";
 import { exchanges, exchange } from "./views/exchanges.js";
 import { queues, queue } from "./views/queues.js";
+import { calls } from "./views/calls.js";
 import { cluster, node } from "./views/cluster.js";
 import { users, user, vhosts, vhost } from "./views/admin.js";
 import { policies } from "./views/policies.js";
@@ -24,6 +25,7 @@ const PAGES = [
   ["channels", "Channels", channels],
   ["exchanges", "Exchanges", exchanges],
   ["queues", "Queues", queues],
+  ["calls", "Calls", calls],
   ["cluster", "Cluster", cluster],
   ["policies", "Policies", policies],
   ["shovels", "Shovels", shovels],
@@ -37,7 +39,7 @@ const PAGES = [
 ];
 /** Pages that only some may see: the others would find nothing but refusals there. */
 const ADMINISTRATORS = ["tracing", "users", "limits", "definitions", "events"];
-const MONITORS = ["cluster", "shovels", "federation"];
+const MONITORS = ["calls", "cluster", "shovels", "federation"];
 const DETAILS = { connections: connection, channels: channel, exchanges: exchange, queues: queue, cluster: node, users: user, vhosts: vhost };
 /** Bookmarks of RabbitMQ's page whose first word is another one here. */
 const ALIASES = { nodes: "cluster", "feature-flags": "cluster", "dynamic-shovels": "shovels", "federation-upstreams": "federation" };

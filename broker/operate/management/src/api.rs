@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::broker::{Broker, Reach};
+use crate::call_source::CallSource;
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
 use crate::trace_request::TraceRequest;
@@ -47,6 +48,11 @@ pub fn set_command_sink(api: &Api, sink: CommandSink) {
     api.command_sink.get_or_init(|| sink);
 }
 
+/// Gives an API the view of calls. Without one, its routes answer 404.
+pub fn set_call_source(api: &Api, source: Box<dyn CallSource>) {
+    api.call_source.get_or_init(|| source);
+}
+
 /// The state that all HTTP requests of a node share.
 pub struct Api {
     broker: Arc<dyn Broker>,
@@ -54,6 +60,7 @@ pub struct Api {
     traces: Arc<Traces>,
     connection_source: std::sync::OnceLock<ConnectionSource>,
     pub(crate) command_sink: std::sync::OnceLock<CommandSink>,
+    pub(crate) call_source: std::sync::OnceLock<Box<dyn CallSource>>,
     scrapes: Arc<Semaphore>,
     pub(crate) changes: Permits,
     pub(crate) searches: Permits,
@@ -78,6 +85,7 @@ impl Api {
             traces: Arc::default(),
             connection_source: Default::default(),
             command_sink: Default::default(),
+            call_source: Default::default(),
             changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
             searches: Permits::new(SEARCHES_MAX),

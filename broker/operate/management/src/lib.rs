@@ -23,6 +23,7 @@ mod api;
 mod audit;
 mod broker;
 mod call;
+mod call_source;
 pub mod checks;
 mod compat;
 mod external;

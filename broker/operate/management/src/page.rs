@@ -58,6 +58,7 @@ pub const FILES: &[File] = files![
     "views/actions.js" SCRIPT "views/actions.js",
     "views/admin.js" SCRIPT "views/admin.js",
     "views/bulk.js" SCRIPT "views/bulk.js",
+    "views/calls.js" SCRIPT "views/calls.js",
     "views/cluster.js" SCRIPT "views/cluster.js",
     "views/connections.js" SCRIPT "views/connections.js",
     "views/deduplication.js" SCRIPT "views/deduplication.js",

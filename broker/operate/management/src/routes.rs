@@ -6,7 +6,7 @@ use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
-use crate::handlers::{federation, memory, message_tools};
+use crate::handlers::{calls, federation, memory, message_tools};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -75,6 +75,11 @@ routes! {
     "/overview" => [get(Any, cluster::overview, "Totals of the cluster, rates, listeners")],
     "/doctor" => [get(Any, doctor::get, "What is wrong right now, worst first, as far as the user may see it")],
     "/doctor/{vhost}" => [get(Vhost, doctor::get, "The same with the queues and clients of one virtual host only")],
+    "/calls/{vhost}" => [
+        get(Monitor, calls::get, "RPC calls by queue and method, and what became of recent ones; needs access to the virtual host"),
+        put(Admin, calls::switch, "Switches the view of calls on"),
+        delete(Admin, calls::switch, "Switches the view of calls off, and discards its data"),
+    ],
     "/events" => [get(Admin, crate::audit::list, "The cluster's audit trail of administrative requests, oldest first")],
     "/cluster-name" => [
         get(Any, cluster::cluster_name, "The cluster's name"),

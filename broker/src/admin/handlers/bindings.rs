@@ -167,6 +167,9 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
             |node, request| leveret_ctl::offline::resolve(node.name(), request).map(Handled::from)
         }
         "cipher_suites" => |_, _| environment::cipher_suites(),
+        "calls" => calls::show,
+        "calls_on" => |node, request| calls::switch(node, request, true),
+        "calls_off" => |node, request| calls::switch(node, request, false),
         "trace_on" => |node, request| tracing::switch(node, request, true),
         "trace_off" => |node, request| tracing::switch(node, request, false),
         "trace" => tracing::poll,

@@ -7,6 +7,7 @@
 mod accounts;
 mod backends;
 mod bindings;
+mod calls;
 mod check_mirrors;
 mod checks;
 mod cluster;

@@ -17,6 +17,7 @@ use parking_lot::RwLockReadGuard;
 use tokio::sync::Notify;
 
 use crate::base::alarms::Blocker;
+use crate::base::call_views::CallViews;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
 use crate::base::scheduler::Scheduler;
@@ -53,6 +54,7 @@ pub struct Base {
     pub(crate) serving_state: ServingState,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) tracing: Arc<Tracing>,
+    pub(crate) call_views: CallViews,
     pub(crate) scheduler: Arc<Scheduler>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,

@@ -18,6 +18,7 @@ impl MetadataLog {
     pub(crate) fn set_version(&self, topology: &Topology) {
         self.base.topology.store_version(topology);
         self.base.tracing().sync_firehose(topology);
+        self.base.call_views.follow(topology);
         self.base.events.follow(topology);
     }
 
@@ -34,6 +35,11 @@ impl MetadataLog {
         self.update_retries(command, topology);
         Tenants::of(&self.base.bodies).update(outcome);
         super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
+        if let Command::SetCallView { vhost, .. }
+        | Command::DeleteVhost(DeleteVhost { name: vhost }) = command
+        {
+            self.base.call_views.follow_vhost(topology, vhost);
+        }
         match command {
             Command::PutVhost(PutVhost { name, .. })
             | Command::DeleteVhost(DeleteVhost { name, .. })

@@ -28,6 +28,10 @@ impl MetadataLog {
                 &format!("the pattern '{pattern}'"),
             )?;
         }
+        if matches!(command, Command::SetCallView { .. }) {
+            self.base
+                .require_version(ClusterFeature::CallView.since(), "the view of calls")?;
+        }
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }

@@ -204,6 +204,9 @@ impl ClientSession {
         );
         self.flush(|_| 0);
         self.release_stored();
+        if let Some(mut calls) = self.calls.take() {
+            calls.closed();
+        }
         let info = self.info.take();
         if let Some(info) = &info {
             self.base.connections().remove(info.id);

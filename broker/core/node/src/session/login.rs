@@ -407,6 +407,9 @@ impl ClientSession {
         if self.base.tracing().epoch() > 0 {
             self.refresh_tap();
         }
+        if self.base.call_views.epoch() != self.calls_epoch {
+            self.refresh_call_tap();
+        }
         Ok(())
     }
 

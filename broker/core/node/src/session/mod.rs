@@ -20,6 +20,7 @@ mod audit;
 mod batch;
 mod bulk;
 mod bulk_window;
+mod calls;
 pub(crate) mod channel;
 mod channels;
 mod connection;
@@ -183,6 +184,10 @@ pub struct ClientSession {
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
     tap_epoch: u64,
+    /// Set while the view of calls is on for the connection's virtual host.
+    calls: Option<Box<calls::CallTap>>,
+    /// The epoch of the node's views when `calls` was built.
+    calls_epoch: u64,
     /// Events taken from the outbox but not yet handled.
     events: Vec<Event>,
     /// The generation of the channel that was opened last.
@@ -290,6 +295,8 @@ impl ClientSession {
             is_migration: false,
             carries_originals: false,
             tap_epoch: 0,
+            calls: None,
+            calls_epoch: 0,
             events: Vec::new(),
             generation: 0,
             opening: None,
@@ -315,6 +322,9 @@ impl ClientSession {
         self.uptime_s = self.base.uptime_s_at(self.now_ms);
         if self.base.tracing().epoch() != self.tap_epoch {
             self.refresh_tap();
+        }
+        if self.base.call_views.epoch() != self.calls_epoch {
+            self.refresh_call_tap();
         }
     }
 

@@ -155,6 +155,7 @@ pub(super) fn open(
         serving_state: Default::default(),
         scheduler: Arc::default(),
         timer: Notify::new(),
+        call_views: crate::base::call_views::CallViews::new(clock.clone(), store.mode().clustered),
         config,
         name,
         clock,
@@ -170,6 +171,7 @@ pub(super) fn open(
     });
     base.bodies.index().attach(&base.store);
     base.tracing.sync_firehose(&base.topology.read());
+    base.call_views.follow(&base.topology.read());
     let report = StartReport {
         recovery: recovered.report.clone(),
         queues: base.topology().queues().count(),

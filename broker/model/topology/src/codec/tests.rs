@@ -12,6 +12,9 @@ use crate::{
 
 include!("../../captures/replay.rs");
 
+/// The commands that release 0.4.0 does not have.
+const VERSION_8: &[&str] = &[r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#];
+
 /// The digests and the bytes of each captured command.
 fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
     let lines = include_str!("../../captures/commands-0.4.0.txt").lines();
@@ -36,9 +39,15 @@ macro_rules! assert_all_variants {
 
 #[test]
 fn every_variant_has_a_captured_sample() {
-    let commands = || captured().map(|(_, entry)| decode(entry));
+    let entries = || {
+        captured()
+            .map(|(_, entry)| entry)
+            .chain(VERSION_8.iter().copied())
+    };
+    let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
         DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
+        SetCallView
         DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode

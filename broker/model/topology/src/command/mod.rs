@@ -43,6 +43,13 @@ pub enum Command {
     DeleteVhost(DeleteVhost),
     /// Replaces the limits of a vhost.
     SetVhostLimits(SetVhostLimits),
+    /// Switches a vhost's view of calls. It needs cluster version 8.
+    SetCallView {
+        /// The vhost.
+        vhost: Name,
+        /// The new state.
+        is_on: bool,
+    },
     /// Creates a user, or replaces its password and tags.
     PutUser(PutUser),
     /// Deletes a user with its permissions.

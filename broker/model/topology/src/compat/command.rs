@@ -100,6 +100,7 @@ macro_rules! conversions {
                     $(Working::$variant(fields) => Command::$variant(fields),)*
                     // `written` has replaced these. A new variant must choose its released form here.
                     Working::NoOp
+                    | Working::SetCallView { .. }
                     | Working::SetClusterVersion(_)
                     | Working::ChangePlacement(_)
                     | Working::PauseQueue(_)

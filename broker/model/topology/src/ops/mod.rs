@@ -58,6 +58,7 @@ impl Topology {
             Command::PutVhost(command) => self.apply_put_vhost(command),
             Command::DeleteVhost(command) => self.apply_delete_vhost(command),
             Command::SetVhostLimits(command) => self.apply_set_vhost_limits(command),
+            Command::SetCallView { vhost, is_on } => self.apply_set_call_view(vhost, *is_on),
             Command::PutUser(command) => self.apply_put_user(command),
             Command::DeleteUser(command) => self.apply_delete_user(command),
             Command::SetUserLimits(command) => self.apply_set_user_limits(command),

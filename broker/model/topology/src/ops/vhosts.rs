@@ -92,6 +92,22 @@ impl Topology {
         Ok(outcome)
     }
 
+    pub(super) fn apply_set_call_view(
+        &mut self,
+        name: &str,
+        is_on: bool,
+    ) -> Result<Outcome, Refusal> {
+        let vhost = self
+            .vhosts
+            .get_mut(name)
+            .ok_or_else(|| no_such_vhost(name))?;
+        vhost.call_view = is_on;
+        Ok(Outcome {
+            changed: true,
+            ..Outcome::default()
+        })
+    }
+
     pub(super) fn apply_set_vhost_limits(
         &mut self,
         set: &SetVhostLimits,

@@ -48,6 +48,27 @@ pub(super) const LOGS: &[Command] = &[
         .args(1, 1)
         .banner("Setting log level to \"{0}\" ...")
         .examples(&["debug"]),
+    command("calls")
+        .about("Lists RPC calls by queue and method, or looks one up by message id or request id")
+        .usage("[--vhost <vhost>] [--watch] [<id>]")
+        .args(0, 1)
+        .switches(&[flag("watch")])
+        .tools(&[])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Listing calls in vhost \"{vhost}\" ...")
+        .examples(&[
+            "-p nova --watch",
+            "-p nova 6b1f0c5e8d2a4f7b9c3e1a5d7f9b2c4e",
+        ]),
+    command("calls_on")
+        .about("Starts the view of calls, which pairs a virtual host's RPC requests with replies")
+        .usage("[--vhost <vhost>]")
+        .banner("Starting the view of calls for vhost \"{vhost}\" ...")
+        .examples(&["-p nova"]),
+    command("calls_off")
+        .about("Stops the view of calls, and discards its data")
+        .usage("[--vhost <vhost>]")
+        .banner("Stopping the view of calls for vhost \"{vhost}\" ..."),
     command("trace")
         .about("Follows messages through the cluster, from recorded and live events")
         .usage(

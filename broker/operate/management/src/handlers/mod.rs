@@ -4,6 +4,7 @@ pub mod absent;
 pub mod access;
 mod amqp;
 pub mod bindings;
+pub(crate) mod calls;
 pub mod cluster;
 pub mod connections;
 pub mod ctl;

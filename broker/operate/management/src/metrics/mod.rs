@@ -7,6 +7,7 @@
 mod accounts;
 mod ages;
 mod backends;
+mod calls;
 mod damage;
 mod dedup;
 mod delays;
@@ -146,6 +147,7 @@ fn of_node(
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
     backends::write(text, api.broker());
+    calls::write(text, api);
     delays::write(text, api.broker(), queues);
     message_keys::write(text, api.broker(), queues);
     federation::write(text, api.broker());

@@ -409,6 +409,12 @@ fn operation(path: &str, op: &Op) -> Value {
                 .push(json!({"name": name, "in": "query", "description": about, "schema": schema}));
         }
     }
+    if op.method == "GET" && path == "/calls/{vhost}" {
+        let about = "Lists in `recent` the calls with this message id or request id.";
+        let schema = json!({"type": "string"});
+        parameters
+            .push(json!({"name": "id", "in": "query", "description": about, "schema": schema}));
+    }
     if path.starts_with("/doctor") {
         let about = "Seconds over which growth and lack of progress are judged; 60 by default.";
         let schema = json!({"type": "integer", "minimum": 10, "maximum": 600});

@@ -83,6 +83,14 @@ impl<B: Backend> VhostHandle<B> {
         })
     }
 
+    /// Switches the view of calls on or off.
+    pub fn set_call_view(self, is_on: bool) -> Result {
+        self.backend.commit(Command::SetCallView {
+            vhost: self.name,
+            is_on,
+        })
+    }
+
     /// Turns deletion protection on or off.
     pub fn set_protection(self, on: bool) -> Result {
         self.update(VhostChange {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// The access that the router checks for a rule. The handler completes the rule `own`.
+/// The access that the router checks for a rule. The handler completes `own` and `monitor-vhost`.
 fn access_of(rule: &str) -> Access {
     match rule {
         "any" | "own" | "public" => Any,
         "form" => Form,
         "admin" => Admin,
-        "monitor" => Monitor,
+        "monitor" | "monitor-vhost" => Monitor,
         "vhost" => Vhost,
         "vhost-visible" => VhostVisible,
         "policies" => Policies,

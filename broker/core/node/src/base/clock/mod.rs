@@ -54,6 +54,11 @@ impl Clock {
         self.start_ms + self.start.age().as_millis() as u64
     }
 
+    /// Microseconds since the Unix epoch.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.start_ms * 1000 + self.start.age().as_micros() as u64
+    }
+
     /// Wall time minus steady time: how far the host's clock was set since the node started.
     pub(crate) fn stepped_ms(&self) -> i64 {
         match timeline::difference(wall_ms(), self.now_ms()) {

@@ -31,7 +31,7 @@ pub(crate) use codec::EncodedRequest;
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
 pub use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
-pub use request::{AdminRequest, NodeQuery};
+pub use request::{AdminRequest, CallQuery, NodeQuery};
 pub(crate) use request::{CheckRequest, PeerRequest, QueueQuery, QuietClients};
 
 /// Executes a peer's admin request. It may block.

@@ -1,12 +1,14 @@
 //! The requests between nodes, with one variant for each meaning. `codec` has their bytes.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use leveret_audit::Entry;
+use leveret_calls::internal::Cursor;
 use leveret_cluster::GroupId;
 use leveret_queue::{Message, QueueId};
 use leveret_replication::digests::CheckId;
-use leveret_topology::OwnerId;
+use leveret_topology::{Name, OwnerId};
 use serde::{Deserialize, Serialize};
 
 /// A request to a peer. The response to a yes-or-no question is one byte, which is 1 for yes.
@@ -109,6 +111,8 @@ pub enum NodeQuery {
         /// The virtual host of the queues.
         vhost: String,
     },
+    /// A query of the view of calls, from cluster version 8 on.
+    Calls(CallQuery),
     /// Returns the node's `AccountReport`.
     TotalAccount,
     /// Returns the node's `AccountReport` of one queue.
@@ -117,6 +121,27 @@ pub enum NodeQuery {
     AuditList(leveret_audit::Query),
     /// Adds the sender's entries to the node's audit trail. Returns an empty list.
     AuditCopy(Vec<Entry>),
+}
+
+/// A query of the view of calls. A node gives no answer about a view that is off.
+#[derive(Serialize, Deserialize)]
+pub enum CallQuery {
+    /// Returns the `Feed` of each of these virtual hosts, by name.
+    Feeds(BTreeMap<Name, Cursor>),
+    /// Returns the node's `NodeReport`.
+    Report {
+        /// The virtual host.
+        vhost: Name,
+        /// The message id or request id to look up.
+        id: Option<String>,
+    },
+    /// Returns a list of `Stall`.
+    Stalls {
+        /// The virtual host.
+        vhost: Name,
+        /// The age of the oldest timeout that counts.
+        window_s: u64,
+    },
 }
 
 /// A notice about quiet clients, which has no response.

@@ -111,6 +111,9 @@ impl SessionChannel {
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
             client.counted.push(self.number);
         }
+        if let Some(calls) = &mut client.calls {
+            calls.delivered(&queue.name, (exchange, routing_key, properties, body));
+        }
         if client.tap.is_some() {
             let sent = SentMessage {
                 queue,

@@ -120,6 +120,9 @@ impl SessionChannel {
             content: (exchange, routing_key, properties, body),
             message: &got.message,
         });
+        if let Some(calls) = &mut client.calls {
+            calls.delivered(&queue.name, (exchange, routing_key, properties, body));
+        }
         if client.tap.is_some() {
             let sent = SentMessage {
                 queue: &queue,

@@ -215,6 +215,9 @@ impl SessionChannel {
         if client.tap.is_some() {
             self.tap_publish(client, &route, &message, &[]);
         }
+        if let Some(calls) = &mut client.calls {
+            calls.published(&message, &route, self.tx.is_some());
+        }
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
         let enqueue = || self.enqueue_routed(client, &route, checks, &message, mode, out);
         run_blocking(publish.body.len(), enqueue)?;
@@ -299,6 +302,9 @@ impl SessionChannel {
         }
         if client.tap.is_some() {
             self.tap_publish(client, &route, &message, &keys);
+        }
+        if let Some(calls) = &mut client.calls {
+            calls.published(&message, &route, self.tx.is_some());
         }
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
         if may_delay && let Some(delayed) = Delayed::split(&route, message.properties, &keys) {

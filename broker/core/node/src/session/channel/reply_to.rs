@@ -195,6 +195,9 @@ impl SessionChannel {
             Some(taken) => taken,
             None => Self::forward_reply(client, home, token, message, mark, publish.mandatory)?,
         };
+        if let Some(calls) = &mut client.calls {
+            calls.replied_directly(message, taken == Taken::Yes);
+        }
         if taken == Taken::Yes {
             client.counts.messages_routed += 1;
             return Ok(());
@@ -270,6 +273,9 @@ impl SessionChannel {
         client.counts.delivered(true, false);
         let first = self.flow.replied();
         self.schedule_stats(client, first);
+        if let Some(calls) = &mut client.calls {
+            calls.delivered("", (exchange, routing_key, properties, body));
+        }
         if is_rabbitmq_4 && client.tap.is_some() {
             super::tap::firehose_delivery(
                 client,

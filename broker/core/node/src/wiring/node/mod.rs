@@ -27,6 +27,7 @@ use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::replicas::leadership::assignment::{Assignment, serves_jobs};
 use crate::replicas::mode::{ClusterParts, Mode};
 use crate::session::Sessions;
+use crate::tools::calls::Calls;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::extensions::Extensions;
 use crate::{
@@ -47,6 +48,7 @@ pub struct Node {
     pub(crate) backup: Arc<Backup>,
     pub(crate) messages: Arc<crate::tools::messages::Messages>,
     pub(crate) event_exchange: Arc<EventExchange>,
+    pub(crate) calls: Arc<Calls>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) incoming: Arc<crate::base::resources::incoming::IncomingBodies>,
     pub(crate) damage: Arc<Damage>,
@@ -72,6 +74,11 @@ impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Node({})", self.base.name)
     }
+}
+
+/// A node's view of calls.
+pub fn calls_of(node: &Node) -> &Arc<Calls> {
+    &node.calls
 }
 
 impl Configured for Node {

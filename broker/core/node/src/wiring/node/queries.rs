@@ -14,6 +14,7 @@ pub fn answer_node_query(node: &Node, query: NodeQuery) -> Option<Vec<u8>> {
         NodeQuery::Deduplication { vhost } => {
             to_vec(&node.queue_reports().own_dedup_reports(&vhost))
         }
+        NodeQuery::Calls(query) => return node.calls.answer(query),
         NodeQuery::TotalAccount => to_vec(&accounts.node_total()),
         NodeQuery::QueueAccount(group, queue) => to_vec(&accounts.node_queue(group, queue)),
         NodeQuery::AuditList(query) => to_vec(&audit.own_list(&query)),

@@ -11,6 +11,7 @@ use crate::queues::local::QueueGroup;
 use crate::recovery::local_damage::{CopySource, Damage, Scrubber};
 use crate::replicas::mode::{MemberPart, Mode};
 use crate::session::Sessions;
+use crate::tools::calls::Calls;
 use crate::tools::messages::Messages;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::{
@@ -74,6 +75,7 @@ impl Node {
             vhost_bytes: Arc::new(VhostBytes::new(&base, &queues)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
             event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
+            calls: Arc::new(Calls::new(&base, &mode)),
             sessions: Arc::new(Sessions::new(
                 &base, &mode, &rules, &queues, &metadata, &incoming,
             )),

@@ -151,6 +151,7 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
     let samples = [
         NodeQuery::Damage { acknowledge: true },
         NodeQuery::Deduplication { vhost: "/".into() },
+        NodeQuery::Calls(crate::replicas::rpc::CallQuery::Feeds(Default::default())),
         NodeQuery::TotalAccount,
         NodeQuery::QueueAccount(256, 7),
         NodeQuery::AuditList(Default::default()),
@@ -160,6 +161,8 @@ fn node_queries_have_the_bytes_of_release_0_4_0() {
         let released = match sample {
             NodeQuery::Damage { .. } => r#"{"Damage":{"acknowledge":true}}"#,
             NodeQuery::Deduplication { .. } => r#"{"Deduplication":{"vhost":"/"}}"#,
+            // Version 8 adds this query.
+            NodeQuery::Calls(_) => r#"{"Calls":{"Feeds":{}}}"#,
             NodeQuery::TotalAccount => r#""TotalAccount""#,
             NodeQuery::QueueAccount(..) => r#"{"QueueAccount":[256,7]}"#,
             NodeQuery::AuditList(..) => {

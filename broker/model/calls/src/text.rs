@@ -1,0 +1,27 @@
+//! Bounds and hashes the texts that clients supply.
+
+/// The longest text that the view keeps. No queue name or correlation id is longer.
+pub(crate) const TEXT_BYTES_MAX: usize = 255;
+
+/// The start of `bytes`, as text.
+pub(crate) fn bounded(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(prefix(bytes, TEXT_BYTES_MAX));
+    let mut end = text.len().min(TEXT_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}
+
+pub(crate) fn prefix(bytes: &[u8], length_max: usize) -> &[u8] {
+    bytes.get(..length_max).unwrap_or(bytes)
+}
+
+/// FNV-1a of the start of `bytes`, with `seed` mixed into the offset basis. Nodes exchange the
+/// results, so the function must not change.
+pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    prefix(bytes, TEXT_BYTES_MAX)
+        .iter()
+        .fold(seed ^ 0xcbf2_9ce4_8422_2325, step)
+}

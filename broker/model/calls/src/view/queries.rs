@@ -1,0 +1,101 @@
+//! Reads a view for the operator, for Prometheus and for `doctor`.
+
+use std::cmp::Reverse;
+
+use super::View;
+use crate::call::{Call, Context, Outcome, Verdict};
+use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, RECENT_MS, Stall, rank};
+use crate::table::Row;
+
+impl View {
+    /// This node's part of the summary. It lists the calls with the message id or request id `id`,
+    /// or else the notable ones. `stepped_ms` is wall time minus steady time.
+    pub fn report(&self, id: Option<&str>, stepped_ms: i64, now_us: u64) -> NodeReport {
+        let context = Context {
+            now_us,
+            stepped_ms,
+            closed: self.closed.iter().copied().collect(),
+        };
+        let wall_ms = |steady_ms: u64| steady_ms.saturating_add_signed(stepped_ms);
+        let is_listed = |(outcome, call): &(Outcome, &Call)| match id {
+            Some(id) => call.id == id || call.request_id.as_deref() == Some(id),
+            None if now_us >= call.progress.sent_us + RECENT_MS * 1000 => false,
+            None => {
+                call.is_slow(now_us)
+                    || !matches!(
+                        outcome,
+                        Outcome::Queued | Outcome::InService | Outcome::Answered
+                    )
+            }
+        };
+        let all = self
+            .calls
+            .values()
+            .map(Box::as_ref)
+            .chain(&self.notable)
+            .chain(&self.ordinary);
+        let mut listed: Vec<_> = all
+            .map(|call| (call.outcome(&context), call))
+            .filter(is_listed)
+            .collect();
+        if listed.len() > LISTED_MAX {
+            listed.select_nth_unstable_by_key(LISTED_MAX, |(outcome, call)| {
+                (rank(*outcome), Reverse(call.progress.sent_us))
+            });
+            listed.truncate(LISTED_MAX);
+        }
+        let row = |row: &Row| NodeRow {
+            queue: row.name.queue.clone(),
+            method: row.name.method.clone(),
+            counts: row.counts,
+            wait: row.wait.sketch(),
+            service: row.service.sketch(),
+            last_problem: row.last_problem.as_ref().map(|call| call.report(&context)),
+        };
+        NodeReport {
+            since_ms: wall_ms(self.started_us / 1000),
+            gaps: self.gaps.sentences(),
+            unreadable: self.unreadable,
+            rows: self.table.rows.values().map(row).collect(),
+            calls: listed
+                .iter()
+                .map(|(_, call)| call.report(&context))
+                .collect(),
+            history: self
+                .table
+                .history
+                .iter()
+                .map(|(start_ms, interval)| (wall_ms(*start_ms), *interval))
+                .collect(),
+        }
+    }
+
+    /// The metrics of the calls whose requests this node has received.
+    pub fn metrics(&self) -> Metrics {
+        Metrics {
+            series: self.table.series.clone(),
+            unreadable: self.unreadable,
+            is_incomplete: !self.gaps.sentences().is_empty(),
+        }
+    }
+
+    /// The queues whose consumers took calls that have timed out within the last `window_us`.
+    pub fn stalls(&self, window_us: u64, now_us: u64) -> Vec<Stall> {
+        let unanswered = self
+            .calls
+            .values()
+            .filter(|call| call.progress.verdict == Some(Verdict::Unanswered));
+        Stall::by_queue(unanswered.filter_map(|call| {
+            let age_us = now_us.saturating_sub(call.deadline_us()?);
+            let consumer = call.timely_consumer().filter(|_| age_us <= window_us)?;
+            Some(Stall {
+                queue: call.name.queue.clone(),
+                calls: 1,
+                late_replies: call.progress.reply.is_some().into(),
+                method: call.name.method.clone(),
+                consumer: consumer.clone(),
+                age_us,
+            })
+        }))
+    }
+}

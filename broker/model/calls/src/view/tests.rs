@@ -1,0 +1,341 @@
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::*;
+use crate::SECOND;
+use crate::call::Outcome;
+use crate::feed::SIGHTINGS_MAX;
+use crate::observation::{Client, Destination};
+use crate::reader::tests::{Encoded, envelope, message, properties};
+use crate::report::Summary;
+use crate::table::{ROWS_MAX, SERIES_MAX};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Three views whose clocks are an hour apart. Node 0 receives the requests.
+struct Cluster {
+    views: [View; 3],
+    now_us: u64,
+    /// Whether node 2 is marked down, while it does not answer.
+    outage: Option<bool>,
+}
+
+fn client(node: usize) -> Arc<Client> {
+    Arc::new(Client::new(NAMES[node], "", "user", NAMES[node], 0))
+}
+
+fn request(id: &str) -> Encoded {
+    envelope(json!({"method": "m", "_msg_id": id, "_reply_q": "replies"}))
+}
+
+fn reply(id: &str) -> Encoded {
+    envelope(json!({"_msg_id": id, "ending": true}))
+}
+
+fn plain_request(id: &str, reply_to: &str) -> Encoded {
+    (
+        properties(json!({"correlation_id": id, "reply_to": reply_to, "expiration": "60000"})),
+        Vec::new(),
+    )
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let views = [0, 1, 2].map(|node| View::new(true, node * 3600 * SECOND));
+        let mut cluster = Cluster {
+            views,
+            now_us: 0,
+            outage: None,
+        };
+        cluster.pass(1);
+        cluster
+    }
+
+    fn clock(&self, node: usize) -> u64 {
+        self.now_us + node as u64 * 3600 * SECOND
+    }
+
+    fn record(&mut self, node: usize, observation: Option<Observation>) {
+        let now_us = self.clock(node);
+        self.views[node].record(observation.unwrap(), now_us);
+    }
+
+    fn publish(&mut self, node: usize, queue: &str, encoded: &Encoded) {
+        let destination = if queue == "missing" {
+            Destination::Nowhere
+        } else {
+            Destination::Queue(queue)
+        };
+        self.record(
+            node,
+            Observation::of_publish(message(queue, encoded), destination, false, &client(node)),
+        );
+    }
+
+    fn deliver(&mut self, node: usize, queue: &str, encoded: &Encoded) {
+        self.record(
+            node,
+            Observation::of_delivery(message(queue, encoded), queue, &client(node)),
+        );
+    }
+
+    /// Publishes a request, and delivers it on node 1.
+    fn call(&mut self, encoded: &Encoded) {
+        self.publish(0, "service", encoded);
+        self.deliver(1, "service", encoded);
+    }
+
+    /// Lets time pass, in which node 0 polls once a second.
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.now_us += SECOND;
+            for node in [1, 2] {
+                let feed =
+                    self.views[node].feed(self.views[0].cursor(NAMES[node]), self.clock(node));
+                let feed = serde_json::from_str(&serde_json::to_string(&feed).unwrap()).unwrap();
+                match self.outage.filter(|_| node == 2) {
+                    Some(is_down) => self.views[0].miss(NAMES[node], is_down, self.now_us),
+                    None => self.views[0].follow(NAMES[node], feed, self.now_us, self.now_us),
+                }
+            }
+            self.views[0].tick(&NAMES[1..], false, self.now_us);
+        }
+    }
+
+    fn summary(&self, id: Option<&str>) -> Summary {
+        let report = self.views[0].report(id, 0, self.now_us);
+        Summary::of(vec![("a".into(), Some(report))], self.now_us / 1000)
+    }
+
+    fn outcome(&self, id: &str) -> Outcome {
+        self.summary(Some(id)).recent[0].outcome
+    }
+
+    /// The calls, replies, unanswered and unknown calls of the worst row.
+    fn counts(&self) -> [u64; 4] {
+        let counts = self.summary(None).rows[0].counts;
+        [
+            counts.calls,
+            counts.replies,
+            counts.unanswered,
+            counts.unknown,
+        ]
+    }
+}
+
+#[test]
+fn call_is_paired_and_timed_on_any_nodes() {
+    for nodes in 0..27 {
+        let mut cluster = Cluster::new();
+        cluster.publish(0, "service", &request("1"));
+        cluster.now_us += 20_000;
+        cluster.deliver(nodes % 3, "service", &request("1"));
+        cluster.now_us += 300_000;
+        cluster.publish(nodes / 3 % 3, "replies", &reply("1"));
+        cluster.deliver(nodes / 9, "replies", &reply("1"));
+        cluster.pass(1);
+        let summary = cluster.summary(None);
+        let row = &summary.rows[0];
+        assert_eq!(
+            (row.wait_ms.unwrap().p50, row.service_ms.unwrap().p99),
+            (20.0, 300.0)
+        );
+        assert_eq!(
+            (cluster.counts(), cluster.outcome("1")),
+            ([1, 1, 0, 0], Outcome::Answered)
+        );
+        assert!(
+            !summary.incomplete && summary.recent.is_empty() && cluster.views[0].calls.is_empty()
+        );
+    }
+}
+
+#[test]
+fn each_cause_of_a_timeout_is_named() {
+    let mut cluster = Cluster::new();
+    cluster.publish(0, "missing", &request("lost"));
+    cluster.publish(0, "service", &request("unread"));
+    cluster.deliver(1, "dead letters", &request("unread"));
+    for id in ["hung", "hung", "late", "left"] {
+        cluster.call(&request(id));
+    }
+    cluster.publish(2, "replies", &reply("left"));
+    cluster.pass(59);
+    assert_eq!(
+        ["unread", "hung"].map(|id| cluster.outcome(id)),
+        [Outcome::Queued, Outcome::InService]
+    );
+    cluster.pass(2);
+    for _ in 0..2 {
+        cluster.publish(2, "replies", &reply("late"));
+    }
+    cluster.pass(1);
+    let expected = [
+        Outcome::NotRouted,
+        Outcome::ExpiredUnread,
+        Outcome::DeliveredWithoutReply,
+        Outcome::CallerGone,
+        Outcome::CallerGone,
+    ];
+    assert_eq!(
+        ["lost", "unread", "hung", "late", "left"].map(|id| cluster.outcome(id)),
+        expected
+    );
+    assert_eq!(cluster.counts(), [4, 2, 3, 0]);
+    let stalls = cluster.views[0].stalls(10 * SECOND, cluster.now_us);
+    assert_eq!(
+        (stalls.len(), stalls[0].calls, stalls[0].late_replies),
+        (1, 2, 1)
+    );
+    assert!(cluster.views[0].stalls(SECOND, cluster.now_us).is_empty());
+}
+
+#[test]
+fn old_timeouts_give_way_to_new_ones_and_can_be_looked_up() {
+    let mut cluster = Cluster::new();
+    for id in ["1", "2"] {
+        cluster.call(&request(id));
+    }
+    cluster.pass(3600);
+    cluster.publish(0, "missing", &request("new"));
+    let summary = cluster.summary(None);
+    assert_eq!(
+        (summary.rows[0].queue.as_str(), summary.recent.len()),
+        ("missing", 1)
+    );
+    assert_eq!(cluster.outcome("1"), Outcome::DeliveredWithoutReply);
+}
+
+#[test]
+fn heartbeats_postpone_the_timeout_and_are_no_replies() {
+    let mut cluster = Cluster::new();
+    cluster.call(&envelope(
+        json!({"method": "m", "_msg_id": "1", "_reply_q": "replies", "_timeout": 4}),
+    ));
+    for _ in 0..5 {
+        cluster.pass(2);
+        cluster.publish(
+            2,
+            "replies",
+            &envelope(json!({"_msg_id": "1", "ending": false})),
+        );
+    }
+    cluster.pass(4);
+    assert_eq!(cluster.counts(), [1, 0, 0, 0]);
+    cluster.pass(1);
+    assert_eq!(cluster.counts(), [1, 0, 1, 0]);
+}
+
+#[test]
+fn no_service_is_blamed_for_a_gap_and_later_calls_are_judged_again() {
+    let gaps: [fn(&mut Cluster); 6] = [
+        |cluster| cluster.outage = Some(true),
+        |cluster| {
+            cluster.outage = Some(false);
+            cluster.pass(6);
+            cluster.outage = None;
+        },
+        |cluster| cluster.views[2] = View::new(true, cluster.clock(2)),
+        |cluster| {
+            let client = client(2);
+            (0..=SIGHTINGS_MAX)
+                .for_each(|_| cluster.record(2, Some(Observation::of_close(&client))));
+        },
+        |cluster| cluster.publish(2, "replies", &envelope("{")),
+        |cluster| {
+            for is_blocked in [true, false] {
+                let now_us = cluster.clock(2);
+                cluster.views[2].tick(&[], is_blocked, now_us);
+                cluster.pass(1);
+            }
+        },
+    ];
+    for (number, gap) in gaps.into_iter().enumerate() {
+        let mut cluster = Cluster::new();
+        cluster.call(&request("during"));
+        gap(&mut cluster);
+        cluster.pass(61);
+        assert_eq!(cluster.counts(), [1, 0, 0, 1], "gap {number}");
+        assert!(cluster.summary(None).incomplete, "gap {number}");
+        cluster.call(&request("after"));
+        cluster.pass(1810);
+        assert_eq!(cluster.counts(), [2, 0, 1, 1], "gap {number}");
+        assert!(!cluster.summary(None).incomplete, "gap {number}");
+    }
+}
+
+#[test]
+fn verdict_waits_for_a_slow_peer() {
+    let mut cluster = Cluster::new();
+    cluster.call(&request("1"));
+    cluster.pass(59);
+    cluster.publish(2, "replies", &reply("1"));
+    cluster.outage = Some(false);
+    cluster.pass(3);
+    cluster.outage = None;
+    cluster.pass(1);
+    assert_eq!(cluster.counts(), [1, 1, 0, 0]);
+    assert!(!cluster.summary(None).incomplete);
+}
+
+#[test]
+fn correlation_id_belongs_to_its_reply_address() {
+    let mut cluster = Cluster::new();
+    for reply_to in ["answered", "ignored", "reused", "reused"] {
+        cluster.call(&plain_request("1", reply_to));
+    }
+    cluster.publish(
+        2,
+        "answered",
+        &(properties(json!({"correlation_id": "1"})), Vec::new()),
+    );
+    cluster.pass(61);
+    assert_eq!(cluster.counts(), [4, 1, 1, 2]);
+}
+
+#[test]
+fn flood_stays_within_the_bounds_and_is_counted() {
+    let mut cluster = Cluster::new();
+    let total = OPEN_MAX + 10;
+    for number in 0..total {
+        cluster.publish(
+            0,
+            &number.to_string(),
+            &plain_request(&number.to_string(), "replies"),
+        );
+    }
+    assert_eq!(cluster.views[0].calls.len(), OPEN_MAX);
+    cluster.pass(61);
+    assert_eq!(cluster.views[0].calls.len(), KEPT_MAX);
+    let (summary, series) = (cluster.summary(None), cluster.views[0].metrics().series);
+    assert_eq!(
+        (summary.rows.len(), series.len(), summary.gaps.len()),
+        (ROWS_MAX + 1, SERIES_MAX + 1, 2)
+    );
+    assert_eq!(
+        series.iter().map(|series| series.counts.calls).sum::<u64>(),
+        total as u64
+    );
+    assert_eq!(
+        summary
+            .rows
+            .iter()
+            .map(|row| row.counts.unknown)
+            .sum::<u64>(),
+        10
+    );
+}
+
+#[test]
+fn quantiles_are_close_and_forget_old_periods() {
+    let mut recent = crate::durations::Recent::default();
+    recent.record(9000 * SECOND, 0);
+    assert_eq!(recent.sketch().quantiles().unwrap().p50, 9e6);
+    for ms in 1..=1000 {
+        recent.record(ms * 1000, 300 * SECOND + ms * SECOND / 2);
+    }
+    let quantiles = recent.sketch().quantiles().unwrap();
+    assert!((500.0..563.0).contains(&quantiles.p50), "{quantiles:?}");
+    assert_eq!(quantiles.max, 1000.0);
+}
