@@ -13,6 +13,7 @@ from contextlib import closing
 
 import pytest
 import stored_amqp10
+import stored_calls
 import stored_delays
 import stored_message_keys
 import stored_mqtt
@@ -231,6 +232,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
+    stored_calls.check(nodes, expected.get("call_views", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:

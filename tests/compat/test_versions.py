@@ -7,6 +7,7 @@ import time
 
 import below_version_5
 import pytest
+import stored_calls
 import upgrade_steps
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status
 from harness.marks import has_mark
@@ -224,6 +225,20 @@ def test_imports_are_batched_only_after_the_finalize(unpack):  # noqa: F811
     nodes.start()
     assert entries_of_import("restarted") < 20
     assert equal_mirrors(nodes.nodes)
+
+
+def test_view_of_calls_waits_for_the_finalize(unpack):  # noqa: F811
+    nodes, _ = unpack("v7-0.4.0", "standalone-stopped", False)
+    nodes.start()
+    node = nodes.nodes[0]
+    assert "finalize_upgrade" in ctl(node, "calls_on", code=None)
+    assert nodes.apis[0].put("/calls/%2F").status == 400
+    assert "is off" in ctl(node, "calls")
+    ctl(node, "finalize_upgrade")
+    stored_calls.write(nodes, "new")
+    node.kill()
+    nodes.start()
+    stored_calls.check(nodes, ["new"])
 
 
 def test_audit_file_and_event_exchange_wait_for_the_finalize(unpack):  # noqa: F811

@@ -25,6 +25,7 @@ from typing import Any
 
 import methods
 import stored_amqp10
+import stored_calls
 import stored_delays
 import stored_message_keys
 import stored_mqtt
@@ -384,6 +385,7 @@ class Writer:
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[1])
@@ -421,6 +423,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "call_views": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -462,6 +465,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
+        stored_calls.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")

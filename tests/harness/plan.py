@@ -64,7 +64,7 @@ GATE_PROGRAMS = {
     "growth": ["valgrind", "pkg-config"],
 }
 FULL_PROGRAMS = {
-    "interop": ["epmd"],
+    "interop": ["epmd", "chromium"],
     "cluster": ["ocf-tester", "xmllint"],
     "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],

@@ -117,7 +117,7 @@ def work(node, name):
         channel.queue_delete(f"{name}-gone")
         for size in (10, 500, 5_000, 50_000):
             channel.basic_publish("", name, b"x" * size)
-        channel.basic_publish("", "nowhere", b"dropped")
+        channel.basic_publish("", "nowhere", b"dropped", pika.BasicProperties(reply_to="caller", correlation_id="1"))
         with pytest.raises(pika.exceptions.UnroutableError):
             channel.basic_publish("", "nowhere", b"returned", mandatory=True)
         channel.basic_nack(channel.basic_get(name)[0].delivery_tag)
@@ -142,6 +142,7 @@ def expanded(query, cluster):
 def busy(three, prometheus):
     """Prometheus, once it has seen each node do everything."""
     name = "grafana"
+    three.apis[0].put("/calls/%2F")
     for node in three.nodes:
         work(node, name)
     deadline = time.monotonic() + DEADLINE_S

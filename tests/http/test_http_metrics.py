@@ -266,8 +266,11 @@ def test_metrics_have_what_other_dashboards_ask_for(managed):
 
 
 @pytest.mark.leveret_only
-def test_the_own_dashboard_asks_for_what_there_is(managed):
+def test_the_own_dashboard_asks_for_what_there_is(managed, vhost):
     """But for what a node alone has not: its groups."""
+    managed.api.put(f"/calls/{vhost}")
+    request = {"routing_key": "service", "payload": "", "payload_encoding": "string", "properties": {"reply_to": "caller", "correlation_id": "1"}}
+    managed.api.post(f"/exchanges/{vhost}/amq.default/publish", request)
     found = names(series(managed.metrics.send("GET", "/metrics").body.decode()))
     dashboard = json.loads(DASHBOARD.read_text())
     asked = set()

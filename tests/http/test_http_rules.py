@@ -22,6 +22,7 @@ ADMITTED = {
     "policies": (["policymaker"], []),
     "global-parameters": (["policymaker"], ["policymaker"]),
     "monitor": (["monitoring"], ["monitoring"]),
+    "monitor-vhost": (["monitoring"], []),
     "admin": ([], []),
 }
 

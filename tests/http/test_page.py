@@ -60,7 +60,7 @@ def test_whoever_has_no_password_stays_outside(chromium, managed, pytestconfig):
 
 def test_every_page_opens(page):
     for name in (
-        *("Connections", "Channels", "Exchanges", "Queues", "Cluster", "Policies", "Shovels", "Federation", "Tracing"),
+        *("Connections", "Channels", "Exchanges", "Queues", "Calls", "Cluster", "Policies", "Shovels", "Federation", "Tracing"),
         *("Users", "Virtual hosts", "Limits", "Definitions", "Overview"),
     ):
         page.menu(name)

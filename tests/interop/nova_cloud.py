@@ -65,12 +65,13 @@ class ImagesAndNetworks(BaseHTTPRequestHandler):
 
 
 class Cloud:
-    """One cell with one compute host. A service reads `settings` when it starts."""
+    """One cell, at first with one compute host. A service reads `settings` when it starts."""
 
     def __init__(self, folder: Path, transport_url: str, rabbit_options: dict[str, object]) -> None:
         folder.mkdir()
         self.folder = folder
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.added_hosts: list[str] = []
         self.ports = {"api": free_port(), "placement": free_port()}
         self.others = ThreadingHTTPServer(("127.0.0.1", 0), ImagesAndNetworks)
         threading.Thread(target=self.others.serve_forever, daemon=True).start()
@@ -106,8 +107,10 @@ class Cloud:
         folder.mkdir(exist_ok=True)
         # As in a deployment, the API's host has the database of cell0, and a compute host has none.
         settings: dict[str, dict[str, object]] = {**self.settings, "database": {"connection": self.database("cell0" if name == "api" else "cell1")}}
-        if name == "compute":
+        if name.startswith("compute"):
             del settings["database"], settings["api_database"]
+        if name in self.added_hosts:
+            settings["DEFAULT"] = {**settings["DEFAULT"], "host": name, "state_path": folder}
         if name == "placement":
             settings = {"api": {"auth_strategy": "noauth2"}, "placement_database": {"connection": self.database(name), "sync_on_startup": True}}
         parser = configparser.ConfigParser(interpolation=None)
@@ -135,6 +138,14 @@ class Cloud:
         self.manage("cell_v2", "discover_hosts", "--by-service")
         self.request("/flavors", {"flavor": {"id": "1", "name": "tiny", "ram": 64, "vcpus": 1, "disk": 1}})
 
+    def add_hosts(self, *names: str) -> None:
+        """Starts further compute services. Their names must start with `compute`."""
+        self.added_hosts += names
+        for name in names:
+            self.start(name)
+        self.until(lambda: all("Created resource provider record" in self.log(name) for name in names))
+        self.manage("cell_v2", "discover_hosts", "--by-service")
+
     def log(self, name: str) -> str:
         return (self.folder / name / "log").read_text(errors="replace")
 
@@ -156,7 +167,7 @@ class Cloud:
     def start(self, name: str) -> None:
         """Starts a service. Only a WSGI service is awaited."""
         folder = self.configure(name)
-        words = [f"nova-{name}", "--config-file", str(folder / "nova.conf")]
+        words = ["nova-compute" if name in self.added_hosts else f"nova-{name}", "--config-file", str(folder / "nova.conf")]
         if name in self.ports:
             words = ["nova.wsgi.osapi_compute" if name == "api" else "placement.wsgi.api", str(self.ports[name])]
         command = [str(ENVIRONMENT / "bin/python"), str(Path(__file__).with_name("nova_process.py")), *words]
@@ -186,14 +197,17 @@ class Cloud:
         with urllib.request.urlopen(request, timeout=DEADLINE_S) as reply:
             return json.load(reply)
 
-    def boot(self) -> None:
-        """Boots an instance through all services, and has the API call its compute host through the cell's URL."""
+    def boot(self, host: str | None = None) -> str:
+        """Boots an instance through all services, and has the API call its compute host through the cell's URL. Returns its path."""
         server = {"name": "server", "imageRef": IMAGE["id"], "flavorRef": "1", "networks": "none"}
+        if host:
+            server["availability_zone"] = f"nova:{host}"
         path = "/servers/" + self.request("/servers", {"server": server})["server"]["id"]
         self.until(lambda: self.request(path)["server"]["status"] != "BUILD")
         booted = self.request(path)["server"]
         assert booted["status"] == "ACTIVE", booted.get("fault")
         assert "FAKE CONSOLE OUTPUT" in self.request(path + "/action", {"os-getConsoleOutput": {}})["output"]
+        return path
 
     def close(self) -> None:
         for process in self.processes.values():
