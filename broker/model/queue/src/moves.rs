@@ -51,8 +51,14 @@ impl MoveMark {
 }
 
 /// An entry that brings the target's copy of queues up to date. Messages keep their numbers.
+///
+/// A record may have only one that holds messages, because a read sorts them within an entry.
 #[derive(Debug, Default)]
-pub struct CopyEntry(EntryBuilder);
+pub struct CopyEntry {
+    ops: EntryBuilder,
+    /// The priority level of the last message. A Deliver op changes it.
+    level: u8,
+}
 
 impl CopyEntry {
     /// Whether a finished entry is of this kind.
@@ -63,12 +69,16 @@ impl CopyEntry {
 
     /// The entry's size so far.
     pub fn bytes(&self) -> usize {
-        self.0.len()
+        self.ops.len()
     }
 
-    /// Adds a message, with its number in each queue.
-    pub fn add(&mut self, places: &[(QueueId, Seq)], message: &Message) {
-        self.0.relocated(places, message);
+    /// Adds a message of a priority level, with its number in each queue.
+    pub fn add(&mut self, places: &[(QueueId, Seq)], level: u8, message: &Message) {
+        if let Some((queue, _)) = places.first().filter(|_| level != self.level) {
+            self.level = level;
+            self.ops.deliver(*queue, level.into());
+        }
+        self.ops.relocated(places, message);
     }
 
     /// Removes messages that have left the source. An empty range raises the queue's next number
@@ -76,7 +86,7 @@ impl CopyEntry {
     pub fn remove(&mut self, queue: QueueId, mut seqs: Range<Seq>) {
         loop {
             let count = u32::try_from(seqs.end - seqs.start).unwrap_or(u32::MAX);
-            self.0
+            self.ops
                 .settle_range(queue, SETTLED_PURGED, seqs.start, count, 0);
             seqs.start += u64::from(count);
             if seqs.is_empty() {
@@ -87,11 +97,11 @@ impl CopyEntry {
 
     /// Finishes the entry. `body_bytes` returns the size of a queue's bodies in the source.
     pub fn finish(mut self, body_bytes: impl Fn(QueueId) -> u64) -> bytes::Bytes {
-        for slot in &mut self.0.slots {
+        for slot in &mut self.ops.slots {
             slot.seq_first = body_bytes(slot.queue);
         }
-        self.0.mark_as_copies();
-        self.0.finish(None).to_bytes()
+        self.ops.mark_as_copies();
+        self.ops.finish(None).to_bytes()
     }
 }
 
@@ -102,8 +112,12 @@ pub(crate) fn apply_copies(
     location: Location,
     queues: &mut impl Targets,
 ) -> Result<(), EntryError> {
+    let mut level = 0;
     for op in reader.ops() {
         let op = op?;
+        if let Op::Deliver(_) = op.op {
+            level = op.end() as u8;
+        }
         if let Op::Settle(slot, _) = op.op
             && let Some(target) = reader.queue(slot).and_then(|id| queues.target(id))
         {
@@ -125,10 +139,7 @@ pub(crate) fn apply_copies(
             let Some(target) = reader.queue(slot).and_then(|id| queues.target(id)) else {
                 continue;
             };
-            let (level, state) = (
-                usize::from(op.priority().min(target.max_priority)),
-                target.state,
-            );
+            let (level, state) = (usize::from(level), target.state);
             if level >= state.levels.len() {
                 state.levels.resize_with(level + 1, RunSet::default);
             }

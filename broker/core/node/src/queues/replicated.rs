@@ -202,6 +202,10 @@ impl Queues {
                     }
                 });
         };
+        if queue.group != group {
+            // The group's log has removed the queue because it has moved.
+            return self.finish_delete(replica, id);
+        }
         // A placed group can commit on a node that is cut off from the cluster. That node does not
         // see the declares and gets of other nodes' clients, so it must not let the queue expire.
         if !cluster.leases.has_metadata_lease(self.base.now_ms()) {

@@ -13,7 +13,10 @@ use crate::{
 include!("../../captures/replay.rs");
 
 /// The commands that release 0.4.0 does not have.
-const VERSION_8: &[&str] = &[r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#];
+const VERSION_8: &[&str] = &[
+    r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#,
+    r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
+];
 
 /// The digests and the bytes of each captured command.
 fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -52,6 +55,7 @@ fn every_variant_has_a_captured_sample() {
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
         KeepNode NodeRemoved SetMaintenance FormGroup NoOp SetClusterVersion ChangePlacement
+        ChangeMoves
         PauseQueue ResumeQueue ChangeSession SetShovelPosition ClearShovelPosition KeepClusterName
         SetImportedHash SetRestoreMarker ClearRestoreMarker
     }

@@ -242,7 +242,10 @@ impl<'a> Driver<'a> {
         };
         while let Some(entry) = round.next_entry(store).map_err(unreadable)? {
             bytes += entry.len();
-            self.add(entry)?;
+            if !self.step.entries.is_empty() {
+                self.send()?;
+            }
+            self.step.entries.push(entry);
         }
         Ok(bytes)
     }

@@ -22,7 +22,7 @@ use crate::{BodyStore, SegmentPin};
 /// The approximate size of a round. The journal keeps its segments until it is read.
 const ROUND_BYTES: u64 = 16 << 20;
 /// The size at which an entry is finished.
-const ENTRY_BYTES: usize = 256 << 10;
+const ENTRY_BYTES: usize = 768 << 10;
 /// Estimated bytes of a message besides its body.
 const OVERHEAD_BYTES: u64 = 128;
 
@@ -109,12 +109,13 @@ pub struct Round {
     pub remaining: u64,
     settled: Vec<(QueueId, Range<Seq>)>,
     body_bytes: BTreeMap<QueueId, u64>,
-    reader: CaptureReader,
+    /// The messages of each priority level.
+    readers: Vec<(u8, CaptureReader)>,
     _pin: SegmentPin,
 }
 
 impl Round {
-    /// Returns the round's next entry. Blocks.
+    /// Returns the round's next entry, which must be the first of its step. Blocks.
     ///
     /// # Errors
     /// A message cannot be read.
@@ -126,8 +127,12 @@ impl Round {
                 entry.remove(queue, seqs);
                 continue;
             }
-            let Some(message) = self.reader.next(store, &mut positions)? else {
+            let Some((level, reader)) = self.readers.last_mut() else {
                 break;
+            };
+            let Some(message) = reader.next(store, &mut positions)? else {
+                self.readers.pop();
+                continue;
             };
             places.clear();
             places.extend(
@@ -135,7 +140,7 @@ impl Round {
                     .iter()
                     .map(|position| (position.queue, position.seq)),
             );
-            entry.add(&places, &message);
+            entry.add(&places, *level, &message);
         }
         let body_bytes = |queue| self.body_bytes.get(&queue).copied().unwrap_or(0);
         Ok((entry.bytes() > empty).then(|| entry.finish(body_bytes)))
@@ -205,7 +210,8 @@ impl Outgoing {
         let _all = pins.pin_all();
         let mut guard = self.group.state.lock_for("move");
         let state = &mut *guard;
-        let (mut captures, mut settled, mut body_bytes) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut captures = BTreeMap::<u8, Vec<QueueCapture>>::new();
+        let (mut settled, mut body_bytes) = (Vec::new(), BTreeMap::new());
         let (mut messages, mut remaining) = (0, 0);
         // The simulation's backlogs are short.
         let mut budget = if leveret_host::is_simulated() {
@@ -227,16 +233,37 @@ impl Outgoing {
             budget = budget.saturating_sub(taken.messages() * size);
             (messages, remaining) = (messages + queue.messages(), remaining + left);
             body_bytes.insert(*id, queue.bytes);
-            captures.push(QueueCapture::of_state(*id, &taken, false));
+            for (level, runs) in (0..=u8::MAX)
+                .zip(taken.levels)
+                .filter(|(_, runs)| !runs.is_empty())
+            {
+                let part = QueueState {
+                    levels: vec![runs],
+                    ..QueueState::default()
+                };
+                captures
+                    .entry(level)
+                    .or_default()
+                    .push(QueueCapture::of_state(*id, &part, false));
+            }
         }
         drop(guard);
-        let _pin = pins.pin(captures.iter().flat_map(QueueCapture::segments).collect());
+        let _pin = pins.pin(
+            captures
+                .values()
+                .flatten()
+                .flat_map(QueueCapture::segments)
+                .collect(),
+        );
         Some(Round {
             messages,
             remaining,
             settled,
             body_bytes,
-            reader: CaptureReader::new(captures),
+            readers: captures
+                .into_iter()
+                .map(|(level, queues)| (level, CaptureReader::new(queues)))
+                .collect(),
             _pin,
         })
     }

@@ -24,7 +24,8 @@ impl EntryBuilder {
         let renumber = |slot: u16| *numbers.get(usize::from(slot))?;
         self.keys
             .retain_mut(|key| renumber(key.slot).map(|slot| key.slot = slot).is_some());
-        let (mut at, mut end) = (HEADER, HEADER);
+        let (mut at, mut end, mut op_numbers) = (HEADER, HEADER, Vec::new());
+        self.ops = 0;
         while let (Some(slots), Some(length)) =
             (u16_at(&self.buf, at + 2), u32_at(&self.buf, at + 4))
         {
@@ -46,9 +47,15 @@ impl EntryBuilder {
                 self.buf.copy_within(at..at + length as usize, end);
                 end += length as usize;
             }
-            self.ops -= u32::from(!stays);
+            op_numbers.push(self.ops);
+            self.ops += u32::from(stays);
             at += length as usize;
         }
         self.buf.truncate(end);
+        for key in &mut self.keys {
+            key.number = op_numbers
+                .get(key.number as usize)
+                .map_or(key.number, |op| u64::from(*op));
+        }
     }
 }

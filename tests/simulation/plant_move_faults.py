@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Plants ten faults in the code that moves queues, and reports the first seed that finds each.
+
+It edits the sources, builds the simulation once with a switch for each fault, and restores them. It exits with 1 if no seed finds a fault.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = ROOT / "target/simulate-planted"
+REPLICATION, NODE = "broker/core/replication/src/", "broker/core/node/src/"
+SWITCH, SPLIT = REPLICATION + "session/forwarding/switch.rs", REPLICATION + "session/forwarding/split.rs"
+SOURCE, DRIVER = REPLICATION + "leader/moves/source.rs", NODE + "membership/moves/driver.rs"
+# The file, a text that occurs once in it, and its replacement. In that, `$` is the text, and `ON` is true if the fault is chosen.
+FAULTS = {
+    "batches in flight stay in the source": (SWITCH, "batch.number > cut", "$ && !ON"),
+    "requests stay in the source": (SWITCH, "queue.and_then(departed)", "$.filter(|_| !ON)"),
+    "consumers forget their unacked messages": (SWITCH, "consumer.delayed_in = 0;", "$ if ON { consumer.held.iter_mut().for_each(|held| held.number = None); }"),
+    "a forwarded part is submitted twice": (SWITCH, "inner.submit(batch, false);", "if ON { inner.submit(Batch::unobserved(Vec::new(), batch.content.clone()), false); } $"),
+    "the old session does not find a moved consumer": (SWITCH, "consumer.registration.is_none()", "$ && !ON"),
+    "a split batch holds back all confirms": (SPLIT, "inner.watermark.unfinished.remove(&self.number);", "if !ON { $ }"),
+    "the queue's state stays behind": (SOURCE, "queue.pieces()", "$.into_iter().filter(|_| !ON)"),
+    "priority levels are merged": (SOURCE, "&places, *level,", "&places, if ON { 0 } else { *level },"),
+    "the source is not fenced": (SOURCE, "MoveMark::Fence.get(&state.replica) == self.id", "$ || ON"),
+    "the last round is skipped": (DRIVER, 'its source");\n        self.copy_round()?;', 'its source"); if !ON { self.copy_round()?; }'),
+}
+
+
+def build(profile: str) -> None:
+    originals = {ROOT / path: (ROOT / path).read_text() for path, _, _ in FAULTS.values()}
+    try:
+        for name, (path, text, replacement) in FAULTS.items():
+            source = (ROOT / path).read_text()
+            if source.count(text) != 1:
+                sys.exit(f"cannot plant '{name}': {path} does not have exactly one `{text}`")
+            switch = f'std::env::var("LEVERET_PLANTED").is_ok_and(|name| name == "{name}")'
+            (ROOT / path).write_text(source.replace(text, replacement.replace("ON", switch).replace("$", text)))
+        subprocess.run(["cargo", "build", "--quiet", "--profile", profile, "-p", "leveret-simulation", "--bins", "--examples"], cwd=ROOT, check=True)
+    finally:
+        for file, original in originals.items():
+            file.write_text(original)
+    shutil.copy(ROOT / "target" / ("debug" if profile == "dev" else profile) / "simulate", BINARY)
+
+
+def first_failure(name: str, seeds: list[int]) -> str | None:
+    for seed in seeds:
+        command = [str(BINARY), str(seed), "--features", "QueueMoves"]
+        done = subprocess.run(command, env={**os.environ, "LEVERET_PLANTED": name}, capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            found = re.search(r"seed \d+.*", done.stdout)
+            return found[0] if found else f"seed {seed}"
+    return None
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--profile", default="release")
+    parser.add_argument("--no-build", action="store_true", help="use the binary of the last run")
+    parser.add_argument("--only", default="", help="a pattern for the names of the faults")
+    parser.add_argument("seeds", type=int, nargs="*", default=list(range(1, 101)), help="seeds that pass without a fault")
+    options = parser.parse_args()
+    if not options.no_build:
+        build(options.profile)
+    missed = 0
+    for name in filter(re.compile(options.only).search, FAULTS):
+        failure = first_failure(name, options.seeds)
+        missed += failure is None
+        print(f"{name}: {failure or 'not found'}", flush=True)
+    sys.exit(missed > 0)
+
+
+if __name__ == "__main__":
+    main()
