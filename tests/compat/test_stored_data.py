@@ -16,6 +16,7 @@ import stored_amqp10
 import stored_delays
 import stored_message_keys
 import stored_mqtt
+import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors
@@ -231,6 +232,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
+    stored_notes.check(nodes, expected.get("queues_with_notes", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:

@@ -28,6 +28,7 @@ import stored_amqp10
 import stored_delays
 import stored_message_keys
 import stored_mqtt
+import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors, name_of
@@ -385,6 +386,7 @@ class Writer:
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
+        stored_notes.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[1])
         # It is larger than a segment.
@@ -421,6 +423,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "queues_with_notes": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -462,6 +465,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
+        stored_notes.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")

@@ -423,7 +423,8 @@ pub(crate) struct Consumers {
     pub single: Option<u32>,
     pub exclusive: bool,
     /// The indexes of the attached consumers, kept only with single active consumer.
-    succession: BTreeMap<Rank, u32>,
+    #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
+    succession: Option<Box<BTreeMap<Rank, u32>>>,
     /// The highest arrival number so far.
     pub arrivals: u64,
     /// The single active consumer was active under the previous leader too, or was chosen by this
@@ -663,21 +664,23 @@ impl Consumers {
         if let Some(consumer) = self.get(index) {
             consumer.arrival = arrival;
             let rank = consumer.rank();
-            self.succession.insert(rank, index);
+            self.succession.get_or_insert_default().insert(rank, index);
         }
     }
 
     /// Undoes [`Consumers::arrive`].
     pub fn depart(&mut self, index: u32) {
-        if let Some(rank) = self.at(index).map(Consumer::rank) {
-            self.succession.remove(&rank);
+        if let Some(rank) = self.at(index).map(Consumer::rank)
+            && let Some(succession) = &mut self.succession
+        {
+            succession.remove(&rank);
         }
     }
 
     /// The next single active consumer: the earliest with the highest priority, as in RabbitMQ's
     /// classic queues. Late consumers come last.
     pub fn next_single(&self) -> Option<u32> {
-        let mut all = self.succession.values().copied();
+        let mut all = self.succession.as_ref()?.values().copied();
         let is_eligible = |index: &u32| self.at(*index).is_some_and(|consumer| !consumer.yields);
         all.clone().find(is_eligible).or_else(|| all.next())
     }
@@ -687,7 +690,7 @@ impl Consumers {
         let attached = self.iter().filter(|(_, c)| c.state != State::Holding);
         let mut attached: Vec<(u32, u32)> = attached.map(|(i, c)| (c.generation, i)).collect();
         attached.sort_unstable();
-        self.succession.clear();
+        self.succession = None;
         self.single = None;
         if single {
             for (_, index) in &attached {

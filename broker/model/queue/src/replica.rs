@@ -193,7 +193,7 @@ impl Replica {
     fn doubt_notes(&mut self) {
         for Mirrored { state, notes, .. } in self.queues.values_mut() {
             if let Some(notes) = notes {
-                notes.planned = None;
+                (notes.planned, notes.horizon_ms) = (None, None);
                 state.delivered_end = state.delivered_end.max(state.next_seq);
             }
         }

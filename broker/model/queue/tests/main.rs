@@ -4,6 +4,7 @@ mod common;
 mod dead_letters;
 mod entry_format;
 mod failover;
+mod handover;
 mod keys;
 mod late;
 mod lead;

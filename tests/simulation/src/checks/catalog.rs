@@ -63,6 +63,7 @@ names! {
     EntryAtIndex = "two entries are applied at one index",
     ExpiryBesideConsumer = "a message expires beside a ready consumer",
     ExpiryNotEarly = "a message expires early",
+    FlagOnlySeen = "an unseen message has the redelivered flag without a failure",
     FlagStays = "a delivery without the redelivered flag follows one with it",
     HeldOnce = "a message is delivered while a consumer holds it",
     Intact = "a message is not intact",

@@ -26,6 +26,8 @@ pub(crate) struct Faults {
     pub(super) member_since_ms: u64,
     /// Cluster version 7 has applied from the start.
     pub(super) starts_with_version_7: bool,
+    /// Leaders have handed their notes over from the start.
+    pub(super) starts_with_notes: bool,
     /// The times at which a shovel or link moved to another node.
     pub(super) mover_moves_ms: Vec<u64>,
 }
@@ -41,6 +43,7 @@ impl Faults {
             standalone_until_ms: world.standalone_until_ms(),
             member_since_ms: crate::logs::first_member_ms(),
             starts_with_version_7: world.plan().starts_with(V7),
+            starts_with_notes: world.plan().starts_with(V7 + 1),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }
     }

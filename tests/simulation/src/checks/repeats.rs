@@ -165,6 +165,16 @@ impl Checker<'_> {
         if !is_exact || copies > 1 {
             return Ok(());
         }
+        let stored = self
+            .ledger
+            .copies_of(deliveries[0].message, Stage::Queue(id));
+        if self.faults.starts_with_notes
+            && level == Duplicates::Never
+            && stored.map(|copy| copy.deliveries.len()).sum::<usize>() == 1
+            && self.faults.is_planned(from_ms, until_ms)
+        {
+            Check::FlagOnlySeen.judge(!deliveries[0].is_redelivered)?;
+        }
         let rules = self.rules(id, from_ms, until_ms);
         let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
         if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)

@@ -119,7 +119,9 @@ impl ReplicatedGroup {
     pub(super) fn log_counters(&self, leading: &mut LeaderState, now_ms: u64) {
         if allow_notes(&mut leading.effects, || keeps_notes(&self.store))
             && leading.is_due(now_ms)
-            && leading.machine.log_counters(now_ms, &mut leading.effects)
+            && leading
+                .machine
+                .log_counters(now_ms, &*self.store, &mut leading.effects)
         {
             self.collect_effects(leading, now_ms);
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Consumer, ConsumerSlot, Consumers};
+use super::{Consumer, ConsumerSlot, Consumers, State};
 
 /// The indexes of an active consumer's neighbours in its round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,7 +19,8 @@ pub(super) struct Neighbours {
 pub(super) struct Rounds {
     /// Kept apart, so that a queue with one priority allocates nothing.
     highest: Option<(i32, u32)>,
-    lower: BTreeMap<i32, u32>,
+    #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
+    lower: Option<Box<BTreeMap<i32, u32>>>,
 }
 
 impl Rounds {
@@ -32,19 +33,26 @@ impl Rounds {
     fn first_mut(&mut self, priority: i32) -> Option<&mut u32> {
         match &mut self.highest {
             Some((highest, first)) if *highest == priority => Some(first),
-            _ => self.lower.get_mut(&priority),
+            _ => self.lower.as_mut()?.get_mut(&priority),
         }
     }
 
     fn insert(&mut self, priority: i32, first: u32) {
         let new = Some((priority, first));
-        self.lower.extend(new.min(self.highest));
+        if let Some((priority, first)) = new.min(self.highest) {
+            self.lower.get_or_insert_default().insert(priority, first);
+        }
         self.highest = new.max(self.highest);
     }
 
     fn remove(&mut self, priority: i32) {
-        if self.lower.remove(&priority).is_none() {
-            self.highest = self.lower.pop_last();
+        if self
+            .lower
+            .as_mut()
+            .and_then(|lower| lower.remove(&priority))
+            .is_none()
+        {
+            self.highest = self.lower.as_mut().and_then(|lower| lower.pop_last());
         }
     }
 }
@@ -101,14 +109,14 @@ impl Consumers {
         })
     }
 
-    /// Sorts each round.
-    pub fn sort_turns(&mut self, position: impl Fn(ConsumerSlot) -> usize) {
-        let mut slots = Vec::from_iter(self.turns());
-        slots.sort_by_cached_key(|slot| position(*slot));
-        for slot in slots {
-            if let Some(priority) = self.peek(slot).map(|consumer| consumer.spec.priority) {
-                self.leave_round(slot.index, priority);
-                self.join_round(slot.index, priority);
+    /// Sorts each round. A consumer without a position goes last, once its window has room.
+    pub fn sort_turns(&mut self, position: impl Fn(ConsumerSlot) -> Option<usize>) {
+        let mut slots = Vec::from_iter(self.turns().map(|slot| (position(slot), slot.index)));
+        slots.sort_by_key(|(position, _)| position.unwrap_or(usize::MAX));
+        for (position, index) in slots {
+            self.deactivate(index, State::Prefetch);
+            if position.is_some() || !self.at(index).is_some_and(Consumer::window_full) {
+                self.activate(index);
             }
         }
     }
@@ -116,7 +124,8 @@ impl Consumers {
     /// The active consumers, in the order in which they get messages.
     #[inline]
     pub(super) fn active(&self) -> impl Iterator<Item = &Consumer> {
-        let mut lower = self.rounds.lower.values().rev().copied();
+        let lower = self.rounds.lower.as_ref().map(|lower| lower.values());
+        let mut lower = lower.unwrap_or_default().rev().copied();
         let (mut first, mut next) = (self.rounds.first(), self.rounds.first());
         std::iter::from_fn(move || {
             let consumer = self.at(next?)?;

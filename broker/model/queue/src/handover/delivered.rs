@@ -103,6 +103,11 @@ pub(crate) struct Delivered {
 }
 
 impl Delivered {
+    pub const NONE: Delivered = Delivered {
+        below: 0,
+        marks: SeqSet(None),
+    };
+
     /// Leaves out the numbers from `next_seq` on, which no message has yet.
     pub fn new(below: Seq, mut marks: SeqSet, next_seq: Seq) -> Delivered {
         marks.remove(0..below);

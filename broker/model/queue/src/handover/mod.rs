@@ -27,6 +27,8 @@ pub(crate) struct Notes {
     pub counters: Counters,
     /// Set in a queue with a delivery rate.
     pub tokens: Option<Box<Tokens>>,
+    /// No message that is due after this queue time has been dead-lettered for its expiry.
+    pub horizon_ms: Option<u64>,
     /// Set from a planned handover until the queue serves again. The other fields are exact then.
     pub planned: Option<Box<Planned>>,
 }
@@ -56,6 +58,46 @@ pub(crate) struct Turns {
     pub consumers: Vec<u64>,
 }
 
+/// The restored messages that an earlier leader or process may have dead-lettered.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Doubt {
+    /// Their numbers are below this one.
+    pub below: Seq,
+    /// When this machine took over.
+    pub began_ms: u64,
+    /// See [`Notes::horizon_ms`].
+    pub horizon_ms: Option<u64>,
+}
+
+/// The work of a machine's predecessors on its restored messages. It dereferences to the messages
+/// that count as delivered, and takes one word in a new queue.
+#[derive(Debug, Default)]
+pub(crate) struct Inherited(Option<Box<(Delivered, Doubt)>>);
+
+impl Inherited {
+    pub fn new(delivered: Delivered, doubt: Doubt) -> Inherited {
+        Inherited(Some(Box::new((delivered, doubt))))
+    }
+
+    pub fn doubt(&self) -> Doubt {
+        self.0.as_ref().map_or_else(Doubt::default, |both| both.1)
+    }
+
+    pub fn doubt_mut(&mut self) -> &mut Doubt {
+        &mut self.0.get_or_insert_default().1
+    }
+}
+
+impl std::ops::Deref for Inherited {
+    type Target = Delivered;
+
+    #[inline]
+    fn deref(&self) -> &Delivered {
+        static NONE: Delivered = Delivered::NONE;
+        self.0.as_ref().map_or(&NONE, |both| &both.0)
+    }
+}
+
 impl Notes {
     /// The records that a backup keeps, in pieces of at most 64 KiB.
     pub fn backup_pieces(&self) -> Vec<Vec<u8>> {
@@ -63,6 +105,7 @@ impl Notes {
             tokens,
             // Each message of a backup has its own redelivered flag.
             marks: _,
+            horizon_ms: _,
             // A restore makes a new queue, which counts its messages as published.
             counters: _,
             planned: _,

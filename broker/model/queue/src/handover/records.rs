@@ -10,6 +10,7 @@
 //!     4  Counters    the ten fields of `Counters`
 //!     5  Tokens      now_ms, the queue's bucket, that of any key, { key digest, bucket }*
 //!     6  NoTokens    removes all buckets
+//!     7  Horizon     raises the horizon of expired dead letters
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -28,6 +29,7 @@ const MARKS: u8 = 3;
 const COUNTERS: u8 = 4;
 const TOKENS: u8 = 5;
 const NO_TOKENS: u8 = 6;
+const HORIZON: u8 = 7;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -49,6 +51,10 @@ fn record(tag: u8, numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
 
 pub(crate) fn marks(marks: &SeqSet) -> Vec<u8> {
     record(MARKS, marks.words().flat_map(|(at, bits)| [at, bits]))
+}
+
+pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
+    record(HORIZON, [queue_ms])
 }
 
 fn fields(counters: &mut Counters) -> [&mut u64; 10] {
@@ -166,10 +172,12 @@ impl Notes {
             marks,
             counters,
             tokens,
+            horizon_ms,
             planned,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
+        records.extend(horizon_ms.map(horizon));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         records
@@ -219,6 +227,7 @@ impl Notes {
                             .set(body.varint()?, Bucket(body.varint()?), now_ms);
                     }
                 }
+                HORIZON => self.horizon_ms = self.horizon_ms.max(Some(body.varint()?)),
                 NO_TOKENS => self.tokens = None,
                 _ => return input.malformed(),
             }

@@ -85,7 +85,7 @@ pub trait Handover {
 
     /// Logs the counters of some active queues, unless it has just done so. Call it when an entry
     /// is due anyway. Returns whether it has logged any.
-    fn log_counters(&mut self, now_ms: u64, effects: &mut Effects) -> bool;
+    fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool;
 
     /// The notes that a backup keeps, in pieces of at most 64 KiB. Most queues have none.
     fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>>;
@@ -164,20 +164,19 @@ impl Handover for Machine {
             let Some(planned) = queue
                 .planned
                 .as_ref()
-                .filter(|_| queue.consumers.attached > 1)
+                .filter(|_| queue.consumers.attached > 0)
             else {
                 continue;
             };
             let positions: FxHashMap<u64, usize> =
                 planned.turns.consumers.iter().copied().zip(0..).collect();
-            queue.consumers.sort_turns(|slot| {
-                let position = names(*id, slot).and_then(|name| positions.get(&name));
-                position.copied().unwrap_or(usize::MAX)
-            });
+            queue
+                .consumers
+                .sort_turns(|slot| positions.get(&names(*id, slot)?).copied());
         }
     }
 
-    fn log_counters(&mut self, now_ms: u64, effects: &mut Effects) -> bool {
+    fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool {
         if effects.notes.active.is_empty()
             || now_ms < effects.notes.counted_ms + COUNTERS_INTERVAL_MS
         {
@@ -190,6 +189,7 @@ impl Handover for Machine {
         {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.log_counters(effects);
+                queue.start_horizon(now_ms, store, effects);
                 left -= 1;
             }
         }
@@ -214,6 +214,7 @@ impl Handover for Machine {
         let Notes {
             tokens,
             marks: _,
+            horizon_ms: _,
             counters: _,
             planned: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;

@@ -73,6 +73,7 @@ impl Machine {
                 queue.adopt(
                     state.clone(),
                     replica.notes(id).cloned().unwrap_or_default(),
+                    now_ms,
                 );
             }
         }
@@ -219,13 +220,14 @@ impl Machine {
                     let notes = op
                         .notes()
                         .and_then(|records| Notes::decode(&mut ByteReader::new(records)).ok());
-                    let marks = notes.unwrap_or_default().marks;
-                    if let Some(id) = reader
-                        .queue(slot)
-                        .filter(|_| op.end() > 0 || !marks.is_empty())
-                    {
+                    let Notes {
+                        marks, horizon_ms, ..
+                    } = notes.unwrap_or_default();
+                    let frees_messages = op.end() > 0 || !marks.is_empty() || horizon_ms.is_some();
+                    if let Some(id) = reader.queue(slot).filter(|_| frees_messages) {
                         self.with(id, now_ms, store, effects, |queue, ctx| {
                             queue.ahead.commit(&marks);
+                            queue.commit_horizon(horizon_ms.unwrap_or(0));
                             queue.may_deliver(op.end(), ctx);
                         });
                     }
@@ -343,7 +345,7 @@ impl Machine {
 
 impl Queue {
     /// Takes over restored state.
-    pub(super) fn adopt(&mut self, state: QueueState, notes: Notes) {
+    pub(super) fn adopt(&mut self, state: QueueState, notes: Notes, now_ms: u64) {
         self.tally.inherit(state.messages());
         if is_observed() {
             let stored = state.levels.iter().flat_map(|runs| runs.ranges());
@@ -354,7 +356,7 @@ impl Queue {
             **stream = Stream::new(self.next_seq);
         }
         self.restored_below = self.next_seq;
-        self.adopt_notes(notes, state.delivered_end);
+        self.adopt_notes(notes, state.delivered_end, now_ms);
         self.journaled_bytes = state.bytes;
         self.may_have_restored_expiration = self.stream.is_none();
         self.returns = state

@@ -102,13 +102,13 @@ impl Machine {
                 state.delivered_end = planned.delivered_below;
             }
             queue.amendments = amendments.live(id, &state);
-            queue.adopt(state, notes);
-            queue.began_ms = now_ms;
+            queue.adopt(state, notes, now_ms);
             if clean && !queue.settings.sure_dead_letters {
                 // A clean shutdown settled every dead letter that was sent. The messages that went
                 // through an earlier crash count as delivered.
                 queue.restored_below = 0;
-                queue.doubted_below = queue.doubted_below.min(queue.delivered_end);
+                let doubt = queue.inherited.doubt_mut();
+                doubt.below = doubt.below.min(queue.delivered_end);
             }
         }
         for queue in self.queues.values_mut() {

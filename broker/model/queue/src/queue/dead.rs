@@ -7,6 +7,7 @@
 //! order.
 
 mod end;
+mod horizon;
 mod mark;
 mod passed_on;
 mod stuck;
@@ -164,6 +165,7 @@ pub(crate) struct Dead {
     stuck_bodies: u64,
     stuck_memory: u64,
     attempts: u64,
+    horizon: horizon::Horizon,
     last: u64,
     /// See [`Queue::admitted_letters`].
     admitted: u64,
@@ -476,13 +478,14 @@ impl Queue {
         dead.letters.insert(letter.hot.seq, letter);
     }
 
-    /// Sends a letter. If its body cannot be read, returns false and leaves it waiting.
+    /// Sends a letter. If it has to wait for its body or for the horizon, returns false.
     fn send(&mut self, mut letter: Letter, ctx: &mut Ctx<'_>) -> bool {
         let hot = &mut letter.hot;
         if hot.message.is_none() {
             hot.message = self.load(hot, ctx);
         }
-        let Some(message) = hot.message.clone() else {
+        let waits = letter.reason == DeadReason::Expired && self.awaits_horizon(hot, ctx);
+        let Some(message) = hot.message.clone().filter(|_| !waits) else {
             self.wait(letter);
             return false;
         };

@@ -2,7 +2,7 @@
 
 use super::ledger::Ledger;
 use super::{Ctx, Queue};
-use crate::handover::{Delivered, Notes, Planned, TURNS_MAX, Turns, records};
+use crate::handover::{Delivered, Doubt, Inherited, Notes, Planned, TURNS_MAX, Turns, records};
 use crate::machine::Effects;
 use crate::machine::handover::ConsumerNames;
 use crate::{Counters, Seq, StoreError};
@@ -33,7 +33,7 @@ impl Queue {
             delivered,
             counters: _,
             ledger,
-            doubted_below,
+            inherited,
             last_used_ms,
             planned,
             has_loaded_rules,
@@ -46,7 +46,6 @@ impl Queue {
             stream: _,
             // The successor derives these from the above.
             delivered_end: _,
-            inherited: _,
             ahead: _,
             restored_below: _,
             journaled_messages: _,
@@ -56,7 +55,7 @@ impl Queue {
             waiting: _,
             expired: _,
             timer_ms: _,
-            began_ms: _,
+            has_horizon: _,
             // Work in progress, which commits first or starts again.
             admitted: _,
             fresh_from: _,
@@ -76,11 +75,11 @@ impl Queue {
             active_ms: _,
         } = self;
         let current_turns = || {
-            let (priority, requeued) = ready.turns(TURNS_MAX);
-            let round = consumers
-                .turns()
-                .take(TURNS_MAX)
-                .filter(|_| consumers.attached > 1);
+            let (priority, requeued) = match ready.key_index() {
+                Some(index) => (ready.turns(0).0, index.requeued().take(TURNS_MAX).collect()),
+                None => ready.turns(TURNS_MAX),
+            };
+            let round = consumers.turns().take(TURNS_MAX);
             Turns {
                 priority,
                 requeued,
@@ -94,7 +93,7 @@ impl Queue {
         let letters = dead.iter().flat_map(|dead| dead.hot());
         let exact = Planned {
             delivered_below: delivered.below,
-            doubted_below: letters.fold(*doubted_below, |end, hot| {
+            doubted_below: letters.fold(inherited.doubt().below, |end, hot| {
                 end.max(hot.seq.saturating_add(1))
             }),
             idle_ms: match consumers.attached == 0 && !awaits_reattach {
@@ -111,25 +110,27 @@ impl Queue {
             tokens: ledger
                 .as_ref()
                 .map(|ledger| Box::new(ledger.tokens.clone())),
+            // A replica has it already, and a standalone node has none.
+            horizon_ms: None,
             // The tokens allow for an earlier failure only once the rules are loaded.
             planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
         }
     }
 
     /// Takes over the notes of restored messages. `watermark` belongs to the notes' marks.
-    pub fn adopt_notes(&mut self, notes: Notes, watermark: Seq) {
+    pub fn adopt_notes(&mut self, notes: Notes, watermark: Seq, began_ms: u64) {
         let Notes {
             marks,
             counters,
             tokens,
+            horizon_ms,
             planned,
         } = notes;
-        self.inherited = Delivered::new(watermark, marks, self.next_seq);
-        self.delivered = self.inherited.clone();
+        self.delivered = Delivered::new(watermark, marks, self.next_seq);
         self.delivered_end = self.delivered.end();
         self.counters = counters;
         self.ledger = tokens.map(|tokens| Ledger::of(*tokens));
-        self.doubted_below = match planned.as_deref() {
+        let below = match planned.as_deref() {
             Some(Planned {
                 doubted_below,
                 // It has become the watermark.
@@ -141,6 +142,15 @@ impl Queue {
             }) => *doubted_below,
             None => self.next_seq,
         };
+        self.inherited = Inherited::new(
+            self.delivered.clone(),
+            Doubt {
+                below,
+                began_ms,
+                horizon_ms,
+            },
+        );
+        self.has_horizon = horizon_ms.is_some();
         self.planned = planned;
     }
 
@@ -162,15 +172,17 @@ impl Queue {
         let (ready, refill, _) = self.refill(ctx.store);
         for run in sorted.chunk_by(|a, b| b - a == 1) {
             let seqs = run[0]..run[0].saturating_add(run.len() as u64);
+            let loaded = match ready.key_index() {
+                Some(_) => ready.index_requeued(&refill, &seqs),
+                None => ready.load(&refill, &seqs, &mut { usize::MAX }).map(drop),
+            };
             // The delivery of an unreadable message reports the failure.
-            if ready
-                .load(&refill, &seqs, &mut { usize::MAX })
-                .is_err_and(|error| error.is_deferred())
-            {
+            if loaded.is_err_and(|error| error.is_deferred()) {
                 return Err(StoreError::deferred());
             }
         }
-        ready.resume_turns(priority, &requeued);
+        let has_keys = ready.key_index().is_some();
+        ready.resume_turns(priority, if has_keys { &[] } else { &requeued });
         self.planned = None;
         Ok(())
     }

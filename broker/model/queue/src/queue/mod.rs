@@ -53,7 +53,7 @@ use crate::account::{Reason, Tally};
 use crate::amendment::QueueAmendments;
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
-use crate::handover::{Delivered, Planned};
+use crate::handover::{Delivered, Inherited, Planned};
 use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
 use crate::ready::{Hot, Ready, Refill};
@@ -160,6 +160,8 @@ pub(crate) struct Queue {
     has_loaded_rules: bool,
     /// The queue has run since its counters were logged.
     has_unlogged_counters: bool,
+    /// The log has a horizon for the queue's expired dead letters.
+    has_horizon: bool,
     /// The delivery limit has come or gone since the counts of the unacked messages were logged.
     has_stale_counts: bool,
     /// `x-expires` has elapsed, and the queue has not been used since.
@@ -199,17 +201,13 @@ pub(crate) struct Queue {
     pub dead: Option<Box<Dead>>,
     /// Delivery counts of restored messages.
     pub returns: FxHashMap<Seq, u32>,
-    /// The restored messages that count as delivered before.
-    pub inherited: Delivered,
+    pub inherited: Inherited,
     /// The state from a planned handover, until the queue has resumed its turns.
     pub planned: Option<Box<Planned>>,
     /// Set in a queue with a delivery rate.
     ledger: Option<Box<ledger::Ledger>>,
-    /// An earlier leader or process may have dead-lettered the messages below this number.
-    pub doubted_below: Seq,
     /// Messages below this number predate this leader or process.
     pub restored_below: Seq,
-    pub began_ms: u64,
     /// Allocated on first use.
     pub usage: Option<Box<Usage>>,
 }
@@ -266,13 +264,12 @@ impl Queue {
             delivered_end: 0,
             ahead: Ahead::UNLIMITED,
             delivered: Delivered::default(),
-            inherited: Delivered::default(),
+            inherited: Inherited::default(),
             planned: None,
             ledger: None,
             has_unlogged_counters: false,
-            doubted_below: 0,
+            has_horizon: false,
             restored_below: 0,
-            began_ms: now_ms,
             returns: FxHashMap::default(),
             last_used_ms: now_ms,
             expired: false,
@@ -468,37 +465,6 @@ impl Queue {
         let before = moved(self);
         f(self);
         moved(self).saturating_sub(before)
-    }
-
-    /// Whether an earlier leader, or this node before a restart, may already have sent a dead
-    /// letter.
-    fn may_be_sent(&self, hot: &Hot, reason: DeadReason, ctx: &Ctx<'_>) -> bool {
-        /// This leader repeats within this margin any work that was due by the earlier leader's
-        /// clock.
-        const MARGIN_MS: u64 = 10_000;
-        let until_ms = self.began_ms.saturating_add(MARGIN_MS);
-        // Doubt makes a deadline later, and the earlier leader may have had none.
-        let (mut clock, now_ms) = (ctx.store.clock(), ctx.now_ms);
-        clock.doubt_ms = 0;
-        hot.seq < self.doubted_below
-            && match reason {
-                // A reattached consumer does not report whether its messages were redelivered.
-                DeadReason::Rejected | DeadReason::DeliveryLimit => {
-                    hot.redelivered || self.inherited.contains(hot.seq)
-                }
-                DeadReason::Expired if self.settings.is_delay_queue() => {
-                    let message = hot.message.as_ref();
-                    message.is_none_or(|message| message.leaves_lane_ms(&clock, now_ms) <= until_ms)
-                }
-                DeadReason::Expired => self
-                    .ttls
-                    .deadline(hot, (ctx.store, self.id), &clock, now_ms)
-                    .is_none_or(|at| at <= until_ms),
-                DeadReason::MaxLen => {
-                    self.waiting.over_since_ms(now_ms) <= until_ms
-                        || dead::marked(hot.returns).is_some()
-                }
-            }
     }
 
     fn load(&self, hot: &Hot, ctx: &mut Ctx<'_>) -> Option<crate::Message> {

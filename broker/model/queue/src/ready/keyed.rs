@@ -184,6 +184,24 @@ impl Ready {
         Some(hot)
     }
 
+    /// Indexes ready messages that were requeued under an earlier leader, as if that happened now.
+    pub fn index_requeued(
+        &mut self,
+        refill: &Refill<'_>,
+        seqs: &std::ops::Range<Seq>,
+    ) -> Result<(), StoreError> {
+        let mut taken = Vec::new();
+        let result = self.take(refill, seqs.start, seqs.end, &|_| false, &mut taken);
+        for mut hot in taken {
+            if let Some((index, message)) = self.key_index_mut().zip(hot.message.as_ref()) {
+                index.add_ready(hot.seq, hot.level, message);
+            }
+            hot.message.take_if(|_| hot.location.is_some());
+            self.put_back(hot);
+        }
+        result
+    }
+
     /// Indexes one slice of the ready messages, in the order of their priorities and numbers.
     pub fn index_slice(&mut self, refill: &Refill<'_>) -> Result<(), StoreError> {
         let Some(index) = self.dispatch.as_mut().and_then(|it| it.index.as_mut()) else {

@@ -68,6 +68,7 @@ impl Run {
                 standalone_until_ms: 0,
                 member_since_ms: 0,
                 starts_with_version_7: true,
+                starts_with_notes: false,
                 mover_moves_ms: Vec::new(),
             },
         }

@@ -56,7 +56,15 @@ impl KeyIndex {
             .eligible
             .iter()
             .take(if self.rules.is_fair { max } else { 0 });
-        first.map(|(_, _, id)| self.keys[*id].digest).collect()
+        // A key keeps its rank when its priority changes.
+        let mut ranked = Vec::from_iter(first.map(|(_, rank, id)| (*rank, self.keys[*id].digest)));
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(_, digest)| digest).collect()
+    }
+
+    /// The requeued messages that stay ahead of their keys' higher priorities.
+    pub fn requeued(&self) -> impl Iterator<Item = Seq> {
+        self.requeued.iter().map(|(_, _, seq)| *seq)
     }
 
     /// Makes a new index continue from [`KeyIndex::turns`].

@@ -1,0 +1,371 @@
+//! One queue with its clients, on a standalone node or in a group that commits at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_queue::dedup::{Key, KeyCheck, Scope};
+use leveret_queue::dispatch::Rules;
+use leveret_queue::internal::{Handover, WholeQueue, allow_notes, append_notes, install_piece};
+use leveret_queue::{
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Location, Machine, NewMessage,
+    QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
+};
+
+use crate::common::{FakeLink, FakeStore, message, spec};
+
+pub const Q: QueueId = 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Restart,
+    NewLeader,
+    Move,
+    Failure,
+}
+
+pub struct Client {
+    link: Arc<FakeLink>,
+    spec: ConsumerSpec,
+    slot: ConsumerSlot,
+    /// The sequence and delivery numbers of its unacked messages.
+    pub held: Vec<(Seq, u64)>,
+}
+
+pub struct Broker {
+    pub machine: Machine,
+    pub effects: Effects,
+    pub store: FakeStore,
+    /// `None` on a standalone node.
+    replica: Option<Replica>,
+    settings: Settings,
+    pub now_ms: u64,
+    pub clients: BTreeMap<u64, Client>,
+    /// All that clients and dead-letter targets have observed.
+    pub observed: Vec<String>,
+    pub delivered: BTreeSet<Seq>,
+    /// The first deliveries that had the redelivered flag.
+    pub flagged_unseen: usize,
+    pub commits: usize,
+}
+
+fn effects() -> Effects {
+    let mut effects = Effects::default();
+    allow_notes(&mut effects, || true);
+    effects
+}
+
+impl Broker {
+    /// A broker that allows a handover of this kind.
+    pub fn new(kind: Kind, settings: Settings, rules: Rules) -> Broker {
+        let mut broker = Broker {
+            machine: Machine::new(0),
+            effects: effects(),
+            store: FakeStore::default(),
+            replica: None,
+            settings,
+            // A retry time is then a whole second, which the log does not round.
+            now_ms: 100_999,
+            clients: BTreeMap::new(),
+            observed: Vec::new(),
+            delivered: BTreeSet::new(),
+            flagged_unseen: 0,
+            commits: 0,
+        };
+        *broker.store.rules.lock().unwrap() = rules;
+        match kind {
+            Kind::Restart => broker.machine.create(Q, settings, broker.now_ms),
+            _ => broker.lead(&Replica::new()),
+        }
+        broker
+    }
+
+    /// Commits the machine's own ops and `published`. Returns whether there were any.
+    fn commit(&mut self, published: Option<EntryBuilder>) -> bool {
+        let Broker {
+            machine,
+            store,
+            effects,
+            now_ms,
+            ..
+        } = self;
+        let Some(replica) = &mut self.replica else {
+            effects.take_journal().for_each(drop);
+            if let Some(entry) = published.map(|entry| entry.finish(None)) {
+                machine
+                    .apply(&entry, store.append(&entry).0, *now_ms, store, effects)
+                    .unwrap();
+            }
+            return false;
+        };
+        let mut batch = BatchBuilder::default();
+        for (id, levels) in effects.created.drain(..) {
+            batch.create(id, levels);
+        }
+        effects
+            .take_journal()
+            .chain(published)
+            .for_each(|entry| batch.own(entry));
+        if batch.is_empty() {
+            return false;
+        }
+        machine.log_counters(*now_ms, store, effects);
+        effects.take_journal().for_each(|entry| batch.own(entry));
+        let payload = batch.finish(None);
+        let location = store.append(&payload).0;
+        let applied = replica.apply(&payload, location, Location::START).unwrap();
+        machine
+            .apply_batch(&applied, location, *now_ms, store, effects)
+            .unwrap();
+        self.commits += 1;
+        true
+    }
+
+    fn observe(&mut self, client: Option<u64>, seq: Seq, is_flagged: bool, count: Option<u32>) {
+        let is_first = self.delivered.insert(seq);
+        assert!(
+            is_first || is_flagged,
+            "message {seq} comes again without the flag"
+        );
+        self.flagged_unseen += usize::from(is_first && is_flagged);
+        self.observed
+            .push(format!("{client:?} gets {seq}: {is_flagged}, {count:?}"));
+    }
+
+    fn receive(&mut self) {
+        let all = Vec::from_iter(self.clients.values().flat_map(|client| client.link.take()));
+        for got in all {
+            self.clients
+                .get_mut(&got.handle)
+                .unwrap()
+                .held
+                .push((got.seq, got.number));
+            self.observe(
+                Some(got.handle),
+                got.seq,
+                got.redelivered,
+                got.delivery_count,
+            );
+        }
+    }
+
+    /// Lets `ms` pass, and does all that is due.
+    pub fn run(&mut self, ms: u64) {
+        self.now_ms += ms;
+        loop {
+            self.machine
+                .run(Q, self.now_ms, &self.store, &mut self.effects);
+            for letter in std::mem::take(&mut self.effects.dead) {
+                let (seq, reason) = (letter.seq, letter.reason);
+                self.observed
+                    .push(format!("letter {seq}: {reason:?}, {}", letter.again));
+                self.machine.dead_lettered(
+                    Q,
+                    seq,
+                    reason,
+                    self.now_ms,
+                    &self.store,
+                    &mut self.effects,
+                );
+            }
+            if !self.commit(None) {
+                break;
+            }
+        }
+        self.receive();
+        assert_eq!(
+            (self.machine.check(), &self.effects.failure),
+            (Ok(()), &None)
+        );
+    }
+
+    /// Publishes and commits one entry, and nothing that follows from it. `id` deduplicates.
+    pub fn publish(&mut self, key: u8, priority: u8, id: Option<u64>) {
+        let mut entry = EntryBuilder::default();
+        let new = NewMessage {
+            routing_key: &[key],
+            priority,
+            time_ms: self.now_ms,
+            ..message(&[b"body"])
+        };
+        entry.enqueue(&[Q], &new, true);
+        if let Some(id) = id {
+            let check = KeyCheck {
+                scope: Scope::MESSAGE_ID,
+                key: Key([id, id]),
+                capacity: 100,
+                ttl_ms: None,
+            };
+            entry.check_key(Q, &check, true);
+        }
+        self.machine
+            .admit(&mut entry, self.now_ms, &self.store, &mut self.effects);
+        self.commit(Some(entry));
+        self.receive();
+    }
+
+    pub fn get(&mut self) -> Option<Seq> {
+        let got = self
+            .machine
+            .get(Q, None, self.now_ms, &self.store, &mut self.effects)?;
+        self.observe(None, got.seq, got.redelivered, got.delivery_count);
+        Some(got.seq)
+    }
+
+    pub fn consume(&mut self, handle: u64, prefetch: u32) {
+        self.disconnect(handle);
+        let link = FakeLink::new(1 << 40);
+        let spec = ConsumerSpec {
+            prefetch,
+            ..spec(&link, handle)
+        };
+        let slot = self.machine.consume(Q, spec.clone(), self.now_ms).unwrap();
+        self.clients.insert(
+            handle,
+            Client {
+                link,
+                spec,
+                slot,
+                held: Vec::new(),
+            },
+        );
+    }
+
+    pub fn disconnect(&mut self, handle: u64) {
+        if let Some(client) = self.clients.remove(&handle) {
+            self.machine
+                .release(Q, client.slot, self.now_ms, &self.store, &mut self.effects);
+            self.run(0);
+        }
+    }
+
+    /// Settles one of a client's messages, if it has any.
+    pub fn settle(&mut self, handle: u64, which: usize, how: Settle) {
+        if let Some(client) = self
+            .clients
+            .get_mut(&handle)
+            .filter(|client| !client.held.is_empty())
+        {
+            let (_, first) = client.held.remove(which % client.held.len());
+            let range = UnackedRange {
+                slot: client.slot,
+                first,
+                count: 1,
+            };
+            self.machine.settle(
+                Q,
+                &[range],
+                how,
+                self.now_ms,
+                &self.store,
+                &mut self.effects,
+            );
+        }
+    }
+
+    fn names(&self) -> impl Fn(QueueId, ConsumerSlot) -> Option<u64> + use<> {
+        let handles = BTreeMap::from_iter(
+            self.clients
+                .iter()
+                .map(|(handle, client)| (client.slot.key(), *handle)),
+        );
+        move |_, slot| handles.get(&slot.key()).copied()
+    }
+
+    pub fn hand_over(&mut self, kind: Kind) {
+        if kind == Kind::Restart {
+            return self.restart();
+        }
+        if kind != Kind::Failure {
+            let names = self.names();
+            for id in self.machine.stop_serving(self.now_ms, &mut self.effects) {
+                self.machine
+                    .hand_over(id, &names, self.now_ms, &self.store, &mut self.effects);
+            }
+            self.commit(None);
+        }
+        let replica = self.replica.take().unwrap();
+        self.lead(&if kind == Kind::Move {
+            moved(&replica)
+        } else {
+            replica
+        });
+    }
+
+    fn lead(&mut self, stored: &Replica) {
+        let (replica, now_ms) = (Replica::decode(&stored.encode()).unwrap(), self.now_ms);
+        assert_eq!(replica.digest(), stored.digest());
+        self.machine = Machine::lead(0, &replica, [(Q, self.settings)], self.store.end(), now_ms);
+        (self.replica, self.effects) = (Some(replica), effects());
+        self.machine.take_over(&mut self.effects);
+        self.commit(None);
+        for client in self.clients.values_mut() {
+            let slot = match client.link.standing() {
+                Some(before) => self
+                    .machine
+                    .consume_again(Q, client.spec.clone(), before, now_ms),
+                None => self.machine.consume(Q, client.spec.clone(), now_ms),
+            };
+            client.slot = slot.unwrap();
+            let held = Vec::from_iter(client.held.iter().map(|(seq, _)| *seq));
+            let numbers = self.machine.claim(
+                Q,
+                client.slot,
+                &held,
+                now_ms,
+                &self.store,
+                &mut self.effects,
+            );
+            client.held = held
+                .into_iter()
+                .zip(numbers.into_iter().map(Option::unwrap))
+                .collect();
+        }
+        let names = self.names();
+        self.machine.resume_rounds(&names);
+        self.machine.go(now_ms, &self.store, &mut self.effects);
+    }
+
+    fn restart(&mut self) {
+        let mut bytes = checkpoint::encode(&self.machine.snapshot());
+        checkpoint::append_keys(&self.machine.seen_keys(), &mut bytes);
+        append_notes(&self.machine.notes(), &mut bytes);
+        let (states, mut sections) = checkpoint::decode_whole(&bytes, &mut |_| None).unwrap();
+        (self.machine, self.effects) = (Machine::new(0), effects());
+        self.clients.clear();
+        self.machine.create(Q, self.settings, self.now_ms);
+        self.machine.restore_notes(&mut sections);
+        self.machine.restore_keys(sections.keys);
+        for (id, state) in states {
+            self.machine.restore(id, state);
+        }
+        self.machine
+            .finish_replay(true, self.now_ms, &self.store, &mut self.effects);
+    }
+}
+
+/// Another group's replica that has got the queue's messages, and then its pieces twice.
+fn moved(source: &Replica) -> Replica {
+    let mut target = Replica::new();
+    if let Some(whole) = WholeQueue::of_replica(source, Q) {
+        let QueueState { levels, bytes, .. } = whole.stored().clone();
+        target.adopt(
+            Q,
+            whole.max_priority(),
+            QueueState {
+                levels,
+                bytes,
+                ..QueueState::fresh()
+            },
+        );
+        for piece in [whole.pieces(), whole.pieces()].concat() {
+            let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
+            install_piece(&mut entry, Q, &piece).unwrap();
+            batch.own(entry);
+            target
+                .apply(&batch.finish(None), Location::START, Location::START)
+                .unwrap();
+        }
+    }
+    assert_eq!(target.digest(), source.digest());
+    target
+}
