@@ -8,7 +8,7 @@ from harness.management import Three, start
 from wire import Broker, Wire
 
 BACKLOG = 300
-HOURLY = {"x-message-key": "header:user", "x-key-delivery-rate": 1 / 3600}
+HOURLY = {"x-message-key": "header:user", "x-key-delivery-rate": str(1 / 3600)}
 ONE_AT_A_TIME = {"x-message-key": "header:user", "x-key-concurrency": 1}
 
 

@@ -2,8 +2,8 @@
 //!
 //! Requeued messages go first, in the order of their requeues. Then two messages of high priority
 //! go for each normal one. The levels store messages as in any priority queue, and this module only
-//! chooses among them. Its state is not logged: under a new leader, requeued messages are at their
-//! original positions.
+//! chooses among them. Only a planned handover keeps its state: after a failure, requeued messages
+//! are at their original positions.
 
 use std::collections::VecDeque;
 

@@ -271,6 +271,12 @@ impl Broker {
         move |_, slot| handles.get(&slot.key()).copied()
     }
 
+    /// Pauses or resumes the deliveries.
+    pub fn pause(&mut self, is_paused: bool) {
+        self.machine
+            .update(Q, self.settings.with_pause(is_paused), self.now_ms);
+    }
+
     pub fn hand_over(&mut self, kind: Kind) {
         if kind == Kind::Restart {
             return self.restart();

@@ -57,7 +57,14 @@ fn random_broker(kind: Kind, rng: &mut Rng) -> Broker {
 
 fn random_step(broker: &mut Broker, rng: &mut Rng) {
     let client = rng.below(CLIENTS) as u64;
-    match rng.below(20) {
+    let step = rng.below(20);
+    // A settle frees a serial key only with its commit, which races with the delivery of other keys.
+    let keys = broker.store.rules.lock().unwrap().keys.clone();
+    let pauses = (8..=16).contains(&step) && keys.is_some_and(|keys| keys.concurrency == Some(1));
+    if pauses {
+        broker.pause(true);
+    }
+    match step {
         0..8 => broker.publish(
             rng.below(4) as u8,
             [0, 3, 5][rng.below(3)],
@@ -74,6 +81,10 @@ fn random_step(broker: &mut Broker, rng: &mut Rng) {
         _ => broker.run(1000 * rng.below(4) as u64),
     }
     broker.run(0);
+    if pauses {
+        broker.pause(false);
+        broker.run(0);
+    }
 }
 
 /// All that is observed in a random run. `hands_over` decides nothing but the handovers.
