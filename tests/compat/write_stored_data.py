@@ -30,6 +30,7 @@ import stored_delays
 import stored_message_keys
 import stored_moves
 import stored_mqtt
+import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors, name_of
@@ -389,6 +390,7 @@ class Writer:
         stored_pause.write(self.nodes, KEYS[1])
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
+        stored_notes.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[1])
         # It is larger than a segment.
@@ -427,6 +429,7 @@ class Writer:
             "moved_queues": KEYS,
             "paused_queues": KEYS,
             "call_views": KEYS,
+            "queues_with_notes": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -470,6 +473,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
+        stored_notes.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")
