@@ -30,6 +30,7 @@ mod definitions;
 mod delay;
 mod dispatch;
 mod durability;
+mod history;
 mod incoming;
 #[doc(hidden)]
 pub mod internal;
@@ -47,6 +48,7 @@ mod registry;
 mod routing;
 mod share;
 mod snapshot;
+mod sql;
 mod state;
 mod stored;
 mod term;

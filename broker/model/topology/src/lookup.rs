@@ -153,7 +153,7 @@ impl VHost {
     fn route_by_name(&self, keys: &[&[u8]], out: &mut Vec<Arc<QueueInfo>>) {
         for key in keys {
             let name = std::str::from_utf8(key).ok();
-            let name = name.filter(|name| !crate::delay::is_delay_queue(name));
+            let name = name.filter(|name| !crate::delay::belongs_to_exchange(name));
             out.extend(name.and_then(|name| self.queues.get(name)).cloned());
         }
         if out.len() > 1 {

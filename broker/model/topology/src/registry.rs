@@ -3,9 +3,10 @@
 
 use std::ops::Index;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::model::Name;
+use crate::pattern::{Gram, Requirement, grams_of};
 
 /// The index of an entry, which is stable until the entry is removed.
 pub(crate) type Slot = u32;
@@ -17,6 +18,31 @@ pub(crate) struct Registry<T> {
     by_name: FxHashMap<Name, Slot>,
     entries: Vec<Option<T>>,
     free: Vec<Slot>,
+    /// The entries whose names have each gram. Only a vhost with many policies keeps this.
+    by_gram: Option<GramIndex>,
+}
+
+#[derive(Debug, Default)]
+struct GramIndex(FxHashMap<Gram, FxHashSet<Slot>>);
+
+impl GramIndex {
+    fn add(&mut self, name: &str, slot: Slot) {
+        for gram in grams_of(name) {
+            self.0.entry(gram).or_default().insert(slot);
+        }
+    }
+
+    fn remove(&mut self, name: &str, slot: Slot) {
+        for gram in grams_of(name) {
+            if self
+                .0
+                .get_mut(&gram)
+                .is_some_and(|slots| slots.remove(&slot) && slots.is_empty())
+            {
+                self.0.remove(&gram);
+            }
+        }
+    }
 }
 
 impl<T> Default for Registry<T> {
@@ -25,6 +51,7 @@ impl<T> Default for Registry<T> {
             by_name: FxHashMap::default(),
             entries: Vec::new(),
             free: Vec::new(),
+            by_gram: None,
         }
     }
 }
@@ -75,6 +102,9 @@ impl<T> Registry<T> {
                 (self.entries.len() - 1) as Slot
             }
         };
+        if let Some(index) = &mut self.by_gram {
+            index.add(&name, slot);
+        }
         self.by_name.insert(name, slot);
         slot
     }
@@ -82,12 +112,50 @@ impl<T> Registry<T> {
     /// Removes an entry, and frees its slot for reuse.
     pub fn remove(&mut self, name: &str) -> Option<T> {
         let slot = self.by_name.remove(name)?;
+        if let Some(index) = &mut self.by_gram {
+            index.remove(name, slot);
+        }
         if self.by_name.capacity() > 4 * self.by_name.len().max(32) {
             self.by_name.shrink_to(2 * self.by_name.len());
         }
         let entry = self.entries[slot as usize].take();
         self.free.push(slot);
         entry
+    }
+
+    /// Starts to index the names by their grams, which narrows [`Self::candidates`].
+    pub fn index_grams(&mut self) {
+        self.by_gram.get_or_insert_with(|| {
+            let mut index = GramIndex::default();
+            self.by_name
+                .iter()
+                .for_each(|(name, slot)| index.add(name, *slot));
+            index
+        });
+    }
+
+    /// Undoes [`Self::index_grams`].
+    pub fn forget_grams(&mut self) {
+        self.by_gram = None;
+    }
+
+    /// The entries whose names may meet one of `requirements`, in no particular order.
+    pub fn candidates(&self, requirements: &[Requirement]) -> Vec<&T> {
+        let mut slots: Vec<Slot> = Vec::new();
+        for requirement in requirements {
+            match (requirement, &self.by_gram) {
+                (Requirement::Name(name), _) => slots.extend(self.slot(name)),
+                (Requirement::Grams(grams), Some(index)) if !grams.is_empty() => {
+                    let sets = grams.iter().map(|gram| index.0.get(gram));
+                    let rarest = sets.min_by_key(|set| set.map_or(0, FxHashSet::len));
+                    slots.extend(rarest.flatten().into_iter().flatten());
+                }
+                _ => return self.iter().collect(),
+            }
+        }
+        slots.sort_unstable();
+        slots.dedup();
+        slots.into_iter().filter_map(|slot| self.at(slot)).collect()
     }
 
     /// Number of entries.

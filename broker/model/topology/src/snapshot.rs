@@ -125,6 +125,9 @@ struct QueueRecord {
     strict_policies: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
+    /// See `Marks::initial_replicas`. It needs cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    initial_replicas: Option<u8>,
     #[serde(default)]
     arguments: Arguments,
     #[serde(default)]
@@ -146,6 +149,8 @@ impl std::fmt::Debug for FrozenTopology {
 
 /// The objects of a vhost, unsorted.
 struct Objects {
+    /// The policies and the operator policies, in the order of their names.
+    policies: [Vec<Arc<Policy>>; 2],
     exchanges: Vec<Arc<ExchangeInfo>>,
     /// Each with its [`VHost::kept_priority`].
     queues: Vec<(Arc<QueueInfo>, Option<u8>)>,
@@ -157,6 +162,7 @@ impl Objects {
         let bindings = vhost.exchanges.iter().flat_map(|entry| &entry.bindings);
         let queue = |queue: &Arc<QueueInfo>| (Arc::clone(queue), vhost.kept_priority(queue));
         Objects {
+            policies: [vhost.policies.shared(), vhost.operator_policies.shared()],
             exchanges: vhost
                 .exchanges
                 .iter()
@@ -172,6 +178,9 @@ impl FrozenTopology {
     /// Returns what [`Topology::snapshot`] would have returned.
     pub fn encode(mut self) -> Vec<u8> {
         for (record, mut objects) in self.snapshot.vhosts.iter_mut().zip(self.objects) {
+            [record.policies, record.operator_policies] = objects
+                .policies
+                .map(|shared| shared.into_iter().map(Arc::unwrap_or_clone).collect());
             objects
                 .exchanges
                 .sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -198,8 +207,8 @@ impl Topology {
         self.freeze().encode()
     }
 
-    /// The number of queues, exchanges and bindings. Stored sessions and retained messages count
-    /// as one object for every 128 bytes.
+    /// The number of queues, exchanges, bindings and policies. Stored sessions and retained messages
+    /// count as one object for every 128 bytes.
     pub fn object_count(&self) -> usize {
         let stored: u64 = self.vhosts().map(|vhost| vhost.stored.bytes() / 128).sum();
         let exchanges = self
@@ -207,6 +216,7 @@ impl Topology {
             .values()
             .flat_map(|vhost| vhost.exchanges.iter());
         self.queues_by_id.len()
+            + self.vhosts().map(VHost::policy_count).sum::<usize>()
             + stored as usize
             + exchanges
                 .map(|entry| 1 + entry.bindings.len())
@@ -313,8 +323,8 @@ impl VhostRecord {
                 .iter()
                 .map(|(key, value)| (key.clone(), value.clone()))
                 .collect(),
-            policies: vhost.policies.values().cloned().collect(),
-            operator_policies: vhost.operator_policies.values().cloned().collect(),
+            policies: Vec::new(),
+            operator_policies: Vec::new(),
             parameters: pairs(&vhost.parameters),
             exchanges: Vec::new(),
             queues: Vec::new(),
@@ -353,6 +363,7 @@ impl QueueRecord {
             rabbitmq_4: info.is_rabbitmq_4(),
             strict_policies: info.arguments.marks().has_strict_policies,
             paused: info.is_paused(),
+            initial_replicas: info.arguments.marks().initial_replicas,
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }
@@ -361,12 +372,6 @@ impl QueueRecord {
 
 impl VhostRecord {
     fn restore(self, outcome: &mut Outcome) -> Result<VHost, SnapshotError> {
-        let by_name = |policies: Vec<Policy>| {
-            policies
-                .into_iter()
-                .map(|policy| (policy.name.clone(), policy))
-                .collect()
-        };
         let mut vhost = VHost {
             description: self.description,
             tags: self.tags,
@@ -376,8 +381,8 @@ impl VhostRecord {
             limits: self.limits,
             permissions: self.permissions,
             topic_permissions: self.topic_permissions.into_iter().collect(),
-            policies: by_name(self.policies),
-            operator_policies: by_name(self.operator_policies),
+            policies: self.policies.into_iter().collect(),
+            operator_policies: self.operator_policies.into_iter().collect(),
             parameters: self.parameters.into_iter().collect(),
             stored: self.stored.unwrap_or_default().restore(),
             ..VHost::new(self.name)
@@ -461,6 +466,7 @@ impl QueueRecord {
                 is_rabbitmq_4: self.rabbitmq_4,
                 is_paused: self.paused,
                 has_strict_policies: self.strict_policies,
+                initial_replicas: self.initial_replicas,
             }),
             declared_by: self.declared_by,
             policy: None,

@@ -22,7 +22,7 @@ use crate::model::{
     Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
 };
 use crate::outcome::{BindingChange, Outcome};
-use crate::policy::Policy;
+use crate::policy::PolicySet;
 use crate::routing::{Exchanges, Matcher, Queues, Target};
 
 /// The metadata state machine. See the [crate documentation](crate).
@@ -62,8 +62,8 @@ pub struct VHost {
     pub(crate) permissions: BTreeMap<Name, UserPermissions>,
     /// By user and exchange.
     pub(crate) topic_permissions: BTreeMap<(Name, Name), TopicPermissions>,
-    pub(crate) policies: BTreeMap<Name, Policy>,
-    pub(crate) operator_policies: BTreeMap<Name, Policy>,
+    pub(crate) policies: PolicySet,
+    pub(crate) operator_policies: PolicySet,
     /// By component and name.
     pub(crate) parameters: BTreeMap<(Name, Name), Value>,
     pub(crate) exchanges: Exchanges,
@@ -84,6 +84,8 @@ pub(crate) struct ExchangeEntry {
     pub bindings: FxHashSet<ById>,
     /// The name of the delay queue of a delayed exchange.
     pub delay_queue: Option<Name>,
+    /// The name of the history queue of a recent-history exchange.
+    pub history_queue: Option<Name>,
 }
 
 /// A binding in a set, found by its [`BindingId`].
@@ -123,8 +125,8 @@ impl VHost {
             limits: AllVhostLimits::default(),
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
-            policies: BTreeMap::new(),
-            operator_policies: BTreeMap::new(),
+            policies: PolicySet::default(),
+            operator_policies: PolicySet::default(),
             parameters: BTreeMap::new(),
             exchanges: Exchanges::default(),
             queues: Queues::default(),
@@ -150,6 +152,7 @@ impl VHost {
             matcher,
             bindings: FxHashSet::default(),
             delay_queue: info.delay_queue(),
+            history_queue: info.history_queue(),
         };
         self.exchanges.insert(info.name.clone(), entry);
         self.dedup.add_exchange(&info);
@@ -175,7 +178,7 @@ impl VHost {
         }
         self.detach_incoming(Destination::Exchange(info.name.clone()), emptied, outcome);
         self.exchanges.remove(name);
-        if let Some(queue) = info.delay_queue() {
+        if let Some(queue) = info.own_queue() {
             self.take_queue(&queue, emptied, outcome);
         }
         self.dedup.remove_exchange(&info);

@@ -21,6 +21,8 @@ const GIVEN: &str = "x-internal-given";
 const RABBITMQ_4: &str = "x-internal-rabbitmq-4";
 /// Any value means yes.
 const STRICT_POLICIES: &str = "x-internal-strict-policies";
+/// An integer from 1 to 255.
+const INITIAL_REPLICAS: &str = "x-internal-initial-replicas";
 /// An integer.
 const DELAY_GROUP: &str = "x-internal-delay-group";
 /// Any value means yes.
@@ -47,6 +49,7 @@ impl NewQueue {
             given,
             rabbitmq_4,
             strict_policies,
+            initial_replicas,
         } = &self.choices;
         let mut declare = Cow::Borrowed(&self.declare);
         if let Some(given) = given {
@@ -57,6 +60,12 @@ impl NewQueue {
         }
         if *strict_policies {
             declare.to_mut().arguments.insert(STRICT_POLICIES, true);
+        }
+        if let Some(count) = initial_replicas {
+            declare
+                .to_mut()
+                .arguments
+                .insert(INITIAL_REPLICAS, FieldValue::UnsignedByte(*count));
         }
         declare
     }
@@ -100,13 +109,17 @@ impl NewExchange {
 }
 
 /// The arguments without `names`, or `None` if they have none of them.
-fn without(arguments: &Arguments, names: [&str; 3]) -> Option<Arguments> {
+fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Arguments> {
     let has_any = names.iter().any(|name| arguments.contains(name));
     has_any.then(|| {
         names
             .iter()
             .fold(arguments.clone(), |rest, name| rest.without(name))
     })
+}
+
+fn read_initial_replicas(arguments: &Arguments) -> Option<u8> {
+    u8::try_from(arguments.get(INITIAL_REPLICAS)?.as_integer()?).ok()
 }
 
 fn read_given(arguments: &Arguments) -> Option<Given> {
@@ -116,7 +129,7 @@ fn read_given(arguments: &Arguments) -> Option<Given> {
 /// Splits the choices from a declare, if writing them again gives the same arguments.
 pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
     let all = &written.arguments;
-    let arguments = without(all, [GIVEN, RABBITMQ_4, STRICT_POLICIES])?;
+    let arguments = without(all, [GIVEN, RABBITMQ_4, STRICT_POLICIES, INITIAL_REPLICAS])?;
     let new = NewQueue {
         declare: DeclareQueue {
             arguments,
@@ -126,6 +139,7 @@ pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
             given: read_given(all),
             rabbitmq_4: all.get(RABBITMQ_4).and_then(FieldValue::as_bool),
             strict_policies: all.contains(STRICT_POLICIES),
+            initial_replicas: read_initial_replicas(all),
         },
     };
     (*new.written() == *written).then_some(new)
@@ -180,6 +194,12 @@ pub(crate) fn take_queue_choices(
     }
     if choices.strict_policies {
         written.to_mut().arguments = written.arguments.without(STRICT_POLICIES);
+    }
+    if ClusterFeature::HistoryAndJmsExchanges.is_on(topology)
+        && let Some(count) = read_initial_replicas(&written.arguments)
+    {
+        choices.initial_replicas = Some(count);
+        written.to_mut().arguments = written.arguments.without(INITIAL_REPLICAS);
     }
     Ok(choices)
 }

@@ -8,7 +8,8 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, DeclareExchange, DeclareQueue};
-use crate::model::{ExchangePlugin, Name};
+use crate::delay::own_queue_of;
+use crate::model::Name;
 use crate::placement::Given;
 
 /// See [`Command::DeclareQueue`].
@@ -31,6 +32,8 @@ pub struct QueueChoices {
     pub rabbitmq_4: Option<bool>,
     /// Policies apply to the queue by RabbitMQ 4's rule for its type.
     pub strict_policies: bool,
+    /// The replica count of a quorum queue that asks for none.
+    pub initial_replicas: Option<u8>,
 }
 
 /// See [`Command::DeclareExchange`].
@@ -56,6 +59,14 @@ pub struct DelayChoices {
 }
 
 impl NewQueue {
+    /// The choice of initial replicas on a node with this `default`. A restored queue keeps its own.
+    pub fn initial_replicas(&self, default: Option<u8>) -> Option<u8> {
+        match self.is_restored() {
+            true => self.choices.given.as_ref()?.initial_replicas,
+            false => default,
+        }
+    }
+
     /// Chooses strict policies if RabbitMQ 4's behaviour is chosen. A restored queue keeps the rule
     /// that its [`Given`] names.
     pub fn choose_strict_policies(&mut self) {
@@ -64,9 +75,9 @@ impl NewQueue {
 }
 
 impl NewExchange {
-    /// A copy that names the group of its delay queue, or `None` unless the exchange is delayed.
+    /// A copy that names the group of its delay queue or history queue, if it has one.
     pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<NewExchange> {
-        (self.kind == ExchangePlugin::Delayed.as_str()).then(|| {
+        own_queue_of(self).map(|_| {
             let mut exchange = self.clone();
             exchange.choices.group = Some(group());
             exchange
@@ -80,7 +91,7 @@ impl Command {
         match self {
             Command::DeclareQueue(queue) => Some((queue.vhost.clone(), queue.name.clone())),
             Command::DeclareExchange(exchange) => {
-                Some((exchange.vhost.clone(), exchange.delay_queue()?))
+                Some((exchange.vhost.clone(), own_queue_of(exchange)?))
             }
             _ => None,
         }
@@ -90,7 +101,7 @@ impl Command {
     pub fn set_given(&mut self, given: Option<Given>) {
         let (arguments, slot) = match self {
             Command::DeclareQueue(new) => (&mut new.declare.arguments, &mut new.choices.given),
-            Command::DeclareExchange(new) if new.delay_queue().is_some() => {
+            Command::DeclareExchange(new) if own_queue_of(new).is_some() => {
                 (&mut new.declare.arguments, &mut new.choices.given)
             }
             _ => return,

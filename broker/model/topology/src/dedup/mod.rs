@@ -14,6 +14,7 @@ use self::rules::QueueRule;
 pub(crate) use self::rules::{QUEUE_ARGUMENT, check_exchange, has_keys, validate_key};
 use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueId, QueueInfo};
 use crate::outcome::Outcome;
+use crate::pattern::Requirement;
 use crate::policy::Effective;
 use crate::state::VHost;
 
@@ -120,11 +121,20 @@ impl VHost {
 
     /// Reports the queues and exchanges that keep the policy `name` as changed, after its keys for
     /// deduplication may have changed. Their records do not hold these keys, but cached routes do.
-    pub(crate) fn follow_dedup_policy(&mut self, name: &Name, outcome: &mut Outcome) {
-        let queues = self.queues.iter().filter(|queue| {
-            queue.policy.as_ref() == Some(name)
-                && self.queue_rule(queue).as_ref() != self.dedup.queues.get(&queue.id)
-        });
+    pub(crate) fn follow_dedup_policy(
+        &mut self,
+        name: &Name,
+        affected: &[Requirement],
+        outcome: &mut Outcome,
+    ) {
+        let queues = self
+            .queues
+            .candidates(affected)
+            .into_iter()
+            .filter(|queue| {
+                queue.policy.as_ref() == Some(name)
+                    && self.queue_rule(queue).as_ref() != self.dedup.queues.get(&queue.id)
+            });
         for queue in queues.cloned().collect::<Vec<_>>() {
             let after = QueueInfo::clone(&queue);
             self.replace_queue(queue, after, outcome);

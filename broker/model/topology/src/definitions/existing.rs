@@ -104,12 +104,21 @@ impl ImportStep {
     /// Estimates the work that the step's patterns or the policies cause on each node, in matches of
     /// one name.
     pub fn estimated_matches(&self, topology: &Topology) -> usize {
-        let policies = |vhost: &VHost| vhost.policies.len() + vhost.operator_policies.len();
-        let names = |vhost: &VHost| vhost.queues.len() + vhost.exchanges.len();
+        let policies = |vhost: &str, name: &str| {
+            topology.vhost(vhost).map_or(0, |vhost: &VHost| {
+                vhost.policies.candidates(name).count()
+                    + vhost.operator_policies.candidates(name).count()
+            })
+        };
         match &self.command {
-            Command::DeclareQueue(new) => topology.vhost(&new.vhost).map_or(0, policies),
-            Command::DeclareExchange(new) => topology.vhost(&new.vhost).map_or(0, policies),
+            Command::DeclareQueue(new) => policies(&new.vhost, &new.name),
+            Command::DeclareExchange(new) => policies(&new.vhost, &new.name),
             Command::SetPolicy(set) => {
+                let requirements = crate::pattern::requirements(&set.pattern);
+                let names = |vhost: &VHost| {
+                    vhost.queues.candidates(&requirements).len()
+                        + vhost.exchanges.candidates(&requirements).len()
+                };
                 COMPILE_MATCHES + topology.vhost(&set.vhost).map_or(0, names)
             }
             Command::SetPermissions(_) | Command::SetTopicPermissions(_) => 3 * COMPILE_MATCHES,

@@ -331,7 +331,9 @@ fn objects(vhost: &VHost) -> Objects {
     let (mut queues, mut exchanges, mut bindings) =
         (vhost.queues(), vhost.exchanges(), vhost.bindings());
     queues.retain(|queue| {
-        !queue.is_exclusive() && !queue.is_ending() && queue.delayed_exchange().is_none()
+        !queue.is_exclusive()
+            && !queue.is_ending()
+            && !crate::delay::belongs_to_exchange(&queue.name)
     });
     exchanges.retain(|exchange| !exchange.is_default() && !exchange.name.starts_with("amq."));
     bindings.retain(|binding| match &binding.id.destination {

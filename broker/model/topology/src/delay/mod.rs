@@ -13,9 +13,10 @@ use std::borrow::Cow;
 use leveret_protocol::{FieldValue, ReplyCode};
 
 pub use self::retry::DelayedRetry;
-pub(crate) use self::retry::validate_retry;
+pub(crate) use self::retry::{has_retry_keys, validate_retry};
 use crate::codec::arguments::{delay_choices, pass_on_given};
 use crate::command::{DeclareExchange, DeclareQueue};
+use crate::history;
 use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, Resource};
 use crate::ops::exchanges::exchange_type;
 use crate::outcome::Outcome;
@@ -50,20 +51,27 @@ pub fn delay_ms(value: &FieldValue) -> Option<u64> {
     u64::try_from(number).ok().filter(|ms| *ms > 0)
 }
 
+/// Whether `name` is that of a delay queue or a history queue.
 #[inline]
-pub(crate) fn is_delay_queue(name: &str) -> bool {
-    name.starts_with(QUEUE_PREFIX)
+pub fn belongs_to_exchange(name: &str) -> bool {
+    name.starts_with(QUEUE_PREFIX) || history::is_history_queue(name)
 }
 
-/// Refuses an operation that would take messages from a delay queue or add others.
-pub(crate) fn check_not_delay_queue(queue: Resource<'_>) -> Result<(), Refusal> {
-    match is_delay_queue(queue.name) {
-        false => Ok(()),
-        true => Err(Refusal::access(format!(
-            "{queue} holds the waiting messages of a delayed exchange. It can be listed and \
-             purged, and is deleted with its exchange"
-        ))),
-    }
+/// Refuses an operation that would take messages from an exchange's own queue or add others.
+pub(crate) fn check_not_of_exchange(queue: Resource<'_>) -> Result<(), Refusal> {
+    let content = match queue.name {
+        name if name.starts_with(QUEUE_PREFIX) => "waiting messages of a delayed exchange",
+        name if history::is_history_queue(name) => "last messages of a recent-history exchange",
+        _ => return Ok(()),
+    };
+    Err(Refusal::access(format!(
+        "{queue} holds the {content}. It can be listed and purged, and is deleted with its exchange"
+    )))
+}
+
+/// The name of the delay queue or history queue that a declare creates.
+pub fn own_queue_of(declare: &DeclareExchange) -> Option<Name> {
+    declare.delay_queue().or_else(|| declare.history_queue())
 }
 
 impl QueueInfo {
@@ -83,11 +91,16 @@ impl QueueInfo {
     /// # Errors
     /// Refuses with 403 for a delay queue.
     pub fn check_consumable(&self) -> Result<(), Refusal> {
-        check_not_delay_queue(self.resource())
+        check_not_of_exchange(self.resource())
     }
 }
 
 impl ExchangeInfo {
+    /// The name of its delay queue or history queue.
+    pub(crate) fn own_queue(&self) -> Option<Name> {
+        self.delay_queue().or_else(|| self.history_queue())
+    }
+
     /// The name of its delay queue, if it is a delayed exchange.
     pub fn delay_queue(&self) -> Option<Name> {
         let is_delayed = self.plugin() == Some(ExchangePlugin::Delayed);
@@ -130,12 +143,12 @@ pub(crate) fn check_name(exchange: Resource<'_>) -> Result<(), Refusal> {
 }
 
 impl Topology {
-    /// Creates the delay queue `name` for the exchange that the command at `index` declares. The
+    /// Creates the own queue `name` for the exchange that the command at `index` declares. The
     /// queue is always durable, so that a confirm means the same for every delayed message.
     ///
     /// # Errors
     /// A refusal changes nothing.
-    pub(crate) fn create_delay_queue(
+    pub(crate) fn create_own_queue(
         &mut self,
         index: u64,
         name: &Name,
@@ -157,6 +170,9 @@ impl Topology {
             exchange.auto_delete && choices.outlives_bindings && self.has_ending_queues();
         // The virtual host's default type could make it a stream.
         declare.arguments.insert("x-queue-type", "classic");
+        if history::is_history_queue(name) {
+            history::add_limits(exchange, &mut declare)?;
+        }
         if let Some(replicas) = exchange.arguments.get(REPLICAS_ARGUMENT) {
             declare
                 .arguments

@@ -81,6 +81,13 @@ impl Topology {
     }
 }
 
+/// Whether a policy's definition has a key of delayed retry.
+pub(crate) fn has_retry_keys(definition: &Map<String, Value>) -> bool {
+    [TYPE, MIN, MAX]
+        .iter()
+        .any(|key| definition.contains_key(*key))
+}
+
 /// Checks the keys of delayed retry in a policy's definition, with RabbitMQ's texts.
 pub(crate) fn validate_retry(definition: &Map<String, Value>) -> Result<(), String> {
     let number =

@@ -39,6 +39,8 @@ pub(crate) struct Marks {
     pub is_paused: bool,
     /// No policy applies that has a key which the queue's type lacks in RabbitMQ 4.
     pub has_strict_policies: bool,
+    /// The `quorum_queue.initial_cluster_size` at the declare of a quorum queue.
+    pub initial_replicas: Option<u8>,
 }
 
 impl Arguments {

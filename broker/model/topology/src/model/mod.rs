@@ -16,7 +16,7 @@ pub use binding::{Binding, BindingId, Destination};
 pub use exchange::{ExchangeInfo, ExchangeType};
 pub use name::{Key, Name, OwnerId, QueueId, Resource, ResourceKind, strip_cr_lf};
 pub use node::{ForgottenNode, Formed, NodeInfo, NodeState};
-pub use plugin::ExchangePlugin;
 pub(crate) use plugin::PluginRecord;
+pub use plugin::{ExchangePlugin, PluginType};
 pub use queue::{QueueInfo, QueueType};
 pub use settings::{DeadLetterStrategy, EffectiveQueueSettings, HaMode, Overflow};

@@ -1,8 +1,9 @@
 //! Exchange types that add a behaviour to the routing of an [`ExchangeType`].
 //!
 //! RabbitMQ has them as plugins. [`ExchangeInfo::kind`] of such an exchange says how its bindings
-//! match, and [`ExchangeInfo::type_name`] what it was declared as. They need cluster version 5.
+//! match, and [`ExchangeInfo::type_name`] what it was declared as.
 
+use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::{ExchangeInfo, ExchangeType};
@@ -48,11 +49,54 @@ impl ExchangePlugin {
     }
 }
 
+/// Every plugin type. The released [`ExchangePlugin`] has only those of cluster version 5.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PluginType {
+    /// A fanout that gives its last messages to each new binding.
+    #[serde(rename = "x-recent-history")]
+    RecentHistory,
+    /// Routes by the selectors of RabbitMQ's JMS client.
+    #[serde(rename = "x-jms-topic")]
+    JmsTopic,
+    /// A type of cluster version 5.
+    #[serde(untagged)]
+    Released(ExchangePlugin),
+}
+
+impl PluginType {
+    /// The types that can be declared.
+    pub fn all() -> impl Iterator<Item = PluginType> {
+        let released = ExchangePlugin::ALL.iter().copied().map(Self::Released);
+        released.chain([Self::RecentHistory, Self::JmsTopic])
+    }
+
+    /// The name on the wire.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::RecentHistory => "x-recent-history",
+            Self::JmsTopic => "x-jms-topic",
+            Self::Released(plugin) => plugin.as_str(),
+        }
+    }
+
+    /// The type of this name, if there is one.
+    pub fn from_name(name: &str) -> Option<PluginType> {
+        Self::all().find(|plugin| plugin.as_str() == name)
+    }
+
+    pub(crate) fn feature(self) -> ClusterFeature {
+        match self {
+            Self::RecentHistory | Self::JmsTopic => ClusterFeature::HistoryAndJmsExchanges,
+            Self::Released(_) => ClusterFeature::PluginExchanges,
+        }
+    }
+}
+
 /// The plugin type of one exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PluginRecord {
     #[serde(rename = "type")]
-    pub(crate) plugin: ExchangePlugin,
+    pub(crate) plugin: PluginType,
     /// The index of the command that created the exchange.
     pub(crate) id: u64,
 }
@@ -61,11 +105,19 @@ impl ExchangeInfo {
     /// The plugin type that it was declared with, if any.
     #[inline]
     pub fn plugin(&self) -> Option<ExchangePlugin> {
+        match self.plugin_type()? {
+            PluginType::Released(plugin) => Some(plugin),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn plugin_type(&self) -> Option<PluginType> {
         self.arguments.plugin().map(|record| record.plugin)
     }
 
     /// The identity of an exchange with a plugin type. No queue and no other exchange has it, except
-    /// the delay queue of this exchange.
+    /// the delay queue or history queue of this exchange.
     pub fn plugin_id(&self) -> Option<u64> {
         self.arguments.plugin().map(|record| record.id)
     }
@@ -73,6 +125,6 @@ impl ExchangeInfo {
     /// The type that it was declared with.
     pub fn type_name(&self) -> &'static str {
         let routing = ExchangeType::as_str(self.kind);
-        self.plugin().map_or(routing, ExchangePlugin::as_str)
+        self.plugin_type().map_or(routing, PluginType::as_str)
     }
 }

@@ -6,13 +6,13 @@ use leveret_protocol::FieldValue;
 
 use crate::access::{Actor, Permission};
 use crate::command::ChangeBinding;
-use crate::delay::check_not_delay_queue;
-use crate::model::{Arguments, Binding, Destination, ExchangeType, Resource};
+use crate::delay::check_not_of_exchange;
+use crate::model::{Arguments, Binding, Destination, ExchangeType, PluginType, Resource};
 use crate::ops::exchanges::check_not_default;
 use crate::ops::queues::check_exclusive_access;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::routing::binding_weight;
+use crate::routing::{binding_weight, check_selector};
 use crate::state::{Topology, VHost};
 use crate::term;
 
@@ -44,6 +44,9 @@ impl Topology {
             return Err(Refusal::not_found(bind.destination.resource(&vhost.name)));
         }
         check_binding_arguments(exchange.info.kind, bind)?;
+        if exchange.info.plugin_type() == Some(PluginType::JmsTopic) {
+            check_selector(&bind.arguments)?;
+        }
         vhost.check_destination_access(bind)?;
         Ok(vhost.binding(&bind.id()).is_some())
     }
@@ -124,7 +127,7 @@ impl VHost {
         match &change.destination {
             Destination::Queue(name) => match self.queues.get(name) {
                 Some(queue) => {
-                    check_not_delay_queue(queue.resource())?;
+                    check_not_of_exchange(queue.resource())?;
                     check_exclusive_access(queue, change.connection)
                 }
                 None => Ok(()),

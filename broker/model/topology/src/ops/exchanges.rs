@@ -9,7 +9,9 @@ use crate::access::{Actor, Permission};
 use crate::codec;
 use crate::command::{DeclareExchange, DeleteExchange};
 use crate::delay;
-use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, Resource};
+use crate::model::{
+    ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, PluginType, Resource,
+};
 use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
@@ -21,14 +23,19 @@ const HASH_PROPERTIES: &[&[u8]] = &[b"correlation_id", b"message_id", b"timestam
 
 /// The exchange to which the broker publishes its events. Only the broker declares and deletes it.
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
+/// The exchange to which the broker publishes its log. Only the broker declares it.
+pub const LOG_EXCHANGE: &str = "amq.rabbitmq.log";
 
 impl Topology {
-    /// Whether the broker itself changes the event exchange. A standalone node has no version in its
-    /// metadata, and checks it before it proposes.
+    /// Whether the broker itself changes the event exchange or the log exchange. A standalone node has
+    /// no version in its metadata, and checks it before it proposes.
     fn switches_events(&self, exchange: &str, actor: Option<&Actor<'_>>) -> bool {
-        exchange == EVENT_EXCHANGE
-            && actor.is_none()
-            && (self.nodes.is_empty() || ClusterFeature::EventExchange.is_on(self))
+        let feature = match exchange {
+            EVENT_EXCHANGE => ClusterFeature::EventExchange,
+            LOG_EXCHANGE => ClusterFeature::HistoryAndJmsExchanges,
+            _ => return false,
+        };
+        actor.is_none() && (self.nodes.is_empty() || feature.is_on(self))
     }
 
     /// Validates a non-passive exchange.declare without applying it. Returns the existing
@@ -45,7 +52,7 @@ impl Topology {
         actor: Option<&Actor<'_>>,
     ) -> Result<Option<&Arc<ExchangeInfo>>, Refusal> {
         let vhost = self.expect_vhost(&declare.vhost)?;
-        let plugin = ExchangePlugin::from_name(&declare.kind);
+        let plugin = PluginType::from_name(&declare.kind);
         if plugin.is_none() {
             exchange_type(&declare.kind)?;
         }
@@ -66,11 +73,14 @@ impl Topology {
         }
         self.check_alternate_exchange(declare, actor)?;
         check_hash_arguments(declare, routing_type(declare)?)?;
-        if plugin == Some(ExchangePlugin::Delayed) {
+        if plugin == Some(PluginType::Released(ExchangePlugin::Delayed)) {
             delay::check_name(resource)?;
         }
+        if plugin == Some(PluginType::RecentHistory) {
+            crate::history::check_declare(declare)?;
+        }
         crate::dedup::check_exchange(declare)?;
-        if plugin == Some(ExchangePlugin::FederationUpstream) {
+        if plugin == Some(PluginType::Released(ExchangePlugin::FederationUpstream)) {
             crate::HopLimit::check_arguments(&declare.arguments)?;
         }
         Ok(None)
@@ -113,13 +123,13 @@ impl Topology {
             let kind = routing_type(declare)?;
             let vhost = self.expect_vhost(&declare.vhost)?;
             let mut exchange = vhost.new_exchange(kind, declare);
-            if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
+            if let Some(plugin) = PluginType::from_name(&declare.kind) {
                 let arguments = codec::arguments::of_plugin_exchange(declare, self);
                 let record = PluginRecord { plugin, id: index };
                 exchange.arguments = arguments.with_plugin(Some(record));
             }
-            if let Some(name) = exchange.delay_queue() {
-                outcome = self.create_delay_queue(index, &name, declare)?;
+            if let Some(name) = exchange.own_queue() {
+                outcome = self.create_own_queue(index, &name, declare)?;
             }
             let exchange = Arc::new(exchange);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
@@ -210,9 +220,9 @@ impl VHost {
 
 /// How a declared exchange matches its bindings.
 fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
-    match ExchangePlugin::from_name(&declare.kind) {
+    match PluginType::from_name(&declare.kind) {
         None => exchange_type(&declare.kind),
-        Some(ExchangePlugin::Delayed) => delay::routing_type(declare),
+        Some(PluginType::Released(ExchangePlugin::Delayed)) => delay::routing_type(declare),
         Some(_) => Ok(ExchangeType::Fanout),
     }
 }

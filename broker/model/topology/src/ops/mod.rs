@@ -10,7 +10,7 @@ mod parameters;
 pub(crate) mod pattern_version;
 mod pause;
 pub(crate) mod plugin_version;
-mod policies;
+pub(crate) mod policies;
 pub(crate) mod queues;
 mod rabbitmq_4;
 mod regroup;

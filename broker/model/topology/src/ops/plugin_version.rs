@@ -1,10 +1,10 @@
-//! Keeps the exchange types and policy keys of cluster versions 5 to 7 out of older metadata.
+//! Keeps the exchange types and policy keys of cluster versions 5 to 8 out of older metadata.
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use crate::command::Command;
-use crate::model::ExchangePlugin;
+use crate::model::PluginType;
 use crate::ops::parameters::validation_failed;
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -51,16 +51,18 @@ impl Command {
     pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
         let needs = |needed| needs_version(needed, version);
         match self {
-            Command::DeclareExchange(declare)
-                if !ClusterFeature::PluginExchanges.is_in(version)
-                    && ExchangePlugin::from_name(&declare.kind).is_some() =>
-            {
-                let text = format!(
-                    "unknown exchange type '{}': it {}",
-                    declare.kind,
-                    needs(ClusterFeature::PluginExchanges)
-                );
-                Err(Refusal::new(ReplyCode::CommandInvalid, text))
+            Command::DeclareExchange(declare) => {
+                match PluginType::from_name(&declare.kind).map(PluginType::feature) {
+                    Some(needed) if !needed.is_in(version) => {
+                        let text = format!(
+                            "unknown exchange type '{}': it {}",
+                            declare.kind,
+                            needs(needed)
+                        );
+                        Err(Refusal::new(ReplyCode::CommandInvalid, text))
+                    }
+                    _ => Ok(()),
+                }
             }
             _ if !ClusterFeature::VhostMaxBytes.is_in(version) && self.sets_max_bytes() => {
                 Err(validation_failed(&format!(

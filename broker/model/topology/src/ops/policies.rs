@@ -1,27 +1,76 @@
 //! Sets and deletes policies, and updates the affected queues and exchanges.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use leveret_bytes::internal::ClusterFeature;
 
 use crate::command::{DeletePolicy, SetPolicy};
 use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo, QueueType};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
+use crate::ops::plugin_version::needs_version;
 use crate::ops::queues::is_mirrored;
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
-use crate::pattern::Pattern;
-use crate::policy::{ApplyTo, Effective, Policy, best, validate_definition};
+use crate::pattern::{Pattern, Requirement};
+use crate::policy::{ApplyTo, Effective, Policy, PolicySet, validate_definition};
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
-use crate::{dedup, dispatch};
+use crate::{dedup, delay, dispatch};
 
-/// The maximum number of policies in a vhost, and of operator policies. Every new queue is matched
-/// against them.
-const POLICIES_MAX: usize = 1000;
+/// The maximum number of policies in a vhost, and of operator policies.
+const POLICIES_MAX: usize = 100_000;
+/// The maximum without [`ClusterFeature::ManyPolicies`].
+const EARLIER_POLICIES_MAX: usize = 1000;
+/// The number of policies from which a vhost spends memory on an index of its names' grams.
+const INDEXED_POLICIES_MIN: usize = 64;
+
+/// Checks that a vhost can take the policy of `set` at a cluster `version`, after `pending` others.
+///
+/// # Errors
+/// 406 at the limit.
+pub fn check_policy_count(
+    topology: &Topology,
+    set: &SetPolicy,
+    pending: usize,
+    version: u16,
+) -> Result<(), Refusal> {
+    let policies = topology.vhost(&set.vhost).map(|vhost| match set.operator {
+        true => &vhost.operator_policies,
+        false => &vhost.policies,
+    });
+    let growing = policies.filter(|policies| !policies.contains_key(&set.name));
+    let feature = ClusterFeature::ManyPolicies;
+    Err(Refusal::precondition(
+        match growing.map(|policies| policies.len() + pending) {
+            Some(POLICIES_MAX..) => format!("more than {POLICIES_MAX} policies"),
+            Some(EARLIER_POLICIES_MAX..) if !feature.is_in(version) => {
+                let needs = needs_version(feature, version);
+                format!("a vhost with more than {EARLIER_POLICIES_MAX} policies {needs}")
+            }
+            _ => return Ok(()),
+        },
+    ))
+}
+
+/// The names of the queues and exchanges against which a policy with `pattern` is matched.
+pub fn names_to_match<'a>(vhost: &'a VHost, pattern: &Pattern) -> Vec<&'a Name> {
+    let requirements = pattern.requirements();
+    let queues = vhost.queues.candidates(&requirements).into_iter();
+    let exchanges = vhost.exchanges.candidates(&requirements).into_iter();
+    queues
+        .map(|queue| &queue.name)
+        .chain(exchanges.map(|entry| &entry.info.name))
+        .collect()
+}
 
 impl Topology {
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
+        // A standalone node has no version in its metadata, and checks before it proposes.
+        let version = match self.nodes.is_empty() {
+            true => ClusterFeature::ManyPolicies.since(),
+            false => self.cluster_version(),
+        };
+        check_policy_count(self, set, 0, version)?;
         let keeps_priorities = self.keeps_given();
         let vhost = self
             .vhosts
@@ -43,13 +92,7 @@ impl Topology {
             priority: set.priority,
             apply_to: set.apply_to,
         };
-        let policies = vhost.policies_mut(set.operator);
-        if policies.len() >= POLICIES_MAX && !policies.contains_key(&set.name) {
-            return Err(Refusal::precondition(format!(
-                "more than {POLICIES_MAX} policies"
-            )));
-        }
-        let previous = policies.insert(set.name.clone(), policy);
+        let previous = vhost.policies_mut(set.operator).insert(policy);
         let mut outcome = Outcome {
             changed: true,
             ..Outcome::default()
@@ -57,7 +100,7 @@ impl Topology {
         vhost.follow_policy(
             &set.name,
             set.operator,
-            previous.as_ref(),
+            previous.as_deref(),
             keeps_priorities,
             &mut outcome,
         );
@@ -82,7 +125,7 @@ impl Topology {
         vhost.follow_policy(
             &delete.name,
             delete.operator,
-            Some(&previous),
+            Some(&*previous),
             keeps_priorities,
             &mut outcome,
         );
@@ -122,8 +165,8 @@ struct PolicyChange<'a> {
     /// The policy's priority was not lowered.
     keeps_rank: bool,
     /// The policies of its kind, and those of the other kind.
-    rivals: &'a BTreeMap<Name, Policy>,
-    others: &'a BTreeMap<Name, Policy>,
+    rivals: &'a PolicySet,
+    others: &'a PolicySet,
 }
 
 impl<'a> PolicyChange<'a> {
@@ -131,6 +174,7 @@ impl<'a> PolicyChange<'a> {
     /// not affect it.
     fn effective(
         &self,
+        object: &str,
         policy: Option<&Name>,
         operator: Option<&Name>,
         matches: impl Fn(&Policy) -> bool,
@@ -143,12 +187,11 @@ impl<'a> PolicyChange<'a> {
             let kept = self
                 .policy
                 .filter(|policy| self.keeps_rank && matches(policy));
-            kept.or_else(|| best(self.rivals.values(), &matches))
+            kept.or_else(|| self.rivals.best(object, &matches))
         } else {
             let changed = self.policy.filter(|policy| matches(policy))?;
-            let rank = |policy: &'a Policy| (policy.priority, Reverse(&policy.name));
             let current = current.and_then(|name| self.rivals.get(name));
-            if current.is_some_and(|current| rank(current) > rank(changed)) {
+            if current.is_some_and(|current| current.outranks(changed)) {
                 return None;
             }
             Some(changed)
@@ -163,17 +206,35 @@ impl<'a> PolicyChange<'a> {
 }
 
 impl VHost {
-    fn policies_mut(&mut self, operator: bool) -> &mut BTreeMap<Name, Policy> {
+    /// The number of policies and operator policies.
+    pub(crate) fn policy_count(&self) -> usize {
+        self.policies.len() + self.operator_policies.len()
+    }
+
+    /// Builds the index of grams when a vhost with many policies first needs it, and drops it when
+    /// few policies are left.
+    fn adjust_gram_index(&mut self, requirements: &[Requirement]) {
+        let has_grams = |requirement: &Requirement| matches!(requirement, Requirement::Grams(grams) if !grams.is_empty());
+        if self.policy_count() >= INDEXED_POLICIES_MIN && requirements.iter().any(has_grams) {
+            self.queues.index_grams();
+            self.exchanges.index_grams();
+        } else if self.policy_count() < INDEXED_POLICIES_MIN / 2 {
+            self.queues.forget_grams();
+            self.exchanges.forget_grams();
+        }
+    }
+
+    fn policies_mut(&mut self, operator: bool) -> &mut PolicySet {
         match operator {
             true => &mut self.operator_policies,
             false => &mut self.policies,
         }
     }
 
-    fn effective(&self, matches: impl Fn(&Policy) -> bool) -> Effective<'_> {
+    fn effective(&self, name: &str, matches: impl Fn(&Policy) -> bool) -> Effective<'_> {
         Effective {
-            policy: best(self.policies.values(), &matches),
-            operator: best(self.operator_policies.values(), &matches),
+            policy: self.policies.best(name, &matches),
+            operator: self.operator_policies.best(name, &matches),
         }
     }
 
@@ -184,7 +245,9 @@ impl VHost {
         kind: QueueType,
         arguments: &Arguments,
     ) -> Effective<'_> {
-        self.effective(|policy| policy.applies_to_queue(name, kind, arguments))
+        self.effective(name, |policy| {
+            policy.applies_to_queue(name, kind, arguments)
+        })
     }
 
     /// The settings of a queue under `policies`.
@@ -223,7 +286,7 @@ impl VHost {
 
     /// The policies of an exchange of this name.
     pub(crate) fn exchange_policies(&self, name: &str) -> Effective<'_> {
-        self.effective(|policy| policy.matches_exchange(name))
+        self.effective(name, |policy| policy.matches_exchange(name))
     }
 
     /// Updates the queues and exchanges after the policy `name` was set or deleted.
@@ -235,6 +298,9 @@ impl VHost {
         keeps_priorities: bool,
         outcome: &mut Outcome,
     ) {
+        let versions = self.policy(name, is_operator).into_iter().chain(previous);
+        let affected = Vec::from_iter(versions.flat_map(|policy| policy.pattern.requirements()));
+        self.adjust_gram_index(&affected);
         let (rivals, others) = match is_operator {
             true => (&self.operator_policies, &self.policies),
             false => (&self.policies, &self.operator_policies),
@@ -245,10 +311,9 @@ impl VHost {
         }
         let deduplicates = policy.into_iter().chain(previous).any(dedup::has_keys);
         // A queue's record does not hold these keys, so an equal record hides their change.
-        let dispatches = policy
-            .into_iter()
-            .chain(previous)
-            .any(|policy| dispatch::has_keys(&policy.definition));
+        let dispatches = policy.into_iter().chain(previous).any(|policy| {
+            dispatch::has_keys(&policy.definition) || delay::has_retry_keys(&policy.definition)
+        });
         let priority = |policy: &Policy| policy.priority;
         let change = PolicyChange {
             name,
@@ -258,23 +323,28 @@ impl VHost {
             rivals,
             others,
         };
-        let queues = self.queues.iter().filter_map(|before| {
+        let queues = self.queues.candidates(&affected).into_iter();
+        let queues = queues.filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
             let matches = |policy: &Policy| {
                 policy.applies_to_queue(&before.name, before.kind, &before.arguments)
             };
-            let mut after = self.queue_under(before, change.effective(policy, operator, matches)?);
+            let mut after = self.queue_under(
+                before,
+                change.effective(&before.name, policy, operator, matches)?,
+            );
             let declared = before.settings.max_priority.unwrap_or(0);
             after.keep_priority(keeps_priorities.then_some(declared));
             (dispatches || after != **before).then(|| (before.clone(), after))
         });
         let queues: Vec<_> = queues.collect();
-        let exchanges = self.exchanges.iter().filter_map(|entry| {
+        let exchanges = self.exchanges.candidates(&affected).into_iter();
+        let exchanges = exchanges.filter_map(|entry| {
             let before = &*entry.info;
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
             let matches = |policy: &Policy| policy.matches_exchange(&before.name);
             let after = change
-                .effective(policy, operator, matches)?
+                .effective(&before.name, policy, operator, matches)?
                 .exchange(before);
             (after != *before).then(|| Arc::new(after))
         });
@@ -291,7 +361,7 @@ impl VHost {
             outcome.exchanges_changed.push(after);
         }
         if deduplicates {
-            self.follow_dedup_policy(name, outcome);
+            self.follow_dedup_policy(name, &affected, outcome);
         }
     }
 

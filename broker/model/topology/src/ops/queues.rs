@@ -8,7 +8,7 @@ use leveret_protocol::{FieldValue, ReplyCode};
 use crate::access::{Actor, Permission};
 use crate::codec::arguments::take_queue_choices;
 use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
-use crate::delay::check_not_delay_queue;
+use crate::delay::check_not_of_exchange;
 use crate::model::{
     Arguments, EffectiveQueueSettings, OwnerId, QueueId, QueueInfo, QueueType, Resource,
 };
@@ -142,7 +142,7 @@ impl Topology {
             if !queue.is_ending() {
                 check_exclusive_access(queue, actor.connection)?;
             }
-            check_not_delay_queue(queue.resource())?;
+            check_not_of_exchange(queue.resource())?;
         }
         Ok(queue)
     }
@@ -162,7 +162,7 @@ impl Topology {
             vhost.remove_exchange(&exchange, &mut outcome);
             return Ok(outcome);
         }
-        check_not_delay_queue(queue.resource())?;
+        check_not_of_exchange(queue.resource())?;
         if delete.id.is_none_or(|id| id == queue.id) {
             vhost.remove_queue(&delete.name, &mut outcome);
         }

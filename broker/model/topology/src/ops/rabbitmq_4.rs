@@ -38,7 +38,10 @@ impl DeclareQueue {
 impl Topology {
     /// Records the choices in the hidden part of the arguments, which the queue's record takes.
     pub(super) fn mark_choices(&self, declare: &mut Cow<'_, DeclareQueue>, choices: &QueueChoices) {
-        if choices.rabbitmq_4.is_none() && !choices.strict_policies {
+        if choices.rabbitmq_4.is_none()
+            && !choices.strict_policies
+            && choices.initial_replicas.is_none()
+        {
             return;
         }
         let kind = self
@@ -49,6 +52,9 @@ impl Topology {
             is_rabbitmq_4: choices.rabbitmq_4 == Some(true) && kind == Some(QueueType::Quorum),
             is_paused: false,
             has_strict_policies: choices.strict_policies,
+            initial_replicas: choices
+                .initial_replicas
+                .filter(|_| kind == Some(QueueType::Quorum)),
         });
     }
 }

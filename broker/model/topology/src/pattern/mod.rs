@@ -4,12 +4,17 @@
 //! this syntax refuses is read as PCRE. So every release that accepts a pattern matches the same
 //! names with it, which keeps replicas equal during an upgrade.
 
+mod outline;
 mod pcre;
 
 use std::fmt;
+use std::sync::Arc;
 
 use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use self::outline::Plain;
+pub(crate) use self::outline::{Gram, Requirement, grams_of, requirements};
 
 /// The maximum number of backtracking steps for one match. Exceeding it counts as no match. Unlike
 /// a timeout, a step limit gives the same result on all nodes.
@@ -61,6 +66,7 @@ enum Program {
     Everything,
     /// Matches the empty name, as `^$` does.
     Empty,
+    Plain(Arc<Plain>),
     Regex(Box<Regex>),
 }
 
@@ -84,15 +90,31 @@ impl Pattern {
         let program = match source {
             "" | ".*" | "^.*" | ".*$" | "^.*$" => Program::Everything,
             "^$" => Program::Empty,
-            _ => Program::Regex(Box::new(compile(source, syntax, &|builder| {
-                builder.backtrack_limit(BACKTRACK_STEPS_MAX);
-            })?)),
+            _ => match (syntax == Syntax::Native)
+                .then(|| Plain::parse(source))
+                .flatten()
+            {
+                Some(plain) => Program::Plain(Arc::new(plain)),
+                None => Program::Regex(Box::new(compile(source, syntax, &|builder| {
+                    builder.backtrack_limit(BACKTRACK_STEPS_MAX);
+                })?)),
+            },
         };
         Ok(Pattern {
             source: source.into(),
             program,
             syntax,
         })
+    }
+
+    /// The conditions of which a matching name meets at least one.
+    pub(crate) fn requirements(&self) -> Vec<Requirement> {
+        match self.syntax {
+            Syntax::Native => outline::requirements(&self.source),
+            Syntax::Pcre => {
+                outline::requirements(&pcre::translate(&self.source).unwrap_or_default())
+            }
+        }
     }
 
     pub(crate) fn syntax(&self) -> Syntax {
@@ -122,6 +144,7 @@ impl Pattern {
         match &self.program {
             Program::Everything => true,
             Program::Empty => name.is_empty(),
+            Program::Plain(plain) => plain.is_match(name),
             Program::Regex(regex) => regex.is_match(name).unwrap_or(false),
         }
     }

@@ -77,7 +77,9 @@ impl ReplicaRequest {
                 let names = names.filter_map(|name| name.as_text().map(Name::from));
                 Some(ReplicaRequest::Nodes(names.collect()))
             }
-            (None, _) => None,
+            (None, _) => Some(ReplicaRequest::Count(
+                arguments.marks().initial_replicas?.into(),
+            )),
         }
     }
 

@@ -25,6 +25,9 @@ pub struct Given {
     /// Policies apply to the queue by RabbitMQ 4's rule for its type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) strict_policies: bool,
+    /// See `Marks::initial_replicas`. Only the proposer of a declare reads this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_replicas: Option<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +57,7 @@ impl Topology {
             max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
             rabbitmq_4: queue.is_rabbitmq_4(),
             strict_policies: queue.arguments.marks().has_strict_policies,
+            initial_replicas: queue.arguments.marks().initial_replicas,
         };
         (given != Given::default()).then_some(given)
     }

@@ -5,6 +5,7 @@
 
 mod keys;
 mod merge;
+mod set;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -15,6 +16,7 @@ use crate::pattern::Pattern;
 pub(crate) use keys::{STREAM_UNSUPPORTED, validate_definition};
 pub use keys::{parse_max_age, policy_keys};
 pub(crate) use merge::{Effective, merged_definition};
+pub(crate) use set::PolicySet;
 
 /// The kinds of object that a policy applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -99,7 +101,7 @@ impl Policy {
             QueueType::Stream => STREAM_UNSUPPORTED,
         };
         let is_exempt =
-            crate::delay::is_delay_queue(name) || crate::ops::ending::is_ownerless(name);
+            crate::delay::belongs_to_exchange(name) || crate::ops::ending::is_ownerless(name);
         if is_exempt && !crate::is_restore_policy(&self.name) {
             return false;
         }
@@ -133,19 +135,4 @@ impl Policy {
     pub fn matches_exchange(&self, name: &str) -> bool {
         matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges) && self.pattern.is_match(name)
     }
-}
-
-/// Returns the matching policy with the highest priority. `policies` must be sorted by name, which
-/// breaks ties.
-pub(crate) fn best<'a>(
-    policies: impl Iterator<Item = &'a Policy>,
-    matches: impl Fn(&Policy) -> bool,
-) -> Option<&'a Policy> {
-    let mut best: Option<&Policy> = None;
-    for policy in policies {
-        if best.is_none_or(|best| policy.priority > best.priority) && matches(policy) {
-            best = Some(policy);
-        }
-    }
-    best
 }

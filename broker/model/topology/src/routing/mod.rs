@@ -8,18 +8,20 @@ mod fanout;
 mod hash;
 mod headers;
 mod hops;
+mod jms;
 mod targets;
 mod topic;
 mod walk;
 
 use leveret_protocol::FieldTable;
 
-use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType};
+use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType, PluginType};
 use crate::registry::Slot;
 
 pub(crate) use hash::weight as binding_weight;
 pub(crate) use headers::hash_value;
 pub use hops::{HopLimit, RECEIVED_FROM, has_visited};
+pub(crate) use jms::check_selector;
 pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
 
 /// The destination of a binding, by slot in the vhost.
@@ -86,6 +88,7 @@ pub(crate) enum Matcher {
     Federation(fanout::Fanout, Box<HopLimit>),
     Topic(topic::Topic),
     Headers(headers::Headers),
+    Jms(jms::JmsTopic),
     ConsistentHash(hash::ConsistentHash),
     ModulusHash(hash::Choice),
     Random(hash::Choice),
@@ -96,7 +99,8 @@ impl Matcher {
     pub fn new(kind: ExchangeType, arguments: &Arguments) -> Matcher {
         let plugin = arguments.plugin().map(|record| record.plugin);
         match kind {
-            _ if plugin == Some(ExchangePlugin::FederationUpstream) => {
+            _ if plugin == Some(PluginType::JmsTopic) => Matcher::Jms(Default::default()),
+            _ if plugin == Some(PluginType::Released(ExchangePlugin::FederationUpstream)) => {
                 let limit = HopLimit::from_arguments(arguments);
                 Matcher::Federation(Default::default(), Box::new(limit))
             }
@@ -128,6 +132,7 @@ impl Matcher {
             Matcher::Fanout(table) | Matcher::Federation(table, _) => table.add(target),
             Matcher::Topic(table) => table.add(key, target),
             Matcher::Headers(table) => table.add(&binding.id.arguments, target),
+            Matcher::Jms(table) => table.add(&binding.id.arguments, target),
             Matcher::ConsistentHash(table) => table.add(binding, target),
             Matcher::ModulusHash(table) | Matcher::Random(table) => table.add(binding, target),
         }
@@ -141,6 +146,7 @@ impl Matcher {
             Matcher::Fanout(table) | Matcher::Federation(table, _) => table.remove(target),
             Matcher::Topic(table) => table.remove(key, target),
             Matcher::Headers(table) => table.remove(&binding.id.arguments, target),
+            Matcher::Jms(table) => table.remove(&binding.id.arguments, target),
             Matcher::ConsistentHash(table) => table.remove(binding, target),
             Matcher::ModulusHash(table) | Matcher::Random(table) => table.remove(binding, target),
         }
@@ -169,6 +175,7 @@ impl Matcher {
                     .for_each(|key| table.route(key, &mut found));
             }
             Matcher::Headers(table) => table.route(message.attributes.headers(), &mut found),
+            Matcher::Jms(table) => table.route(message.attributes.headers(), &mut found),
             Matcher::ConsistentHash(table) => table.route(message, &mut found),
             Matcher::ModulusHash(table) => table.route_by_keys(message.routing_keys, &mut found),
             Matcher::Random(table) => table.route_by(message.attributes.random(), &mut found),

@@ -78,6 +78,16 @@ pub(crate) fn walk_edges(
                 out.push(queues[slot].clone());
             }
         }
+        if let Some(name) = &exchange.history_queue {
+            stable = false;
+            if let Some(slot) = queues
+                .slot(name)
+                .filter(|_| crate::history::keeps(message.attributes))
+            {
+                edge(current, Target::Queue(slot));
+                out.push(queues[slot].clone());
+            }
+        }
         if !matched {
             exchange.matcher.route(message, |target| {
                 matched = true;

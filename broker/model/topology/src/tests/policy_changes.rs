@@ -21,13 +21,41 @@ fn each_name_is_matched_once_against_each_changed_policy() {
         MATCHES.set(0);
         for n in 0..COUNT {
             let definition = json!({"max-length": length});
-            state.apply(policy(&format!("p{n}"), &format!("^q{n}$"), definition));
+            state.apply(policy(&format!("p{n}"), &format!("^[q]{n}$"), definition));
         }
         MATCHES.get()
     };
     assert_eq!(matches_of_setting_all(1), COUNT * names);
     assert_eq!(matches_of_setting_all(1), 0);
     assert_eq!(matches_of_setting_all(2), COUNT * names);
+}
+
+#[test]
+fn a_policy_for_each_queue_costs_few_matches() {
+    const COUNT: usize = 1200;
+    for form in ["^app#\\.in$", "app#.in", "^app#\\..*"] {
+        let mut topology = State::new().topology;
+        let name = |n: usize| format!("app{n}.in");
+        let declares = |parity| {
+            (parity..COUNT)
+                .step_by(2)
+                .map(move |n| Command::from(queue(&name(n))))
+        };
+        let sets = (0..COUNT).map(|n| {
+            let pattern = form.replace('#', &n.to_string());
+            Command::SetPolicy(policy(&name(n), &pattern, json!({"max-length": 1})))
+        });
+        MATCHES.set(0);
+        for (index, command) in (1000..).zip(declares(0).chain(sets).chain(declares(1))) {
+            command.apply(&mut topology, index).unwrap();
+        }
+        assert!(MATCHES.get() < 50 * COUNT, "{form}: {}", MATCHES.get());
+        assert!(
+            topology
+                .queues()
+                .all(|queue| queue.policy.as_ref() == Some(&queue.name))
+        );
+    }
 }
 
 fn change() -> impl Strategy<Value = Command> {

@@ -1,13 +1,13 @@
 //! Evaluates filter expressions, with the three-valued logic of SQL.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 
 use leveret_amqp10_codec::Value;
 use leveret_amqp10_codec::descriptor::PROPERTIES;
 use leveret_amqp10_codec::message::outbound::bare_head;
 use leveret_node::session::MessageFilter;
 use leveret_protocol::PropertiesRef;
+use leveret_topology::internal::{Operator, Scalar, Wildcard, like};
 
 /// The fields of the properties section, in order.
 const PROPERTY_NAMES: [&str; 13] = [
@@ -28,42 +28,6 @@ const PROPERTY_NAMES: [&str; 13] = [
 const DEFAULT_PRIORITY: u8 = 4;
 /// The steps after which a `LIKE` is unknown. The worst case is the product of both lengths.
 const LIKE_STEPS_MAX: usize = 256 << 10;
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Scalar<'a> {
-    Unknown,
-    Bool(bool),
-    Integer(i128),
-    Float(f64),
-    Bytes(Cow<'a, [u8]>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
-    Or,
-    And,
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
-    StartsWith,
-    EndsWith,
-    Add,
-    Subtract,
-    Multiply,
-    Divide,
-    Remainder,
-}
-
-/// An element of a `LIKE` pattern.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wildcard {
-    Exactly(char),
-    One,
-    Any,
-}
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expression {
@@ -116,81 +80,18 @@ impl MessageFilter for Conditions {
     }
 }
 
-impl<'a> Scalar<'a> {
-    pub fn of(value: Value<'a>) -> Scalar<'a> {
-        match value {
-            Value::Bool(flag) => Scalar::Bool(flag),
-            Value::Timestamp(ms) => Scalar::Integer(ms.into()),
-            Value::Float(n) => Scalar::Float(n.into()),
-            Value::Double(n) => Scalar::Float(n),
-            Value::Uuid(bytes) => Scalar::Bytes(bytes.into()),
-            Value::Binary(bytes)
-            | Value::Str(bytes)
-            | Value::Symbol(bytes)
-            | Value::Opaque(_, bytes) => Scalar::Bytes(bytes.into()),
-            _ => value.integer().map_or(Scalar::Unknown, Scalar::Integer),
-        }
-    }
-
-    pub fn into_owned(self) -> Scalar<'static> {
-        match self {
-            Scalar::Unknown => Scalar::Unknown,
-            Scalar::Bool(flag) => Scalar::Bool(flag),
-            Scalar::Integer(n) => Scalar::Integer(n),
-            Scalar::Float(n) => Scalar::Float(n),
-            Scalar::Bytes(bytes) => Scalar::Bytes(bytes.into_owned().into()),
-        }
-    }
-
-    fn float(&self) -> Option<f64> {
-        match *self {
-            Scalar::Integer(n) => Some(n as f64),
-            Scalar::Float(n) => Some(n),
-            _ => None,
-        }
-    }
-
-    fn order(&self, other: &Scalar<'a>) -> Option<Ordering> {
-        match (self, other) {
-            (Scalar::Integer(a), Scalar::Integer(b)) => Some(a.cmp(b)),
-            (Scalar::Bytes(a), Scalar::Bytes(b)) => Some(a.cmp(b)),
-            _ => self.float()?.partial_cmp(&other.float()?),
-        }
-    }
-
-    fn equals(&self, other: &Scalar<'a>) -> bool {
-        self.order(other).map_or(self == other, Ordering::is_eq)
-    }
-}
-
-impl Operator {
-    /// Returns `None` if the result is unknown.
-    fn apply<'a>(self, left: &Scalar<'a>, right: &Scalar<'a>) -> Option<Scalar<'a>> {
-        use Scalar::{Bool, Bytes, Float, Integer, Unknown};
-        let is = |test: fn(Ordering) -> bool| Bool(left.order(right).is_some_and(test));
-        Some(match (self, left, right) {
-            (Self::Or, Bool(true), _) | (Self::Or, _, Bool(true)) => Bool(true),
-            (Self::And, Bool(false), _) | (Self::And, _, Bool(false)) => Bool(false),
-            (Self::Or | Self::And, Bool(both), Bool(_)) => Bool(*both),
-            (_, Unknown, _) | (_, _, Unknown) => return None,
-            (Self::Equal, ..) => Bool(left.equals(right)),
-            (Self::NotEqual, ..) => Bool(!left.equals(right)),
-            (Self::Less, ..) => is(Ordering::is_lt),
-            (Self::LessOrEqual, ..) => is(Ordering::is_le),
-            (Self::Greater, ..) => is(Ordering::is_gt),
-            (Self::GreaterOrEqual, ..) => is(Ordering::is_ge),
-            (Self::StartsWith, Bytes(a), Bytes(b)) => Bool(a.starts_with(b)),
-            (Self::EndsWith, Bytes(a), Bytes(b)) => Bool(a.ends_with(b)),
-            (Self::Add, Integer(a), Integer(b)) => Integer(a.checked_add(*b)?),
-            (Self::Subtract, Integer(a), Integer(b)) => Integer(a.checked_sub(*b)?),
-            (Self::Multiply, Integer(a), Integer(b)) => Integer(a.checked_mul(*b)?),
-            (Self::Remainder, Integer(a), Integer(b)) => Integer(a.checked_rem(*b)?),
-            (Self::Add, ..) => Float(left.float()? + right.float()?),
-            (Self::Subtract, ..) => Float(left.float()? - right.float()?),
-            (Self::Multiply, ..) => Float(left.float()? * right.float()?),
-            (Self::Divide, ..) => Float(left.float()? / right.float().filter(|it| *it != 0.0)?),
-            _ => return None,
-        })
+pub fn scalar_of(value: Value<'_>) -> Scalar<'_> {
+    match value {
+        Value::Bool(flag) => Scalar::Bool(flag),
+        Value::Timestamp(ms) => Scalar::Integer(ms.into()),
+        Value::Float(n) => Scalar::Float(n.into()),
+        Value::Double(n) => Scalar::Float(n),
+        Value::Uuid(bytes) => Scalar::Bytes(bytes.into()),
+        Value::Binary(bytes)
+        | Value::Str(bytes)
+        | Value::Symbol(bytes)
+        | Value::Opaque(_, bytes) => Scalar::Bytes(bytes.into()),
+        _ => value.integer().map_or(Scalar::Unknown, Scalar::Integer),
     }
 }
 
@@ -217,9 +118,9 @@ impl Expression {
             Expression::Priority => {
                 Scalar::Integer(fields.priority.unwrap_or(DEFAULT_PRIORITY).into())
             }
-            Expression::Property(index) => Scalar::of(fields.properties[*index]),
+            Expression::Property(index) => scalar_of(fields.properties[*index]),
             Expression::Application(name) => {
-                Scalar::of(fields.application.get(name).unwrap_or_default())
+                scalar_of(fields.application.get(name).unwrap_or_default())
             }
             Expression::Now => Scalar::Integer(leveret_node::wall_ms().into()),
             Expression::Not(operand) => match operand.evaluate(fields) {
@@ -234,7 +135,8 @@ impl Expression {
                 value => Scalar::Bool(list.iter().any(|it| it.evaluate(fields).equals(&value))),
             },
             Expression::Like(operand, pattern) => match operand.evaluate(fields) {
-                Scalar::Bytes(text) => like(&text, pattern).map_or(Scalar::Unknown, Scalar::Bool),
+                Scalar::Bytes(text) => like(&text, pattern, &mut { LIKE_STEPS_MAX })
+                    .map_or(Scalar::Unknown, Scalar::Bool),
                 _ => Scalar::Unknown,
             },
             Expression::Binary(operator, operands) => {
@@ -243,32 +145,4 @@ impl Expression {
             }
         }
     }
-}
-
-/// Matches greedily. After a mismatch, the last `%` takes one more character.
-fn like(text: &[u8], pattern: &[Wildcard]) -> Option<bool> {
-    let (mut text, mut pattern) = (std::str::from_utf8(text).ok()?.chars(), pattern.iter());
-    let mut restart = None;
-    for _ in 0..LIKE_STEPS_MAX {
-        let is_match = match pattern.next() {
-            Some(Wildcard::Any) => {
-                restart = Some((text.clone(), pattern.clone()));
-                true
-            }
-            Some(Wildcard::One) => text.next().is_some(),
-            Some(Wildcard::Exactly(wanted)) => text.next() == Some(*wanted),
-            None if text.as_str().is_empty() => return Some(true),
-            None => false,
-        };
-        if !is_match {
-            let Some(next) = restart
-                .as_mut()
-                .and_then(|it| it.0.next().map(|_| it.clone()))
-            else {
-                return Some(false);
-            };
-            (text, pattern) = next;
-        }
-    }
-    None
 }

@@ -11,9 +11,10 @@ use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{Value, encode};
 use leveret_node::session::MessageFilter;
 use leveret_protocol::FieldTable;
+use leveret_topology::internal::Operator;
 
 use crate::error::{Error, INVALID_FIELD, Result};
-use expression::{Conditions, Expression, Operator, Scalar};
+use expression::{Conditions, Expression, scalar_of};
 
 /// The limit on the filters of a source, and on the fields of a property filter.
 const ENTRIES_MAX: usize = 16;
@@ -94,6 +95,6 @@ fn property_condition(filter: u64, field: Value<'_>, reference: Value<'_>) -> Re
     };
     Ok(field.with(
         operator,
-        Expression::Literal(Scalar::of(reference).into_owned()),
+        Expression::Literal(scalar_of(reference).into_owned()),
     ))
 }

@@ -1,6 +1,8 @@
 //! Parses the SQL filters that RabbitMQ 4.2 accepts, by precedence climbing.
 
-use super::expression::{Expression, Operator, Scalar, Wildcard};
+use leveret_topology::internal::{Operator, Scalar, Wildcard, like_pattern};
+
+use super::expression::Expression;
 
 const CHARACTERS_MAX: usize = 4096;
 /// The limit on tokens, which also bounds the recursion of the parser and of the evaluation.
@@ -262,19 +264,6 @@ impl Parser<'_> {
             ),
             false => None,
         };
-        let (mut pattern, mut characters) = (Vec::new(), text.chars());
-        while let Some(character) = characters.next() {
-            pattern.push(match character {
-                _ if Some(character) == escape => Wildcard::Exactly(
-                    characters
-                        .next()
-                        .ok_or("a pattern ends with its escape character")?,
-                ),
-                '%' => Wildcard::Any,
-                '_' => Wildcard::One,
-                _ => Wildcard::Exactly(character),
-            });
-        }
-        Ok(pattern)
+        Ok(like_pattern(&text, escape)?)
     }
 }
