@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::Configuration;
-use leveret_config::{IgnoredSetting, ListenAddr, ListenHost};
+use leveret_config::internal::{Configuration, Consequence, Ignored};
+use leveret_config::{ListenAddr, ListenHost};
 
-use leveret_ctl::enabled_plugins::SWITCHED;
 pub use leveret_ctl::environment::Environment;
+use leveret_ctl::internal::switched_plugins;
 use leveret_ctl::offline::BUILT_IN_PLUGINS;
 
 use crate::listeners::http::apply_plugin;
@@ -138,7 +138,12 @@ fn configure(
         apply_plugin(explicit, family, &plugins, http);
     }
     configure_inter_node(&mut config, environment)?;
-    let unused = environment.unused().map(|(key, path)| IgnoredSetting {
+    let unused = environment.unused().map(|(key, path)| Ignored {
+        consequence: if key.contains("ERL") {
+            Consequence::Tuning
+        } else {
+            Consequence::NoEffect
+        },
         key: key.to_owned(),
         origin: path.display().to_string(),
         why: "It is for Erlang, or for what Leveret does not have.",
@@ -172,7 +177,7 @@ fn settings(
         create_parent_dir(&log, files)?;
         set("log.file", shown(log));
     }
-    for (plugin, key) in SWITCHED {
+    for (plugin, key) in switched_plugins() {
         if !is_given(key) && plugins.has(plugin) {
             set(key, "true".to_owned());
         }

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::internal::Configuration;
-use leveret_config::{ListenHost, Protocol};
+use leveret_config::ListenHost;
+use leveret_config::internal::{Configuration, Consequence, Service};
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
@@ -17,9 +17,12 @@ use leveret_shovel::registry::check_import;
 
 use crate::server::discovery;
 
+/// Prefixes of ignored settings that are only labels. Reports show them.
+const LABELS: &str = "cluster_tags. node_tags.";
+
 /// Prefixes of ignored settings that turn a service on, and do not only tune one.
 const SERVICES: &str = "channel_interceptor. definitions.https.url \
-    incoming_message_interceptors log.exchange log.journald log.syslog management.cors. \
+    incoming_message_interceptors log.journald reverse_dns_lookups \
     message_interceptors mqtt.message_interceptors rabbitmq_shovel.defaults \
     rabbitmq_stream. stream.listeners.";
 
@@ -113,18 +116,21 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
             .iter()
             .any(|(given, value)| given == key && matches!(value.as_str(), "false" | "none"))
     };
-    let absent = config
-        .ignored
-        .iter()
-        .filter(|setting| is_in(SERVICES, &setting.key) && !is_off(&setting.key));
-    let mut lines: Vec<_> = absent
-        .map(|setting| {
-            format!(
-                "{}: `{}` will not work. {}",
-                setting.origin, setting.key, setting.why
-            )
-        })
-        .collect();
+    let mut lines = Vec::new();
+    for setting in &config.ignored {
+        let (key, origin) = (&setting.key, &setting.origin);
+        let effect = match is_in(SERVICES, key) {
+            _ if setting.consequence != Consequence::NoEffect || is_in(LABELS, key) => continue,
+            true if is_off(key) => continue,
+            true => "will not work",
+            false => "has no effect",
+        };
+        lines.push(format!("{origin}: `{key}` {effect}. {}", setting.why));
+    }
+    let is_clustered = !config.cluster.nodes.is_empty()
+        || config.target_cluster_size > Some(1)
+        || join_file::has_joined(&config.node.data_dir);
+    lines.extend(config.altered_values(is_clustered));
     lines.extend(protocol_warnings(config));
     for (name, term) in &config.behaviour.static_shovels {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
@@ -152,7 +158,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
 
 /// One line for each protocol that listens only for this host.
 fn protocol_warnings(config: &Configuration) -> impl Iterator<Item = String> {
-    Protocol::OPTIONAL.into_iter().filter_map(move |protocol| {
+    Service::OPTIONAL.into_iter().filter_map(move |protocol| {
         let (own, key) = (config.listener(protocol)?, protocol.key());
         let address = if protocol.is_web() {
             "tcp.ip"
@@ -187,7 +193,7 @@ fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
         ("management.ssl", api),
         ("prometheus.ssl", metrics),
     ];
-    let optional = Protocol::OPTIONAL.into_iter();
+    let optional = Service::OPTIONAL.into_iter();
     listeners
         .extend(optional.filter_map(|protocol| Some((protocol.key(), config.listener(protocol)?))));
     for (key, listener) in listeners {

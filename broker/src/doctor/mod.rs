@@ -242,8 +242,9 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             group: info.group,
             vhost: info.vhost.to_string(),
             name: info.name.to_string(),
-            // A delay queue also has a backlog and no consumer by design.
-            stream: info.kind == QueueType::Stream || info.delayed_exchange().is_some(),
+            // An exchange's own queue also has a backlog and no consumer by design.
+            stream: info.kind == QueueType::Stream
+                || leveret_topology::internal::belongs_to_exchange(&info.name),
             quorum: info.kind == QueueType::Quorum,
             bounded: length_limits != (None, None)
                 || age_limit.is_some()

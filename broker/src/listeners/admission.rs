@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_config::{IgnoredSetting, Protocol};
+use leveret_config::internal::{Ignored, Service};
 use leveret_doctor::service::Barrier;
 use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
 use leveret_node::Node;
@@ -10,16 +10,16 @@ use parking_lot::Mutex;
 
 /// The gate of each enabled protocol, or why its listeners did not open.
 #[derive(Default)]
-struct Gates(Mutex<BTreeMap<Protocol, Result<Gate, String>>>);
+struct Gates(Mutex<BTreeMap<Service, Result<Gate, String>>>);
 
 /// Records an attempt to open the listeners of a protocol.
-pub(crate) fn record(node: &Node, protocol: Protocol, bound: Result<&Listeners, &ListenError>) {
+pub(crate) fn record(node: &Node, protocol: Service, bound: Result<&Listeners, &ListenError>) {
     let gate = bound.map(Listeners::gate).map_err(ToString::to_string);
     node.extension::<Gates>().0.lock().insert(protocol, gate);
 }
 
 /// Records that a bad setting keeps the listeners of a protocol closed.
-pub(crate) fn record_bad_setting(node: &Node, protocol: Protocol, setting: &IgnoredSetting) {
+pub(crate) fn record_bad_setting(node: &Node, protocol: Service, setting: &Ignored) {
     let reason = format!("{}: `{}` is invalid", setting.origin, setting.key);
     node.extension::<Gates>()
         .0
@@ -28,14 +28,14 @@ pub(crate) fn record_bad_setting(node: &Node, protocol: Protocol, setting: &Igno
 }
 
 /// Forgets a protocol that is turned off.
-pub(crate) fn forget(node: &Node, protocol: Protocol) {
+pub(crate) fn forget(node: &Node, protocol: Service) {
     node.extension::<Gates>().0.lock().remove(&protocol);
 }
 
 /// Everything that makes the node refuse new clients now, with the protocol that it concerns.
-pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
+pub(crate) fn barriers(node: &Node) -> Vec<(Service, Barrier)> {
     let gates = node.extension::<Gates>().0.lock().clone();
-    let of_gate = |(protocol, gate): (Protocol, Result<Gate, String>)| {
+    let of_gate = |(protocol, gate): (Service, Result<Gate, String>)| {
         let barrier = match gate.map(|gate| gate.full()) {
             Err(error) => Barrier::CannotListen(error),
             Ok(Some(Full::Connections(max))) => Barrier::Connections(max),
@@ -47,12 +47,12 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
     let mut all: Vec<_> = gates.into_iter().filter_map(of_gate).collect();
     let state = node.serving_state();
     if state.is_suspended() {
-        all.push((Protocol::Amqp, Barrier::Suspended));
+        all.push((Service::Amqp, Barrier::Suspended));
     } else if !state.is_listening() && all.is_empty() && node.cluster().is_some() {
-        all.push((Protocol::Amqp, Barrier::NotListening));
+        all.push((Service::Amqp, Barrier::NotListening));
     }
     if node.rules().check_node_channel_limit(node.base()).is_err() {
-        all.push((Protocol::Amqp, Barrier::Channels));
+        all.push((Service::Amqp, Barrier::Channels));
     }
     all
 }
@@ -60,7 +60,7 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
 /// The limit at which the node refuses new AMQP clients now.
 pub(crate) fn reached_limit(node: &Node) -> Option<&'static str> {
     barriers(node).into_iter().find_map(|it| match it {
-        (Protocol::Amqp, Barrier::Connections(_)) => Some("node connection limit is reached"),
+        (Service::Amqp, Barrier::Connections(_)) => Some("node connection limit is reached"),
         (_, Barrier::Descriptors) => Some("the node is out of file descriptors"),
         (_, Barrier::Channels) => Some("node channel limit is reached"),
         _ => None,

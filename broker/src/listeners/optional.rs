@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_config::{NetConfig, Protocol, Protocols};
+use leveret_config::internal::Service;
+use leveret_config::{NetConfig, Protocols};
 use leveret_net::internal::bind_listeners;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, service_of};
 use tokio::runtime::Handle;
 
 use super::{admission, plugin_list};
@@ -23,7 +24,7 @@ struct OptionalListeners {
     server: OnceLock<(Weak<Node>, Handle)>,
     sockets: tokio::sync::Mutex<Sockets>,
     /// The bound addresses. They remain while the node accepts no clients.
-    addresses: parking_lot::Mutex<BTreeMap<Protocol, Vec<LocalAddr>>>,
+    addresses: parking_lot::Mutex<BTreeMap<Service, Vec<LocalAddr>>>,
 }
 
 #[derive(Default)]
@@ -31,15 +32,15 @@ struct Sockets {
     /// The node's limit on connections, while it accepts clients.
     limit: Option<ConnectionLimit>,
     /// The settings of the sockets in the following maps.
-    settings: BTreeMap<Protocol, NetConfig>,
+    settings: BTreeMap<Service, NetConfig>,
     /// The sockets that the start has bound, until they accept.
-    bound: BTreeMap<Protocol, Listeners>,
-    open: BTreeMap<Protocol, Serving>,
-    stopped: BTreeMap<Protocol, Stopped>,
+    bound: BTreeMap<Service, Listeners>,
+    open: BTreeMap<Service, Serving>,
+    stopped: BTreeMap<Service, Stopped>,
 }
 
 /// The addresses of the optional listeners.
-pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
+pub(crate) fn addresses(node: &Node) -> Vec<(Service, LocalAddr)> {
     let all = node.extension::<OptionalListeners>().addresses.lock();
     let each = all
         .iter()
@@ -53,7 +54,7 @@ pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
 /// An address or a certificate cannot be used.
 pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
-    for protocol in Protocol::OPTIONAL {
+    for protocol in Service::OPTIONAL {
         if let Some(listener) = node.configuration().listener(protocol) {
             let bound = bind_listeners(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
@@ -106,20 +107,20 @@ pub(crate) fn configured(node: &Node) -> Protocols {
 }
 
 /// The settings for the listeners of `protocol`, with the plugins that are enabled now.
-fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
+fn settings_of(node: &Node, protocol: Service) -> Protocols {
     let mut settings = configured(node);
-    for plugin in Protocol::OPTIONAL {
+    for plugin in Service::OPTIONAL {
         if plugin_list::get().is_some_and(|list| list.has(plugin.plugin())) {
-            settings.enable(plugin);
+            plugin.enable(&mut settings);
         }
     }
     // Under `rabbitmq-server`, a plugin that only the data directory names stays on loopback,
     // because RabbitMQ would not open it at all.
     settings.all_interfaces &=
-        plugin_list::get().is_none() || settings.service(protocol).is_enabled;
+        plugin_list::get().is_none() || protocol.settings(&settings).is_enabled;
     let plugins = explicit_plugins(&node.configuration().node.data_dir).unwrap_or_default();
-    for plugin in plugins.iter().filter_map(|name| Protocol::of_plugin(name)) {
-        settings.enable(plugin);
+    for plugin in plugins.iter().filter_map(|name| Service::of_plugin(name)) {
+        plugin.enable(&mut settings);
     }
     settings
 }
@@ -128,7 +129,7 @@ fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
 async fn reconcile(node: &Arc<Node>) {
     let state = node.extension::<OptionalListeners>();
     let mut sockets = state.sockets.lock().await;
-    for protocol in Protocol::OPTIONAL {
+    for protocol in Service::OPTIONAL {
         let settings = settings_of(node, protocol);
         let wanted = node.configuration().listener_with(protocol, &settings);
         if sockets.settings.get(&protocol) != wanted.as_ref().map(|listener| &listener.net) {
@@ -146,8 +147,10 @@ async fn reconcile(node: &Arc<Node>) {
                 None => admission::forget(node, protocol),
             }
             let reason = "broker forced connection closure with reason 'plugin disabled'";
-            node.connections()
-                .close_where(|connection| connection.listener() == protocol, reason);
+            node.connections().close_where(
+                |connection| service_of(connection.protocol()) == protocol,
+                reason,
+            );
             continue;
         };
         let Some(limit) = sockets
@@ -176,7 +179,11 @@ async fn reconcile(node: &Arc<Node>) {
         match bound {
             Ok(listeners) => {
                 let node = Arc::clone(node);
-                let serving = leveret_transport::accept(listeners.within(limit), node, protocol);
+                let serving = leveret_transport::internal::accept_service(
+                    listeners.within(limit),
+                    node,
+                    protocol,
+                );
                 sockets.open.insert(protocol, serving);
             }
             Err(error) => tracing::error!(

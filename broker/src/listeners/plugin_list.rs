@@ -6,10 +6,11 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leveret_config::internal::Configuration;
-use leveret_config::{Protocol, Protocols};
-use leveret_ctl::enabled_plugins::{self, SWITCHED, implies};
+use leveret_config::Protocols;
+use leveret_config::internal::{Configuration, Service};
+use leveret_ctl::enabled_plugins::{self, implies};
 use leveret_ctl::environment::Environment;
+use leveret_ctl::internal::switched_plugins;
 use leveret_ctl::protocol::Request;
 use parking_lot::Mutex;
 
@@ -38,8 +39,8 @@ impl PluginList {
         let names = enabled_plugins::read(environment);
         let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;
         // A key such as `leveret.plugins.mqtt = false` takes precedence.
-        for (plugin, _) in SWITCHED {
-            let is_switched_off = match Protocol::of_plugin(plugin) {
+        for (plugin, _) in switched_plugins() {
+            let is_switched_off = match Service::of_plugin(plugin) {
                 Some(protocol) => config.explicit.plugins.get(&protocol) == Some(&false),
                 None => config.explicit.event_exchange && !config.event_exchange.enabled,
             };

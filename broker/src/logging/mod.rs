@@ -1,19 +1,22 @@
-//! Log setup: console and file outputs in text, JSON or RabbitMQ's format.
+//! Log setup: the console, files, syslog and the log exchange, in text, JSON or RabbitMQ's format.
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
 mod escape;
+pub(crate) mod exchange;
+mod file;
+mod filter;
+mod syslog;
 pub(crate) mod thread;
 
-use std::fs::{File, OpenOptions};
-use std::io::{IsTerminal, Write};
-use std::os::unix::fs::MetadataExt;
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
+use leveret_config::internal::{Configuration, LOG_CATEGORIES};
 use leveret_config::{LogConfig, LogFormat, LogLevel};
-use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
@@ -23,96 +26,22 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use self::escape::{EscapedFields, EscapedJson};
+use self::exchange::ExchangeWriter;
+use self::file::LogFile;
+pub use self::filter::set_level;
+use self::filter::{DEFAULT, Selection};
+use self::syslog::Syslog;
 use self::thread::LogThread;
 
 type Boxed = Box<dyn Layer<Registry> + Send + Sync>;
 
-/// A log file that supports rotation: it is reopened when its path names another file or none.
-struct LogFile {
-    path: PathBuf,
-    file: File,
-    /// The open file's device and inode.
-    id: (u64, u64),
-}
-
-impl LogFile {
-    fn open(path: &Path) -> std::io::Result<LogFile> {
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
-        let found = file.metadata()?;
-        Ok(LogFile {
-            path: path.to_owned(),
-            id: (found.dev(), found.ino()),
-            file,
-        })
-    }
-}
-
-impl Write for LogFile {
-    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
-        let found = std::fs::metadata(&self.path).map(|found| (found.dev(), found.ino()));
-        // If the new file cannot be opened, keep writing to the old one.
-        if found.ok() != Some(self.id)
-            && let Ok(new) = LogFile::open(&self.path)
-        {
-            *self = new;
-        }
-        self.file.write(event)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        self.file.flush()
-    }
-}
-
-/// Handles for changing each output's level at run time.
-static FILTERS: Mutex<Vec<reload::Handle<Targets, Registry>>> = Mutex::new(Vec::new());
-
-/// Sets the level of all outputs until the node restarts.
-pub fn set_level(level: LogLevel) {
-    for handle in FILTERS.lock().iter() {
-        // A reload fails only while the process exits.
-        let _ = handle.reload(filter(level));
-    }
-}
-
-/// A filter that [`set_level`] changes.
-fn reloadable_filter(level: LogLevel) -> reload::Layer<Targets, Registry> {
-    let (filter, handle) = reload::Layer::new(filter(level));
-    FILTERS.lock().push(handle);
-    filter
-}
-
-/// The modules of openraft whose errors name a cause, such as a failed write. Its other modules
-/// report a request to a stopped group as an error, which every clean shutdown provokes.
-const OPENRAFT_CAUSES: [&str; 2] = [
-    "openraft::core::raft_core",
-    "openraft::replication::stream_state",
-];
-
-/// The filter for a level. openraft logs every step, so it is limited to the errors of
-/// [`OPENRAFT_CAUSES`], or to info at debug level.
-fn filter(level: LogLevel) -> Targets {
-    let level = level_filter(level);
-    let own = Targets::new().with_default(level);
+/// RabbitMQ's name of a level.
+fn level_name(level: Level) -> &'static str {
     match level {
-        LevelFilter::DEBUG => own.with_target("openraft", LevelFilter::INFO),
-        _ => own
-            .with_target("openraft", LevelFilter::OFF)
-            .with_targets(OPENRAFT_CAUSES.map(|module| (module, level.min(LevelFilter::ERROR)))),
-    }
-}
-
-fn level_filter(level: LogLevel) -> LevelFilter {
-    match level {
-        LogLevel::Debug => LevelFilter::DEBUG,
-        LogLevel::Info => LevelFilter::INFO,
-        // RabbitMQ's `notice` has no equivalent in `tracing`, and means that an operator should
-        // look.
-        LogLevel::Notice | LogLevel::Warning => LevelFilter::WARN,
-        LogLevel::Error | LogLevel::Critical | LogLevel::Alert | LogLevel::Emergency => {
-            LevelFilter::ERROR
-        }
-        LogLevel::None => LevelFilter::OFF,
+        Level::ERROR => "error",
+        Level::WARN => "warning",
+        Level::INFO => "info",
+        _ => "debug",
     }
 }
 
@@ -167,12 +96,7 @@ where
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         let time = time.trim_end_matches('Z').replacen('T', " ", 1);
-        let level = match *event.metadata().level() {
-            Level::ERROR => "error",
-            Level::WARN => "warning",
-            Level::INFO => "info",
-            _ => "debug",
-        };
+        let level = level_name(*event.metadata().level());
         write!(writer, "{time}+00:00 [{level}] ")?;
         context.format_fields(writer.by_ref(), event)?;
         writeln!(writer)
@@ -184,44 +108,151 @@ where
 /// # Errors
 /// Fails if the log file cannot be opened or a log thread cannot be started.
 pub fn start(config: &LogConfig) -> Result<(), String> {
-    let mut layers: Vec<Boxed> = Vec::new();
-    if config.console {
-        let level = reloadable_filter(config.console_level.max(config.level));
-        let colors = config.console_colors && std::io::stdout().is_terminal();
-        let stderr = config.console_stderr;
-        let writer = move || -> Box<dyn std::io::Write> {
-            if stderr {
-                Box::new(std::io::stderr())
-            } else {
-                Box::new(std::io::stdout())
-            }
-        };
-        let writer = LogThread::start(writer)?;
-        layers.push(layer(config.console_format, colors, writer, level));
-    }
-    if let Some(file) = &config.file {
+    let mut all = Configuration::default();
+    all.log = config.clone();
+    let given = &mut all.explicit;
+    (given.log_level, given.console_level, given.file_level) = (true, true, true);
+    start_all(&all)
+}
+
+/// The categories that have files other than `main`, by path. A relative name is in `log.dir`, or
+/// else beside the main file.
+fn category_files(
+    config: &Configuration,
+    main: Option<&Path>,
+) -> BTreeMap<PathBuf, Vec<&'static str>> {
+    let dir = config.log.dir.as_deref().or(main.and_then(Path::parent));
+    let mut files = BTreeMap::<_, Vec<_>>::new();
+    for category in LOG_CATEGORIES {
         let path = config
-            .dir
-            .as_ref()
-            .map_or_else(|| file.clone(), |dir| dir.join(file));
-        let open = LogFile::open(&path);
-        let open = open.map_err(|e| format!("cannot open the log file {}: {e}", path.display()))?;
-        let writer = std::sync::Mutex::new(open);
-        let level = reloadable_filter(config.file_level.max(config.level));
-        let writer = LogThread::start(writer)?;
-        layers.push(layer(config.file_format, false, writer, level));
+            .logging
+            .files
+            .get(category)
+            .map(|name| dir.unwrap_or(Path::new("")).join(name));
+        if let Some(path) = path.filter(|path| Some(path.as_path()) != main) {
+            files.entry(path).or_default().push(category);
+        }
     }
-    tracing_subscriber::registry()
-        .with(layers)
-        .try_init()
-        .map_err(|e| e.to_string())
+    files
+}
+
+/// Like [`start`], with rotation, categories, syslog and the log exchange.
+pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
+    let (log, more, explicit) = (&config.log, &config.logging, &config.explicit);
+    let given =
+        |level, is_explicit: bool| (is_explicit || level != LogLevel::Info).then_some(level);
+    let mut shared = Selection {
+        default_level: given(log.level, explicit.log_level),
+        category_levels: more.levels.clone(),
+        ..Selection::default()
+    };
+    let file_layer = |file: LogFile, lines: Selection| {
+        let writer = LogThread::start(std::sync::Mutex::new(file));
+        writer.map(|writer| layer(log.file_format, false, writer, lines.reloadable()))
+    };
+    let main = log
+        .file
+        .as_ref()
+        .map(|name| log.dir.clone().unwrap_or_default().join(name));
+    let (mut layers, mut unopened) = (Vec::<Boxed>::new(), Vec::new());
+    for (path, categories) in category_files(config, main.as_deref()) {
+        match LogFile::open(&path, more.rotation(categories[0])) {
+            Ok(file) => {
+                let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);
+                let excluded = all.filter(|other| !categories.contains(other)).collect();
+                layers.push(file_layer(
+                    file,
+                    Selection {
+                        excluded,
+                        ..shared.clone()
+                    },
+                )?);
+                shared.excluded.extend(categories);
+            }
+            Err(error) => unopened.push((path, error)),
+        }
+    }
+    let at = |output_level| Selection {
+        output_level,
+        ..shared.clone()
+    };
+    if log.console {
+        let lines = at(given(log.console_level, explicit.console_level)).reloadable();
+        let colors = log.console_colors && std::io::stdout().is_terminal();
+        let writer = match log.console_stderr {
+            true => LogThread::start(std::io::stderr)?,
+            false => LogThread::start(std::io::stdout)?,
+        };
+        layers.push(layer(log.console_format, colors, writer, lines));
+    }
+    if let Some(path) = &main {
+        let open = LogFile::open(path, more.rotation("file"));
+        let open = open.map_err(|e| format!("cannot open the log file {}: {e}", path.display()))?;
+        layers.push(file_layer(
+            open,
+            at(given(log.file_level, explicit.file_level)),
+        )?);
+    }
+    if more.exchange.is_on {
+        let lines = Selection {
+            is_published: true,
+            ..at(more.exchange.level)
+        };
+        let format = match more.exchange.format {
+            LogFormat::Text => LogFormat::RabbitMq,
+            other => other,
+        };
+        layers.push(layer(
+            format,
+            false,
+            ExchangeWriter(Level::INFO),
+            lines.reloadable(),
+        ));
+    }
+    if more.syslog.is_on {
+        let (writer, lines) = (
+            Syslog::start(&more.syslog_server)?,
+            at(more.syslog.level).reloadable(),
+        );
+        layers.push(match more.syslog.format {
+            // The header has the time and the level.
+            LogFormat::Text => fmt::layer()
+                .with_writer(writer)
+                .fmt_fields(EscapedFields)
+                .with_ansi(false)
+                .with_target(false)
+                .with_level(false)
+                .without_time()
+                .with_filter(lines)
+                .boxed(),
+            other => layer(other, false, writer, lines),
+        });
+    }
+    let subscriber = tracing_subscriber::registry().with(layers);
+    subscriber.try_init().map_err(|e| e.to_string())?;
+    for (path, error) in unopened {
+        tracing::warn!(
+            path = %path.display(),
+            %error,
+            "cannot open the log file of a category; its lines go to the other outputs. Correct \
+             the path, then restart the node"
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
     use std::sync::Arc;
 
+    use parking_lot::Mutex;
+
     use super::*;
+
+    fn filter(level: LogLevel) -> Targets {
+        Selection::default().targets(Some(level))
+    }
 
     #[derive(Clone, Default)]
     struct Captured(Arc<Mutex<Vec<u8>>>);
@@ -289,7 +320,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
         let read = |path: &Path| std::fs::read_to_string(path).unwrap();
-        let mut log = LogFile::open(&path).unwrap();
+        let mut log = LogFile::open(&path, Default::default()).unwrap();
         log.write_all(b"one\n").unwrap();
         log.write_all(b"two\n").unwrap();
         std::fs::rename(&path, &old).unwrap();

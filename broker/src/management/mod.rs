@@ -93,7 +93,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path),
+            service: leveret_management::internal::with_cors(
+                Http::api(&api, &config.management.path),
+                &config.cors,
+            ),
         },
         Endpoint {
             family: "prometheus",

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{PartitionHandling, Protocol};
+use leveret_config::PartitionHandling;
+use leveret_config::internal::Service;
 use leveret_net::internal::bind_listeners;
 use leveret_net::{Listeners, Serving};
 use leveret_node::internal::Configured;
@@ -138,7 +139,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     // After a network failure, an address or DNS may come back later than the
                     // peers.
                     Err(error) => {
-                        admission::record(node, Protocol::Amqp, Err(&error));
+                        admission::record(node, Service::Amqp, Err(&error));
                         let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
                             tracing::error!(
@@ -158,8 +159,8 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
 
 /// Accepts clients of all protocols. AMQP comes last, because scripts wait for its port.
 pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
-    admission::record(node, Protocol::Amqp, Ok(&listeners));
+    admission::record(node, Service::Amqp, Ok(&listeners));
     optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
-    leveret_transport::accept(listeners, node, Protocol::Amqp)
+    leveret_transport::internal::accept_service(listeners, node, Service::Amqp)
 }

@@ -91,6 +91,7 @@ pub(super) async fn serve(
     let sampler = leveret_host::spawn(Arc::clone(node.base().scheduler()).sample_delays());
     let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
     let keeper = leveret_host::spawn(Arc::clone(node.sessions()).keep_stored());
+    crate::logging::exchange::attach(&node);
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     let vhost_bytes = leveret_host::spawn(vhost_bytes);
     // Accept clients last, so that they find all services running. A node that was reset waits for

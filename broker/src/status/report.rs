@@ -324,8 +324,9 @@ pub fn own(node: &Node) -> NodeReport {
     let mut listeners = listeners(node);
     // A node that is drained, stopped, suspended or in a minority has no client listeners.
     let takes_clients = node.serving_state().is_listening();
-    listeners
-        .retain(|l| takes_clients || leveret_config::Protocol::of_listener(&l.protocol).is_none());
+    listeners.retain(|l| {
+        takes_clients || leveret_config::internal::Service::of_listener(&l.protocol).is_none()
+    });
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();
     let (failovers, pauses_ms) = view.leader_changes();

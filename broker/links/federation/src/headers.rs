@@ -1,5 +1,6 @@
 //! Records a hop in the headers of a message, in RabbitMQ's format.
 
+use leveret_amqp10_codec::internal::with_checked_original;
 use leveret_client::amqp::Delivery;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
@@ -42,7 +43,7 @@ pub(crate) fn forwarded_properties(
         edit(&mut headers);
         properties = properties.headers(&headers);
     }
-    properties.to_bytes()
+    with_checked_original(properties.to_bytes(), &delivery.content.body)
 }
 
 /// Records the hop of an exchange link. `hop` has the fields that all its messages share.

@@ -120,6 +120,16 @@ impl Link {
         }
     }
 
+    /// Opens the connection that publishes here. It keeps the messages' AMQP 1.0 parts if every node
+    /// can store them.
+    pub async fn connect_downstream(&self, node: &Node) -> Result<Client, Closed> {
+        let mut local = self.connector().local().await?;
+        if leveret_node::internal::stores_all_originals(node.base()) {
+            local.carry_originals();
+        }
+        Ok(local)
+    }
+
     /// The settings for a transfer from `queue` on the upstream.
     pub fn transfer_plan<'a>(&self, queue: &'a str, arguments: &'a FieldTable) -> Plan<'a> {
         Plan {

@@ -39,7 +39,7 @@ pub(crate) async fn run(
     let (upstream, name) = (&link.spec.upstream, &link.spec.key.upstream_name);
     let declared = ensure_queue(&mut source, name, queue).await;
     declared.map_err(Failure::Source)?;
-    let local = link.connector().local().await;
+    let local = link.connect_downstream(node).await;
     let mut local = local.map_err(Failure::Destination)?;
     let mut arguments = FieldTable::new();
     arguments.insert("x-priority", -1_i64);

@@ -12,6 +12,8 @@
 pub mod descriptor;
 pub mod encode;
 mod frame;
+#[doc(hidden)]
+pub mod internal;
 pub mod message;
 pub mod name;
 mod value;

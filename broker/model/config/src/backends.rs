@@ -1,9 +1,9 @@
 //! The chains of authentication backends.
 
 use crate::auth::{AuthSettings, ChainStep};
-use crate::config::IgnoredSetting;
 use crate::configuration::Configuration;
 use crate::files::{Setting, Settings};
+use crate::ignored::{Consequence, Ignored};
 use crate::keys::find;
 use crate::named::Named;
 use crate::reader::Key;
@@ -125,10 +125,11 @@ pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) 
         return true;
     }
     let is_unused = |set: &mut Setting| is_backend_key(&set.key) && find(&set.key).is_some();
-    let unused = all.extract_if(.., is_unused).map(|setting| IgnoredSetting {
+    let unused = all.extract_if(.., is_unused).map(|setting| Ignored {
         key: setting.key.to_string(),
         origin: setting.origin,
         why: UNUSED,
+        consequence: Consequence::NoEffect,
     });
     settings.ignored.extend(unused);
     false

@@ -6,11 +6,14 @@ use std::collections::BTreeMap;
 
 use crate::auth::AuthSettings;
 use crate::config::*;
+use crate::ignored::Ignored;
+use crate::logging::LogSettings;
 use crate::macros::settings;
 use crate::named::Named;
+use crate::service::Service;
 use crate::{
     Behaviour, DeadLetterSettings, EventExchangeSettings, InterNodeTls, PlacementSettings,
-    Protocol, Protocols, Restrictions, ScrubSettings, TlsFileOptions, TlsLimits,
+    Protocols, Restrictions, ScrubSettings, TlsFileOptions, TlsLimits,
 };
 
 settings! {
@@ -32,6 +35,8 @@ settings! {
         pub definitions: DefinitionsConfig,
         /// Where the log goes and how much of it.
         pub log: LogConfig,
+        /// The log's rotation, categories and further outputs.
+        pub logging: LogSettings,
         /// Names and data of this node.
         pub node: NodeConfig,
         /// The journal.
@@ -40,6 +45,8 @@ settings! {
         pub cluster: ClusterConfig,
         /// The HTTP API.
         pub management: HttpConfig = HttpConfig::loopback(15672, ""),
+        /// The cross-origin requests that the HTTP API allows.
+        pub cors: CorsSettings,
         /// The metrics endpoint.
         pub prometheus: HttpConfig = HttpConfig::loopback(15692, "/metrics"),
         /// The authentication backends.
@@ -58,6 +65,8 @@ settings! {
         pub scrub: ScrubSettings,
         /// The placement of replicas.
         pub placement: PlacementSettings,
+        /// The replica count of a new quorum queue that asks for none.
+        pub quorum_replicas: Option<u8>,
         /// The versions, cipher suites and checks of TLS between nodes.
         pub inter_node_tls: InterNodeTls,
         /// The key password and the revocation lists of TLS between nodes.
@@ -81,7 +90,7 @@ settings! {
         /// The settings that the operator has chosen, where that differs from leaving the default.
         pub explicit: Explicit,
         /// Settings that were accepted and have no effect, for the server to log. In file order.
-        pub ignored: Vec<IgnoredSetting>,
+        pub ignored: Vec<Ignored>,
         /// The file that was named, if one was, with its whole path.
         pub files: Vec<String>,
         /// The configured keys and values as written, in the order of the key table. They serve
@@ -91,6 +100,14 @@ settings! {
         pub(crate) origins: Vec<String>,
         /// One line for each setting or file that does not do what its author may expect.
         pub warnings: Vec<String>,
+    }
+
+    /// The keys below `management.cors`.
+    struct CorsSettings {
+        /// The allowed origins. `*` stands for all.
+        pub origins: Vec<String>,
+        /// How long a browser may cache a preflight.
+        pub max_age_s: u64 = 1800,
     }
 
     /// Which settings are given, for those that act differently when they are absent.
@@ -103,6 +120,12 @@ settings! {
         pub leader_locator: bool,
         /// The frame size before tuning.
         pub initial_frame_max: bool,
+        /// The level of the log's default category.
+        pub log_level: bool,
+        /// The level of the console.
+        pub console_level: bool,
+        /// The level of the log file.
+        pub file_level: bool,
         /// The list of SASL mechanisms.
         pub mechanisms: bool,
         /// The switch of the event exchange.
@@ -110,7 +133,7 @@ settings! {
         /// Whether plugins listen on all interfaces.
         pub all_interfaces: bool,
         /// The given switches of the protocols' plugins.
-        pub plugins: BTreeMap<Protocol, bool>,
+        pub plugins: BTreeMap<Service, bool>,
         /// The address of the HTTP API.
         pub management: ExplicitAddress,
         /// The address of the metrics endpoint.

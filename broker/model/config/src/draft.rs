@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use crate::configuration::Configuration;
+use crate::ignored::Fallback;
 use crate::inter_node_tls::VERSIONS;
 use crate::{DefaultLimits, DefaultPolicy, DefaultUser, TlsFileOptions, TlsVersion};
 
@@ -38,6 +39,7 @@ impl Draft {
         if config.event_exchange.vhost.is_empty() {
             config.event_exchange.vhost = config.access.default_vhost.clone();
         }
+        config.logging.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
         let offers_anonymous = self.lists_anonymous_mechanism || !config.explicit.mechanisms;
         config
             .protocols

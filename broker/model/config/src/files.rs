@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use crate::config::IgnoredSetting;
 use crate::error::{Problem, escape};
+use crate::ignored::Ignored;
 use crate::reader::{Item, Key, read};
 
 /// Bytes of a configuration file, or of a file that holds a value.
@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     /// Problems that count only if their protocol is to listen, as (key, origin, message).
     pub(crate) protocol_problems: Vec<(Key, String, String)>,
     /// Erlang parameters and flags without effect.
-    pub(crate) ignored: Vec<IgnoredSetting>,
+    pub(crate) ignored: Vec<Ignored>,
     /// Lines for the log at level WARN.
     pub(crate) warnings: Vec<String>,
     text_only: bool,

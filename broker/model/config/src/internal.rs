@@ -6,5 +6,16 @@ pub use crate::auth::{
     LdapSettings, OAuthSettings, ProviderSettings, ResourceServerSettings, ScopeAlias, SsoClient,
     SsoSettings,
 };
-pub use crate::configuration::{Configuration, Explicit, ExplicitAddress, ListenerSettings};
+pub use crate::caps::{
+    BACKEND_TIMEOUT_MS_MAX, CLUSTER_MESSAGE_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX,
+    MONITOR_INTERVAL_MS_MAX, STANDALONE_MESSAGE_BYTES_MAX,
+};
+pub use crate::configuration::{
+    Configuration, CorsSettings, Explicit, ExplicitAddress, ListenerSettings,
+};
+pub use crate::ignored::{Consequence, Fallback, Ignored};
+pub use crate::logging::{
+    Days, LOG_CATEGORIES, LogOutput, LogSettings, Rotation, Schedule, SyslogServer, SyslogTransport,
+};
 pub use crate::named::Named;
+pub use crate::service::Service;

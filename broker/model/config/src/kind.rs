@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use crate::config::{ListenAddr, ListenHost, LogLevel, Network};
 use crate::draft::Draft;
+use crate::logging::Schedule;
 
 /// The form of a value, with what it does to the configuration.
 ///
@@ -42,6 +43,8 @@ pub(crate) enum Kind {
     Absent(&'static [&'static str]),
     /// Milliseconds, written as Cuttlefish's durations are: `1h30m`.
     Duration(fn(&mut Draft, u64)),
+    /// The times at which a log file is rotated. Empty means never.
+    Schedule(fn(&mut Draft, Option<Schedule>)),
     /// The value of an HTTP header.
     Header(fn(&mut Draft, String)),
     /// `address:port` or `none`.
@@ -97,6 +100,8 @@ impl Kind {
             Self::Absent(words) if words.contains(&text) => {}
             Self::OneOf(words, set) if words.contains(&text) => set(config, text),
             Self::Absent(_) | Self::OneOf(..) => return Err(WrongForm),
+            Self::Schedule(set) if matches!(text, "" | "\"\"") => set(config, None),
+            Self::Schedule(set) => set(config, Some(Schedule::parse(text).ok_or(WrongForm)?)),
             Self::Duration(set) => set(config, duration_ms(text)?),
             Self::Header(_) if text.contains(char::is_control) => return Err(WrongForm),
             Self::Header(set) => set(config, text.to_owned()),
@@ -167,6 +172,7 @@ impl Kind {
                 let words: Vec<_> = words.iter().map(|word| format!("`{word}`")).collect();
                 one_of(&words)
             }
+            Self::Schedule(_) => "a time such as `$D0`, `$W0D23` or `$M1D0`".to_owned(),
             Self::Duration(_) => "a duration such as `90s`, `1h30m` or `7d`".to_owned(),
             Self::Header(_) => "text without control characters".to_owned(),
             Self::AddressOrNone(_) => "`address:port` or `none`".to_owned(),

@@ -15,6 +15,7 @@
 mod auth;
 mod backends;
 mod behaviour;
+mod caps;
 mod checks;
 mod compat;
 mod config;
@@ -28,12 +29,14 @@ mod events;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod ignored;
 mod inter_node_tls;
 #[doc(hidden)]
 pub mod internal;
 pub mod keys;
 mod kind;
 mod load;
+mod logging;
 mod macros;
 mod named;
 mod page;
@@ -43,6 +46,7 @@ pub mod reader;
 mod report;
 mod restrictions;
 mod scrub;
+mod service;
 mod sources;
 mod tls_files;
 mod tls_limits;

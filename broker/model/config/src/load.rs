@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use crate::config::IgnoredSetting;
 use crate::configuration::Configuration;
 use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
+use crate::ignored::{Consequence, Ignored};
 use crate::keys::{Effect, KeySpec, find, is_tolerated, may_restrict, similar};
 use crate::kind::Kind;
 use crate::sources::Variables;
@@ -65,15 +65,20 @@ pub(crate) fn apply(
     let is_external = backends::set_aside_unused(&mut all, &mut settings);
     for mut setting in values::resolve(&all, variables, &mut settings) {
         let origin = &setting.origin;
-        let mut ignore = |why| {
+        let mut ignore = |why, consequence| {
             let (key, origin) = (setting.key.to_string(), origin.clone());
-            draft.ignored.push(IgnoredSetting { key, origin, why });
+            draft.ignored.push(Ignored {
+                key,
+                origin,
+                why,
+                consequence,
+            });
         };
         match find(&setting.key) {
             Some((place, spec)) => {
                 let stray = checks::stray_characters(&setting);
                 match spec.effect {
-                    Effect::NoEffect => ignore(spec.meaning),
+                    Effect::NoEffect => ignore(spec.meaning, spec.consequence()),
                     Effect::Used => settings
                         .warnings
                         .extend(stray.map(|warning| format!("{origin}: {warning}"))),
@@ -95,7 +100,10 @@ pub(crate) fn apply(
                 settings.refuse(&setting.key, origin, message);
             }
             None if is_tolerated(&setting.key) => {
-                ignore("Neither RabbitMQ nor Leveret has this key.");
+                ignore(
+                    "Neither RabbitMQ nor Leveret has this key.",
+                    Consequence::NotUnderstood,
+                );
                 unknown_count += 1;
                 if unknown_count <= UNKNOWN_WARNINGS_MAX {
                     let warning = format!("{origin}: ignoring the {}", unknown(&setting));

@@ -6,38 +6,14 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::config::{IgnoredSetting, ListenAddr, ListenHost, TcpOptions, TlsConfig};
+use crate::config::{ListenAddr, ListenHost, TcpOptions, TlsConfig};
 use crate::configuration::{Configuration, ListenerSettings};
 use crate::files::Settings;
+use crate::ignored::{Consequence, Fallback, Ignored};
 use crate::macros::settings;
 use crate::reader::Key;
+use crate::service::Service;
 use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
-
-/// The effect of a bad setting with which the node still starts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Consequence {
-    PortsClosed,
-    NoAnonymous,
-    DefaultApplies,
-}
-
-impl Consequence {
-    fn text(self) -> &'static str {
-        match self {
-            Self::PortsClosed => {
-                "The ports of this protocol stay closed until the setting is corrected."
-            }
-            Self::NoAnonymous => "Anonymous logins are refused until the setting is corrected.",
-            Self::DefaultApplies => "The default applies until the setting is corrected.",
-        }
-    }
-
-    /// Parses the consequence, which the released [`IgnoredSetting`] holds only as text.
-    fn of(setting: &IgnoredSetting) -> Option<Consequence> {
-        let all = [Self::PortsClosed, Self::NoAnonymous, Self::DefaultApplies];
-        all.into_iter().find(|known| known.text() == setting.why)
-    }
-}
 
 /// What a client listener speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,30 +35,9 @@ impl Protocol {
     /// The protocols that listen only if a plugin or a key asks for it.
     pub const OPTIONAL: [Self; 4] = [Self::Mqtt, Self::Stomp, Self::WebMqtt, Self::WebStomp];
 
-    /// The plugin, the names of a listener without and with TLS, and the default port.
-    const fn facts(self) -> (&'static str, &'static str, &'static str, u16) {
-        match self {
-            Self::Amqp => ("rabbitmq_amqp1_0", "amqp", "amqp/ssl", 5672),
-            Self::Mqtt => ("rabbitmq_mqtt", "mqtt", "mqtt/ssl", 1883),
-            Self::Stomp => ("rabbitmq_stomp", "stomp", "stomp/ssl", 61613),
-            Self::WebMqtt => (
-                "rabbitmq_web_mqtt",
-                "http/web-mqtt",
-                "https/web-mqtt",
-                15675,
-            ),
-            Self::WebStomp => (
-                "rabbitmq_web_stomp",
-                "http/web-stomp",
-                "https/web-stomp",
-                15674,
-            ),
-        }
-    }
-
     /// The name of RabbitMQ's plugin.
     pub fn plugin(self) -> &'static str {
-        self.facts().0
+        Service::from(self).plugin()
     }
 
     /// The optional protocol of a plugin.
@@ -94,12 +49,12 @@ impl Protocol {
 
     /// The first word of the protocol's keys.
     pub fn key(self) -> &'static str {
-        self.plugin().trim_start_matches("rabbitmq_")
+        Service::from(self).key()
     }
 
     /// RabbitMQ's name for a listener.
     pub fn listener(self, tls: bool) -> &'static str {
-        if tls { self.facts().2 } else { self.facts().1 }
+        Service::from(self).listener(tls)
     }
 
     /// The protocol of the listener with this name, if it serves clients of queues.
@@ -110,21 +65,12 @@ impl Protocol {
 
     /// The protocol without WebSockets.
     pub fn carried(self) -> Self {
-        match self {
-            Self::WebMqtt => Self::Mqtt,
-            Self::WebStomp => Self::Stomp,
-            other => other,
-        }
+        Service::from(self).carried().protocol()
     }
 
     /// Whether the protocol runs over WebSockets.
     pub fn is_web(self) -> bool {
         self.carried() != self
-    }
-
-    /// Whether the keys that start with the word `family` apply to this protocol.
-    fn has_keys_in(self, family: &str) -> bool {
-        [self.key(), self.carried().key()].contains(&family)
     }
 }
 
@@ -142,7 +88,7 @@ settings! {
         pub all_interfaces: bool,
         pub(crate) anonymous_user: String = "guest".into(),
         pub(crate) anonymous_password: String = "guest".into(),
-        services: [ServiceSettings; 5],
+        pub(crate) services: [ServiceSettings; 6],
     }
 
     /// The settings of AMQP 1.0.
@@ -278,10 +224,10 @@ impl Endpoint {
 impl Protocols {
     /// The listeners and logins of `protocol`.
     pub fn service(&self, protocol: Protocol) -> &ServiceSettings {
-        &self.services[protocol as usize]
+        Service::from(protocol).settings(self)
     }
 
-    pub(crate) fn service_mut(&mut self, protocol: Protocol) -> &mut ServiceSettings {
+    pub(crate) fn service_mut(&mut self, protocol: Service) -> &mut ServiceSettings {
         &mut self.services[protocol as usize]
     }
 
@@ -301,33 +247,33 @@ impl Protocols {
 
     /// Enables the plugin of `protocol` and, as RabbitMQ does, that of the protocol it carries.
     pub fn enable(&mut self, protocol: Protocol) {
-        self.service_mut(protocol).is_enabled = true;
-        self.service_mut(protocol.carried()).is_enabled = true;
+        Service::from(protocol).enable(self);
     }
 
     /// The addresses, without and with TLS, that the plugin and the keys of `protocol` ask for.
-    fn addresses(&self, protocol: Protocol) -> [Vec<ListenAddr>; 2] {
-        let service = self.service(protocol);
+    fn addresses(&self, protocol: Service) -> [Vec<ListenAddr>; 2] {
+        let service = protocol.settings(self);
         let [plain, secure] = &service.endpoints;
         let has_default = service.is_enabled || plain.ip.is_some();
         let all_interfaces = self.all_interfaces && service.is_enabled;
         [
-            plain.addresses(all_interfaces, has_default.then_some(protocol.facts().3)),
+            plain.addresses(
+                all_interfaces,
+                has_default.then_some(protocol.default_port()),
+            ),
             secure.addresses(all_interfaces, None),
         ]
     }
 
-    fn is_requested(&self, protocol: Protocol) -> bool {
+    fn is_requested(&self, protocol: Service) -> bool {
         self.addresses(protocol).iter().any(|list| !list.is_empty())
     }
 
     /// Refuses anonymous logins over AMQP unless they are offered, and over every protocol if one
     /// of their settings is bad.
-    pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[IgnoredSetting]) {
-        self.service_mut(Protocol::Amqp).allows_anonymous = is_offered;
-        let is_refused = ignored
-            .iter()
-            .any(|setting| Consequence::of(setting) == Some(Consequence::NoAnonymous));
+    pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[Ignored]) {
+        self.service_mut(Service::Amqp).allows_anonymous = is_offered;
+        let is_refused = Fallback::NoAnonymous.causes(ignored).next().is_some();
         for service in &mut self.services {
             service.allows_anonymous &= !is_refused;
         }
@@ -342,13 +288,12 @@ impl Protocols {
 
     pub(crate) fn obstacle_among<'a>(
         &self,
-        protocol: Protocol,
-        ignored: &'a [IgnoredSetting],
-    ) -> Option<&'a IgnoredSetting> {
-        let found = ignored.iter().find(|setting| {
+        protocol: Service,
+        ignored: &'a [Ignored],
+    ) -> Option<&'a Ignored> {
+        let found = Fallback::PortsClosed.causes(ignored).find(|setting| {
             let family = setting.key.split('.').next().unwrap_or_default();
-            Consequence::of(setting) == Some(Consequence::PortsClosed)
-                && protocol.has_keys_in(family)
+            protocol.has_keys_in(family)
         });
         found.filter(|_| self.is_requested(protocol))
     }
@@ -356,32 +301,32 @@ impl Protocols {
 
 impl Configuration {
     /// Whether the interface of the protocol's listener without TLS is given.
-    pub fn names_interface(&self, protocol: Protocol) -> bool {
-        let [plain, _] = &self.protocols.service(protocol).endpoints;
+    pub fn names_interface(&self, protocol: Service) -> bool {
+        let [plain, _] = &protocol.settings(&self.protocols).endpoints;
         plain.listed.is_some() || plain.ip.is_some()
     }
 
     /// The bad setting that keeps the listeners of `protocol` closed, if `protocols` requests them.
-    pub fn obstacle(&self, protocol: Protocol, protocols: &Protocols) -> Option<&IgnoredSetting> {
+    pub fn obstacle(&self, protocol: Service, protocols: &Protocols) -> Option<&Ignored> {
         protocols.obstacle_among(protocol, &self.ignored)
     }
 
     /// The configured listeners of an optional protocol, if it has any.
-    pub fn listener(&self, protocol: Protocol) -> Option<ListenerSettings> {
+    pub fn listener(&self, protocol: Service) -> Option<ListenerSettings> {
         self.listener_with(protocol, &self.protocols)
     }
 
     /// Like [`Self::listener`], with the plugins that `protocols` enables.
     pub fn listener_with(
         &self,
-        protocol: Protocol,
+        protocol: Service,
         protocols: &Protocols,
     ) -> Option<ListenerSettings> {
         if !protocols.is_requested(protocol) || self.obstacle(protocol, protocols).is_some() {
             return None;
         }
         let (service, [plain, secure]) =
-            (protocols.service(protocol), protocols.addresses(protocol));
+            (protocol.settings(protocols), protocols.addresses(protocol));
         let own = &service.tls;
         let has_certificate = own.cert_file.is_some() || own.key_file.is_some();
         let mut limits = service.tls_limits.clone();
@@ -407,20 +352,25 @@ impl Configuration {
 }
 
 impl Settings {
-    /// Reports a setting that cannot be followed. It stops the start unless it is a protocol's; see
+    /// Reports a setting that cannot be followed. It stops the start unless it has a fallback; see
     /// [`Self::check_requested_protocols`].
     pub(crate) fn refuse(&mut self, key: &Key, origin: &str, message: String) {
-        let Some(consequence) = consequence(key) else {
+        let Some(fallback) = Fallback::of(key) else {
             return self.problem(origin, message);
         };
-        let why = consequence.text();
+        let why = fallback.text();
         self.warnings.push(format!("{origin}: {message}. {why}"));
-        if consequence == Consequence::PortsClosed {
+        if fallback == Fallback::PortsClosed {
             let problem = (key.clone(), origin.to_owned(), message);
             self.protocol_problems.push(problem);
         }
         let (key, origin) = (key.to_string(), origin.to_owned());
-        self.ignored.push(IgnoredSetting { key, origin, why });
+        self.ignored.push(Ignored {
+            key,
+            origin,
+            why,
+            consequence: Consequence::Invalid(fallback),
+        });
     }
 
     /// Stops the start for each bad setting that keeps a requested listener closed, or that is
@@ -429,11 +379,11 @@ impl Settings {
         for (key, origin, message) in std::mem::take(&mut self.protocol_problems) {
             let words = key.words();
             let names_address = |word: &String| word.contains("listener") || word == "port";
-            let is_kept_closed = |protocol: Protocol| {
+            let is_kept_closed = |protocol: Service| {
                 protocols.is_requested(protocol)
                     && words.first().is_some_and(|word| protocol.has_keys_in(word))
             };
-            if words.iter().any(names_address) || Protocol::OPTIONAL.into_iter().any(is_kept_closed)
+            if words.iter().any(names_address) || Service::OPTIONAL.into_iter().any(is_kept_closed)
             {
                 self.problem(&origin, message);
             }
@@ -443,21 +393,7 @@ impl Settings {
 
 /// Whether `key` belongs to a protocol with ports of its own.
 pub(crate) fn is_optional(key: &Key) -> bool {
-    consequence(key) == Some(Consequence::PortsClosed)
-}
-
-/// What follows from a bad value of `key`, if the node still starts.
-fn consequence(key: &Key) -> Option<Consequence> {
-    match key.words().first()?.as_str() {
-        "mqtt" | "stomp" | "web_mqtt" | "web_stomp" => Some(Consequence::PortsClosed),
-        "anonymous_login_pass" | "amqp1_0" => Some(Consequence::NoAnonymous),
-        "deprecated_features"
-        | "link_max_per_session"
-        | "max_incoming_window"
-        | "max_link_credit"
-        | "session_max_per_connection" => Some(Consequence::DefaultApplies),
-        _ => None,
-    }
+    Fallback::of(key) == Some(Fallback::PortsClosed)
 }
 
 #[cfg(test)]

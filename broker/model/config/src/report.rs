@@ -85,7 +85,7 @@ fn listeners(config: &Configuration) -> Vec<String> {
         ("http/prometheus", Vec::from_iter(metrics.tcp_listener())),
         ("https/prometheus", Vec::from_iter(metrics.tls_listener())),
     ];
-    for protocol in crate::Protocol::OPTIONAL {
+    for protocol in crate::service::Service::OPTIONAL {
         if let Some(ListenerSettings { net, .. }) = config.listener(protocol) {
             all.push((protocol.listener(false), net.tcp_listeners));
             all.push((protocol.listener(true), net.tls_listeners));

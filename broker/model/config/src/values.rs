@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use crate::files::{Setting, Settings};
+use crate::ignored::{Consequence, Ignored};
 use crate::keys::{Effect, find};
 use crate::reader::Key;
 use crate::sources::Variables;
@@ -46,9 +47,12 @@ pub(crate) fn resolve(
                     .warnings
                     .push(format!("{origin}: `{key}`: {reason}"));
                 let why = "The password cannot be read, so the key must not be encrypted.";
-                settings
-                    .ignored
-                    .push(crate::IgnoredSetting { key, origin, why });
+                settings.ignored.push(Ignored {
+                    key,
+                    origin,
+                    why,
+                    consequence: Consequence::NotUnderstood,
+                });
             }
             Err(reason) => settings.refuse(
                 &setting.key,
@@ -60,7 +64,7 @@ pub(crate) fn resolve(
     resolved
 }
 
-fn is_key_password(key: &Key) -> bool {
+pub(crate) fn is_key_password(key: &Key) -> bool {
     matches!(key.words(), [.., tls, last] if tls.starts_with("ssl") && last == "password")
 }
 

@@ -8,6 +8,7 @@ use crate::args::Invocation;
 use crate::environment::Environment;
 use crate::offline::BUILT_IN_PLUGINS;
 use crate::protocol::{Failure, Request, exit};
+use crate::switched::{FURTHER, WEB_AMQP};
 use crate::transport::has_explicit_target;
 
 /// The built-in plugins that are off until they are enabled, each with the key that enables it.
@@ -72,7 +73,11 @@ pub fn path(environment: &Environment) -> PathBuf {
 /// The file cannot be read.
 pub fn read(environment: &Environment) -> io::Result<Vec<String>> {
     match environment.variable(VARIABLE) {
-        Some("ALL") => Ok(BUILT_IN_PLUGINS.iter().map(|it| (*it).to_owned()).collect()),
+        Some("ALL") => Ok(BUILT_IN_PLUGINS
+            .iter()
+            .filter(|name| **name != WEB_AMQP)
+            .map(|it| (*it).to_owned())
+            .collect()),
         Some(list) => Ok(names_in(list)),
         None => read_file(&path(environment)),
     }
@@ -125,6 +130,7 @@ pub(crate) fn change_offline(
     };
     let named = SWITCHED
         .into_iter()
+        .chain(FURTHER)
         .filter(|it| request.args.iter().any(|name| name == it.0));
     let (plugins, keys): (Vec<_>, Vec<_>) = named.unzip();
     let (list, keys) = (plugins.join(", "), keys.join(" = true, "));

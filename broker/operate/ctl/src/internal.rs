@@ -5,3 +5,10 @@
 pub mod liveness {
     pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};
 }
+
+/// The built-in plugins that are off until they are enabled, each with the key that enables it.
+pub fn switched_plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
+    crate::enabled_plugins::SWITCHED
+        .into_iter()
+        .chain(crate::switched::FURTHER)
+}

@@ -49,6 +49,7 @@ pub mod remote;
 mod reply;
 mod report;
 pub mod suggest;
+mod switched;
 pub mod table_cell;
 pub mod thresholds;
 mod timeouts;

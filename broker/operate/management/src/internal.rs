@@ -11,3 +11,12 @@ pub use crate::operations::replicas::{check_membership, grows_only_even};
 pub use crate::operations::users::UserHandle;
 pub use crate::operations::vhosts::{VhostChange, VhostHandle};
 pub use crate::operations::{Backend, OperationError, Operations, named_limits};
+
+/// Lets the pages of other origins use an API.
+pub fn with_cors(
+    mut http: crate::Http,
+    cors: &leveret_config::internal::CorsSettings,
+) -> crate::Http {
+    http.cors = cors.clone().into();
+    http
+}

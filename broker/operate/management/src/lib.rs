@@ -25,6 +25,7 @@ mod broker;
 mod call;
 pub mod checks;
 mod compat;
+mod cors;
 mod external;
 mod handlers;
 #[doc(hidden)]

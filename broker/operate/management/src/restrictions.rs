@@ -3,14 +3,12 @@
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use leveret_config::ApiRestrictions;
+use leveret_config::internal::HTTP_BODY_BYTES_MAX;
 use leveret_topology::ImportOptions;
 use leveret_topology::internal::{Command, plan_import};
 
 use crate::reply::{Failure, Result};
 use crate::server::BODY_BYTES_MAX;
-
-/// Upper bound of `management.http.max_body_size`. A body is held in memory whole.
-const CONFIGURED_BODY_BYTES_MAX: u64 = 1 << 30;
 
 const POLICIES_LOCKED: &str = "Broker settings disallow editing of operator policies.";
 const REPLICAS_LOCKED: &str = "Broker settings disallow quorum queue replica operations.";
@@ -86,7 +84,7 @@ pub(crate) fn check_import(
 pub(crate) fn body_bytes_max(rules: &ApiRestrictions) -> usize {
     let configured = rules.body_bytes_max;
     configured.map_or(BODY_BYTES_MAX, |bytes| {
-        bytes.min(CONFIGURED_BODY_BYTES_MAX) as usize
+        bytes.min(HTTP_BODY_BYTES_MAX) as usize
     })
 }
 

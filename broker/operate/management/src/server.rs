@@ -17,6 +17,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
 use leveret_config::ApiRestrictions;
+use leveret_config::internal::CorsSettings;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -25,6 +26,7 @@ use tower_service::Service;
 #[doc(hidden)]
 pub use crate::api::Api;
 use crate::call::Call;
+use crate::cors::{AllowedOrigin, Grant};
 use crate::handlers::health;
 use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
@@ -50,6 +52,7 @@ pub struct Http {
     router: Router,
     /// Decides the headers of every response.
     rules: Arc<ApiRestrictions>,
+    pub(crate) cors: Arc<CorsSettings>,
 }
 
 impl Http {
@@ -104,6 +107,7 @@ impl Http {
         };
         Http {
             router: router.fallback(missing),
+            cors: Arc::default(),
             rules,
         }
     }
@@ -125,6 +129,7 @@ impl Http {
         let missing = || async { Failure::missing().into_response() };
         Http {
             router: router.fallback(missing),
+            cors: Arc::default(),
             rules: Arc::default(),
         }
     }
@@ -132,7 +137,7 @@ impl Http {
     /// Serves a connection until it is over.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
         let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
-        let seat = Arc::<Seat>::default();
+        let (seat, cors) = (Arc::<Seat>::default(), Arc::clone(&self.cors));
         let service = hyper::service::service_fn(move |request: hyper::Request<_>| {
             let mut request = request.map(Body::new);
             if let Some(uri) = without_last_slash(request.uri()) {
@@ -140,10 +145,15 @@ impl Http {
             }
             request.extensions_mut().insert(Peer(peer));
             request.extensions_mut().insert(Arc::clone(&seat));
+            let is_for_api = request.uri().path().contains("/api/");
+            let grant = is_for_api.then(|| Grant::of(&cors, &mut request));
             // A router is always ready.
             let (response, rules) = (router.clone().call(request), Arc::clone(&rules));
             async move {
                 let mut response = response.await?;
+                if let Some(grant) = grant {
+                    grant.add_to(response.headers_mut());
+                }
                 restrictions::set_headers(&rules, &mut response);
                 Ok::<_, Infallible>(response)
             }
@@ -245,7 +255,7 @@ async fn body_of(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
 }
 
 /// A header that the management UI adds to each request. Another site would need a CORS preflight
-/// to add it, and none is granted.
+/// to add it, which only the configured origins get.
 const OF_PAGE: &str = "x-leveret-page";
 
 /// Whether a browser sent this request for another site, possibly with cached credentials. Browsers
@@ -336,7 +346,10 @@ async fn answer(
         );
         failure.into_response()
     };
-    if method != "GET" && is_foreign(&headers) {
+    if method != "GET"
+        && is_foreign(&headers)
+        && request.extensions().get::<AllowedOrigin>().is_none()
+    {
         let reason = "requests of other sites change nothing here";
         return reject("", Failure::new(403, "forbidden", reason));
     }

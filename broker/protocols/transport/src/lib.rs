@@ -7,6 +7,8 @@
 #![forbid(unsafe_code)]
 
 mod in_process;
+#[doc(hidden)]
+pub mod internal;
 mod probe;
 mod protocols;
 mod task;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::Protocol;
+use leveret_config::internal::Service;
 use leveret_host::net::TcpStream;
 use leveret_net::{Accepted, Listeners, Serving};
 use leveret_node::Node;
-use leveret_node::session::{Peer, ProtocolConnection, Sessions};
+use leveret_node::session::{Peer, ProtocolConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::probe::{OverTcp, Probe};
@@ -22,29 +23,56 @@ impl<S: AsyncRead + AsyncWrite + OverTcp + Send + Unpin> ByteStream for S {}
 /// The size of AMQP's protocol header.
 const HEADER_BYTES: usize = 8;
 
-/// The state machine of a protocol other than AMQP 0-9-1.
+fn is_amqp_10(header: &[u8]) -> bool {
+    matches!(header, [b'A', b'M', b'Q', b'P', _, 1, 0, 0])
+}
+
+/// The state machine for a client of `service`. `header` is that of AMQP.
 fn connect(
-    sessions: &Arc<Sessions>,
+    node: &Arc<Node>,
     peer: Peer,
-    protocol: Protocol,
+    service: Service,
+    header: &[u8],
     http_login: Option<(String, Vec<u8>)>,
 ) -> Box<dyn ProtocolConnection> {
-    match protocol.carried() {
-        Protocol::Mqtt => Box::new(leveret_mqtt::Connection::new(sessions, peer, protocol)),
-        Protocol::Stomp => Box::new(leveret_stomp::Connection::new(
-            sessions, peer, protocol, http_login,
-        )),
-        _ => Box::new(leveret_amqp10::Connection::new(sessions, peer)),
+    let (sessions, protocol) = (node.sessions(), service.protocol());
+    let (mut connection, web_name): (Box<dyn ProtocolConnection>, _) = match service.carried() {
+        Service::Mqtt => return Box::new(leveret_mqtt::Connection::new(sessions, peer, protocol)),
+        Service::Stomp => {
+            return Box::new(leveret_stomp::Connection::new(
+                sessions, peer, protocol, http_login,
+            ));
+        }
+        _ if is_amqp_10(header) => (
+            Box::new(leveret_amqp10::Connection::new(sessions, peer)),
+            "Web AMQP 1-0",
+        ),
+        _ => (
+            Box::new(leveret_amqp::connection::Connection::new(
+                Arc::clone(node),
+                peer,
+            )),
+            "Web AMQP 0-9-1",
+        ),
+    };
+    if service.is_web() {
+        connection.client_mut().set_protocol(web_name);
     }
+    connection
 }
 
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
 pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
+    accept_service(listeners, node, protocol.into())
+}
+
+/// Like [`accept`], for every kind of listener.
+pub fn accept_service(listeners: Listeners, node: Arc<Node>, protocol: Service) -> Serving {
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
 }
 
 /// Serves an accepted connection until it closes.
-async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protocol) {
+async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service) {
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
     let peer = Peer {
         peer: accepted.peer,
@@ -57,14 +85,14 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
     };
     let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
-    let mut start = Start::now(&node, protocol);
+    let mut start = Start::now(&node, protocol.protocol());
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
-    if protocol == Protocol::Amqp {
+    if protocol == Service::Amqp {
         let Ok(Some(header)) = tokio::time::timeout(limit, read_header(&mut stream)).await else {
             return;
         };
         start.input = header;
-        if !matches!(start.input[..], [b'A', b'M', b'Q', b'P', _, 1, 0, 0]) {
+        if !is_amqp_10(&start.input) {
             // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
             let mut connection = Box::new(leveret_amqp::connection::Connection::new(
                 Arc::clone(&node),
@@ -76,9 +104,9 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
         }
     }
     let mqtt = &node.sessions().protocols().mqtt;
-    let has_id = protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate;
+    let has_id = protocol.carried() == Service::Mqtt && mqtt.client_id_from_certificate;
     let client_id = has_id.then(|| stream.certificate_name(mqtt.client_id_name));
-    let (stream, http_login): (Box<dyn ByteStream>, _) = if protocol.is_web() {
+    let (mut stream, http_login): (Box<dyn ByteStream>, _) = if protocol.is_web() {
         // Boxed, so that the task of an open connection does not keep this memory.
         let request = Box::pin(websocket::accept(
             stream,
@@ -97,7 +125,14 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
     } else {
         (Box::new(stream), None)
     };
-    let mut connection = connect(node.sessions(), peer, protocol, http_login);
+    if protocol == Service::WebAmqp {
+        let left = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
+        let Ok(Some(header)) = tokio::time::timeout(left, read_header(&mut stream)).await else {
+            return;
+        };
+        start.input = header;
+    }
+    let mut connection = connect(&node, peer, protocol, &start.input, http_login);
     let client = connection.client_mut();
     client.set_certificate_client_id(client_id.flatten());
     client.set_slot(&slot);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_config::Protocol;
+use leveret_config::internal::Service;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
@@ -117,9 +117,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
 }
 
 fn is_switched(name: &str) -> bool {
-    enabled_plugins::SWITCHED
-        .iter()
-        .any(|switched| switched.0 == name)
+    leveret_ctl::internal::switched_plugins().any(|switched| switched.0 == name)
 }
 
 fn names_events(request: &Request) -> bool {
@@ -142,7 +140,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
             protocol == plain || protocol.strip_prefix("https") == plain.strip_prefix("http")
         })
     };
-    if let Some(protocol) = Protocol::of_plugin(name) {
+    if let Some(protocol) = Service::of_plugin(name) {
         return optional::addresses(node)
             .iter()
             .any(|listener| protocol == listener.0 || protocol == listener.0.carried());
@@ -261,7 +259,7 @@ fn check_listening(node: &Node, request: &Request) -> Result<()> {
     let mut protocols = request
         .args
         .iter()
-        .filter(|name| Protocol::of_plugin(name).is_some());
+        .filter(|name| Service::of_plugin(name).is_some());
     match protocols.find(|name| !plugin_is_enabled(node, name)) {
         Some(name) if node.serving_state().is_listening() => {
             let text = format!("{name} is enabled, but has no listener. See the node's log");
@@ -299,7 +297,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     let explicit = explicit(node)?;
     // As in RabbitMQ, a protocol takes its WebSocket plugin with it.
-    let is_named = |protocol: Protocol| {
+    let is_named = |protocol: Service| {
         request
             .args
             .iter()
@@ -311,7 +309,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .listener_with(protocol, &configured)
             .is_some()
     };
-    if let Some(kept) = Protocol::OPTIONAL
+    if let Some(kept) = Service::OPTIONAL
         .into_iter()
         .find(|protocol| is_named(*protocol) && is_configured(*protocol))
     {

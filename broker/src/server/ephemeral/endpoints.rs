@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use leveret_config::Protocol;
-use leveret_config::internal::Configuration;
+use leveret_config::internal::{Configuration, Service};
 use leveret_node::Node;
 use leveret_node::internal::Configured;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -30,12 +29,12 @@ pub(crate) fn settings(
     let protocols = &config.protocols;
     let mut settings = Vec::new();
     for (protocol, list) in [
-        (Protocol::Amqp, "listeners.tcp"),
-        (Protocol::Mqtt, "mqtt.listeners.tcp"),
-        (Protocol::Stomp, "stomp.listeners.tcp"),
+        (Service::Amqp, "listeners.tcp"),
+        (Service::Mqtt, "mqtt.listeners.tcp"),
+        (Service::Stomp, "stomp.listeners.tcp"),
     ] {
         let is_disabled = config.explicit.plugins.contains_key(&protocol)
-            && !protocols.service(protocol).is_enabled;
+            && !protocol.settings(protocols).is_enabled;
         if !has(list) && !is_disabled {
             let address = format!("127.0.0.1:{}", port(protocol.listener(false)));
             settings.push((format!("{list}.ephemeral"), address));
@@ -52,12 +51,9 @@ pub(crate) fn settings(
             "prometheus",
             config.prometheus.port.is_some(),
         ),
-        ("http/web-mqtt", "web_mqtt", is_enabled(Protocol::WebMqtt)),
-        (
-            "http/web-stomp",
-            "web_stomp",
-            is_enabled(Protocol::WebStomp),
-        ),
+        ("http/web-amqp", "web_amqp", is_enabled(Service::WebAmqp)),
+        ("http/web-mqtt", "web_mqtt", is_enabled(Service::WebMqtt)),
+        ("http/web-stomp", "web_stomp", is_enabled(Service::WebStomp)),
     ] {
         let port_keys = ["tcp.port", "tcp.listener", "listener.port", "port"];
         if listens && !port_keys.iter().any(|key| has(&format!("{family}.{key}"))) {
@@ -71,7 +67,7 @@ pub(crate) fn settings(
 pub(crate) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
     let addresses = node.admin().addresses();
     let amqp = addresses.listeners().into_iter();
-    let amqp = amqp.map(|(address, tls)| (address, Protocol::Amqp.listener(tls).to_owned()));
+    let amqp = amqp.map(|(address, tls)| (address, Service::Amqp.listener(tls).to_owned()));
     let others = optional::addresses(node).into_iter();
     let others = others.map(|(protocol, at)| (at.address, protocol.listener(at.tls).to_owned()));
     let mut listeners = BTreeMap::new();
@@ -103,7 +99,7 @@ pub(crate) fn urls(
         prefix => format!("{prefix}/"),
     };
     let metrics = &config.prometheus.path;
-    let web = |protocol| &protocols.service(protocol).path;
+    let web = |protocol: Service| &protocol.settings(protocols).path;
 
     let mut urls = BTreeMap::new();
     for (name, address) in listeners {
@@ -115,8 +111,9 @@ pub(crate) fn urls(
             "stomp" => ("stomp", "stomp", login.as_str(), None),
             "http" => ("http", "http", "", Some(&page)),
             "http/prometheus" => ("metrics", "http", "", Some(metrics)),
-            "http/web-mqtt" => ("web_mqtt", "ws", "", Some(web(Protocol::WebMqtt))),
-            "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Protocol::WebStomp))),
+            "http/web-amqp" => ("web_amqp", "ws", "", Some(web(Service::WebAmqp))),
+            "http/web-mqtt" => ("web_mqtt", "ws", "", Some(web(Service::WebMqtt))),
+            "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Service::WebStomp))),
             _ => continue,
         };
         let (key, scheme) = match plain == *name {

@@ -96,7 +96,9 @@ impl Client {
     /// The peer refuses the connection or does not speak AMQP.
     pub async fn open(stream: Box<dyn Wire>, login: &Login<'_>) -> Result<Client, Closed> {
         let mut client = Client::over(stream);
-        client.start(login, properties(login.name)).await?;
+        client.asks_for_originals = login.name.starts_with("Federation link ");
+        let properties = properties(login.name, client.asks_for_originals);
+        client.start(login, properties).await?;
         let tune = client.tune().await?;
         let lower = |ours: u32, theirs: u32| match (ours, theirs) {
             (0, limit) | (limit, 0) => limit,
@@ -241,7 +243,7 @@ fn unexpected(method: &Method) -> Closed {
     Closed::Lost(format!("unexpected {} in the handshake", method.name()))
 }
 
-fn properties(name: &str) -> FieldTable {
+fn properties(name: &str, asks_for_originals: bool) -> FieldTable {
     let mut capabilities = FieldTable::new();
     for capability in [
         "publisher_confirms",
@@ -251,6 +253,9 @@ fn properties(name: &str) -> FieldTable {
         "authentication_failure_close",
     ] {
         capabilities.insert(capability, true);
+    }
+    if asks_for_originals {
+        capabilities.insert("leveret.originals", true);
     }
     let mut properties = FieldTable::new();
     properties.insert("product", "Leveret");

@@ -190,6 +190,8 @@ pub struct Client {
     cluster_name: Option<String>,
     /// The peer is the broker of this process, which sends and takes originals.
     carries_originals: bool,
+    /// Any Leveret may send originals. The caller must check them before it stores them.
+    asks_for_originals: bool,
     /// Set if the connection speaks AMQP 1.0.
     amqp10: Option<Box<amqp10::Connection>>,
 }
@@ -235,6 +237,7 @@ impl Client {
             consumer_tag: ShortStr::default(),
             cluster_name: None,
             carries_originals: false,
+            asks_for_originals: false,
             amqp10: None,
         }
     }
@@ -251,7 +254,7 @@ impl Client {
     }
 
     /// Lets messages keep their [originals](PropertiesRef::original). The peer must be the broker of
-    /// this process, and the connection must have a shovel's name.
+    /// this process, and the connection must be named as a shovel or a federation link.
     pub fn carry_originals(&mut self) {
         self.carries_originals = true;
     }
@@ -664,7 +667,10 @@ impl Client {
                     let partial = partial
                         .ok_or_else(|| garbled("a content frame without a method".to_owned()))?;
                     let complete = match kind {
-                        FrameKind::Header => partial.header(frame.payload, self.carries_originals),
+                        FrameKind::Header => partial.header(
+                            frame.payload,
+                            self.carries_originals || self.asks_for_originals,
+                        ),
                         _ => partial.body(frame.payload),
                     };
                     match complete.map_err(garbled)? {

@@ -29,7 +29,8 @@ use crate::{
 pub(crate) const DISK_FULL: &str = "no room on the disk";
 
 /// The maximum size of a message body in a cluster.
-pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
+pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 =
+    leveret_config::internal::CLUSTER_MESSAGE_BYTES_MAX;
 
 /// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
 /// and no peer, and each field guards its own state.

@@ -31,7 +31,7 @@ impl MetadataLog {
         self.base
             .topology
             .record_changes(command, outcome, topology);
-        self.update_retries(command, topology);
+        self.update_retries(command, outcome, topology);
         Tenants::of(&self.base.bodies).update(outcome);
         super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
         match command {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, NewQueue};
+use leveret_topology::internal::{Command, NewQueue, check_policy_count, names_to_match};
 use leveret_topology::{Name, Pattern, Refusal, SetPolicy};
 
 use crate::MetadataLog;
@@ -29,6 +29,8 @@ impl MetadataLog {
             )?;
         }
         if let Command::SetPolicy(set) = command {
+            let version = self.base.cluster_version();
+            check_policy_count(&self.base.topology(), set, pending, version)?;
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
         self.rules.check_count_limits(&self.base, command, pending)
@@ -67,6 +69,14 @@ impl MetadataLog {
             return Cow::Owned(Command::SetParameter(crate::metadata::link_tls::completed(
                 &self.base, set,
             )));
+        }
+        if let Command::DeclareQueue(declare) = command
+            && let Some(count) = declare.initial_replicas(self.base.config.quorum_replicas)
+            && ClusterFeature::HistoryAndJmsExchanges.is_on(&*self.base.topology())
+        {
+            let mut declare = self.with_defaults(declare.clone());
+            declare.choices.initial_replicas = Some(count);
+            return Cow::Owned(Command::DeclareQueue(declare));
         }
         let behaviour = &self.base.config.behaviour;
         if let Command::DeclareQueue(declare) = command
@@ -147,13 +157,16 @@ impl MetadataLog {
     fn try_pattern(&self, set: &SetPolicy, timeout: Duration) -> Result<(), Refusal> {
         /// Names that are matched between two reads of the clock.
         const STRIDE: usize = 16;
-        let names: Vec<Name> = match self.base.topology().vhost(&set.vhost) {
-            Some(vhost) => vhost.resource_names().cloned().collect(),
-            None => return Ok(()),
-        };
         let Ok(pattern) = Pattern::new(&set.pattern) else {
             // The topology reports the syntax error when the command is applied.
             return Ok(());
+        };
+        let names: Vec<Name> = match self.base.topology().vhost(&set.vhost) {
+            Some(vhost) => names_to_match(vhost, &pattern)
+                .into_iter()
+                .cloned()
+                .collect(),
+            None => return Ok(()),
         };
         let deadline = leveret_host::now() + timeout;
         for names in names.chunks(STRIDE) {

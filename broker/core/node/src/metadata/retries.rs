@@ -2,7 +2,7 @@
 
 use leveret_queue::Retry;
 use leveret_topology::internal::Command;
-use leveret_topology::{QueueInfo, Topology};
+use leveret_topology::{Outcome, QueueInfo, Topology};
 
 use crate::MetadataLog;
 
@@ -33,22 +33,23 @@ impl MetadataLog {
     }
 
     /// Updates the settings that an applied command may have changed.
-    pub(super) fn update_retries(&self, command: &Command, topology: &Topology) {
+    pub(super) fn update_retries(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
         let retries = self.base.bodies.retries();
         let update = |queue: &QueueInfo| retries.set(queue.id.0, retry_of(topology, queue));
-        let vhost = match command {
+        match command {
             Command::DeclareQueue(declare) => {
                 let queue = topology.queue(&declare.vhost, &declare.name);
                 if let Some(queue) = queue.filter(|queue| resends_expired(queue)) {
                     retries.set_resending(queue.id.0, true);
                 }
-                return queue.into_iter().for_each(|queue| update(queue));
+                queue.into_iter().for_each(|queue| update(queue));
             }
-            Command::SetPolicy(set) => &set.vhost,
-            Command::DeletePolicy(delete) => &delete.vhost,
-            _ => return,
-        };
-        let queues = topology.vhost(vhost).map(|vhost| vhost.unsorted_queues());
-        queues.into_iter().flatten().for_each(|queue| update(queue));
+            Command::SetPolicy(_) | Command::DeletePolicy(_) => {
+                for change in &outcome.queues_changed {
+                    update(&change.after);
+                }
+            }
+            _ => {}
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, history_of, own_queue_of};
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
     Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
@@ -126,7 +126,7 @@ impl ClientSession {
         };
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;
-            if declare.delay_queue().is_some() {
+            if own_queue_of(declare).is_some() {
                 self.check_queue_share(1)?;
             }
         }
@@ -158,6 +158,10 @@ impl ClientSession {
         let change = self.binding(spec);
         let is_new = self.has_proposed()
             || !self.check(|topology, actor| topology.check_bind(&change, Some(actor)))?;
+        let history = history_of(&self.base.topology(), &change.vhost, &change.source);
+        if let Some(history) = history.filter(|_| is_new) {
+            return self.bind_with_history(change, history);
+        }
         self.propose_if(is_new, Command::Bind(change))
     }
 

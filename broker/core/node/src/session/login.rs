@@ -9,7 +9,7 @@ use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
-use crate::clients::connections::{Fact, Traffic, listener_of};
+use crate::clients::connections::{Fact, Traffic, service_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -178,7 +178,7 @@ impl ClientSession {
             .ok_or("the connection has already logged in")?;
         let login = self
             .protocols()
-            .anonymous_login(listener_of(opening.protocol));
+            .anonymous_login(service_of(opening.protocol).protocol());
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
         let is_confined = self
             .base
@@ -383,7 +383,8 @@ impl ClientSession {
             self.outbox.set_mover();
             self.is_mover = true;
             self.is_migration = client == "leveret migrate";
-            self.carries_originals = is_own && client.starts_with("Shovel ");
+            self.carries_originals = is_own && !client.starts_with("leveret migrate");
+            self.gets_originals = self.carries_originals;
         }
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);
@@ -396,7 +397,7 @@ impl ClientSession {
         self.session.ignores_alarms = info.for_http;
         self.set_alarm(self.alarms().reason());
         self.load_vhost_block();
-        if protocol != ProtocolName::AMQP_0_9_1 {
+        if protocol.label() != ProtocolName::AMQP_0_9_1.label() {
             self.counters = Some(self.base.counters().of_protocol(protocol.label()));
         }
         self.opening = None;

@@ -22,8 +22,8 @@ impl ClientSession {
         leveret_queue::Store::keeps_amendments(&**self.base.bodies())
     }
 
-    /// Whether the client is a shovel of this process. Its messages keep their originals in both
-    /// directions.
+    /// Whether the client is a shovel or a federation link of this process. Its messages keep their
+    /// originals in both directions.
     #[inline]
     pub fn carries_originals(&self) -> bool {
         self.carries_originals

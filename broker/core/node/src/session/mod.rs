@@ -32,12 +32,15 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+mod history;
 mod holds;
 pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
+pub(crate) mod originals;
 mod output;
+pub(crate) mod own_entries;
 mod owned_body;
 mod parts;
 mod pauses;
@@ -179,6 +182,8 @@ pub struct ClientSession {
     is_migration: bool,
     /// See [`ClientSession::carries_originals`].
     carries_originals: bool,
+    /// Deliveries keep their originals.
+    gets_originals: bool,
     /// Submits the batch to the node.
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -289,6 +294,7 @@ impl ClientSession {
             is_mover: false,
             is_migration: false,
             carries_originals: false,
+            gets_originals: false,
             tap_epoch: 0,
             events: Vec::new(),
             generation: 0,

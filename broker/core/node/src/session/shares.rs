@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 
 use super::{ClientSession, Fault, Held};
 use crate::ConnectionInfo;
+use crate::clients::connections::service_of;
 use crate::clients::in_use::Tally;
 
 /// The memory that the connections of one virtual host hold on this node.
@@ -104,7 +105,7 @@ impl ClientSession {
         let Some(opening) = self.opening.as_ref().filter(|it| !it.peer.within) else {
             return Ok(());
         };
-        let (listener, vhost) = (info.listener(), &info.vhost);
+        let (listener, vhost) = (service_of(info.protocol()), &info.vhost);
         let each = tally.sockets.values().map(|it| it.all_and(vhost));
         let all = each.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         let of_listener = tally.sockets.get(&listener).map(|it| it.all_and(vhost));
@@ -119,7 +120,7 @@ impl ClientSession {
             ),
             (
                 "connections of this protocol",
-                self.protocols().service(listener).connections_max,
+                listener.settings(self.protocols()).connections_max,
                 of_listener.unwrap_or_default(),
             ),
             (

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use leveret_topology::{ExchangePlugin, ExchangeType, takes_queue_argument};
+use leveret_topology::internal::PluginType;
+use leveret_topology::{ExchangeType, takes_queue_argument};
 use serde_json::{Map, Value};
 
 use super::http::{Http, quote};
@@ -85,8 +86,7 @@ impl Definitions {
                 continue;
             }
             let kind = text(&exchange, "type");
-            if ExchangeType::from_name(kind).is_none() && ExchangePlugin::from_name(kind).is_none()
-            {
+            if ExchangeType::from_name(kind).is_none() && PluginType::from_name(kind).is_none() {
                 remarks.push(format!(
                     "exchange {}/{} is left out, with its bindings: there is no type {kind} here",
                     name.0, name.1
@@ -343,7 +343,7 @@ mod tests {
                 queue("history", json!({"x-queue-type": "stream"})),
                 queue("reply_0123456789abcdef0123456789abcdef", json!({})),
             ],
-            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}, {"vhost": "/", "name": "later", "type": "x-recent-history"}],
+            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}, {"vhost": "/", "name": "later", "type": "x-lvc"}],
             "bindings": [bound("x", "kept"), bound("x", "history"), bound("later", "kept")],
             "parameters": [
                 {"vhost": "/", "component": "shovel", "name": "s", "value": {"src-uri": "amqp://u:s3cret@h"}},
@@ -362,7 +362,7 @@ mod tests {
         );
         assert_eq!(exported.value["users"][0]["password_hash"], json!("x"));
         let remarks = exported.remarks().join("\n");
-        for word in ["x-odd", "x-recent-history", "shovel //s", "component odd"] {
+        for word in ["x-odd", "x-lvc", "shovel //s", "component odd"] {
             assert!(remarks.contains(word), "{word}: {remarks}");
         }
         assert!(!remarks.contains("s3cret"), "{remarks}");

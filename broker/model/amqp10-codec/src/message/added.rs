@@ -48,7 +48,7 @@ impl<'a> Added<'a> {
     }
 
     /// Returns `stored` with this as its original.
-    fn store(self, stored: &[u8]) -> Vec<u8> {
+    pub fn store(self, stored: &[u8]) -> Vec<u8> {
         let plain = PropertiesRef::new(stored).without_original();
         let mut properties = plain.unwrap_or_else(|| stored.to_vec());
         append_original(&mut properties, |out| {
@@ -84,7 +84,7 @@ fn is_death(death: &[Value<'_>; 4], queue: &[u8], reason: &[u8]) -> bool {
 
 /// Whether stored properties have a publisher's original, and not only additions.
 pub fn has_publishers_original(stored: &[u8]) -> bool {
-    !Added::of(stored).original.is_empty()
+    !matches!(Added::of(stored).original, [] | [super::CONVERTED_KIND])
 }
 
 /// Whether a consumer may set this annotation. Names without `x-` are reserved (part 3.2.10), and

@@ -5,6 +5,7 @@
 //! which a 1.0 consumer gets the publisher's bytes. The body is stored once.
 
 pub mod added;
+pub(crate) mod foreign;
 pub mod inbound;
 pub mod outbound;
 pub mod table;
@@ -26,6 +27,8 @@ pub const ENCODED_TYPE: &[u8] = b"amqp-1.0";
 const ORIGINAL_KIND: u8 = 1;
 /// The first byte of an original with [additions](added).
 const ADDED_KIND: u8 = 2;
+/// The only byte of the original of an MQTT or STOMP message with large headers.
+const CONVERTED_KIND: u8 = 3;
 const UUID_PREFIX: &str = "urn:uuid:";
 
 /// The sections of a message. Absent ones are null or empty.

@@ -23,7 +23,7 @@ pub type Content<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 pub const FALSE: u8 = 0x42;
 
 /// The headers that the broker may add to or change in a stored message.
-pub(super) const BROKER_HEADERS: [&[u8]; 14] = [
+pub(super) const BROKER_HEADERS: [&[u8]; 17] = [
     b"x-death",
     b"x-first-death-reason",
     b"x-first-death-queue",
@@ -35,6 +35,9 @@ pub(super) const BROKER_HEADERS: [&[u8]; 14] = [
     b"x-stream-offset",
     b"x-delay",
     b"x-routed-by",
+    b"x-received-from",
+    b"x-original-exchange",
+    b"x-original-routing-key",
     b"x-shovelled",
     b"x-shovelled-timestamp",
     b"timestamp_in_ms",

@@ -12,6 +12,7 @@ use crate::config::*;
 use crate::configuration::{Configuration, ListenerSettings};
 use crate::draft::Draft;
 use crate::files::Settings;
+use crate::ignored::Ignored;
 use crate::keys::find;
 use crate::kind::Kind;
 use crate::load::{absolute, apply};
@@ -96,7 +97,11 @@ impl Configuration {
         draft.cluster.clone_from(&released.cluster);
         draft.management.clone_from(&released.management);
         draft.prometheus.clone_from(&released.prometheus);
-        draft.ignored.clone_from(&released.ignored);
+        draft.ignored = released
+            .ignored
+            .iter()
+            .map(Ignored::from_released)
+            .collect();
         draft.files.clone_from(&released.files);
         draft.given.clone_from(&released.given);
         draft.complete();
@@ -119,7 +124,7 @@ impl Configuration {
             cluster: self.cluster.clone(),
             management: self.management.clone(),
             prometheus: self.prometheus.clone(),
-            ignored: self.ignored.clone(),
+            ignored: self.ignored.iter().map(Ignored::to_released).collect(),
             files: self.files.clone(),
             given: self.given.clone(),
         }
@@ -251,13 +256,16 @@ impl Protocols {
         protocol: Protocol,
         config: &'a Config,
     ) -> Option<&'a IgnoredSetting> {
-        self.obstacle_among(protocol, &config.ignored)
+        config.ignored.iter().find(|setting| {
+            self.obstacle_among(protocol.into(), &[Ignored::from_released(setting)])
+                .is_some()
+        })
     }
 
     /// `config` with the listeners of an optional protocol in place of AMQP's, if it has any.
     pub fn listener(&self, protocol: Protocol, config: &Config) -> Option<(Config, TlsLimits)> {
         let ListenerSettings { net, tls, limits } =
-            Configuration::from_released(config).listener_with(protocol, self)?;
+            Configuration::from_released(config).listener_with(protocol.into(), self)?;
         let mut config = config.clone();
         (config.net, config.tls) = (net, tls);
         Some((config, limits))

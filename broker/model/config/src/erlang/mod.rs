@@ -9,9 +9,9 @@ mod distribution;
 mod term;
 mod translate;
 
-use crate::config::IgnoredSetting;
 use crate::draft::Draft;
 use crate::files::{Setting, Settings};
+use crate::ignored::{Consequence, Ignored};
 use crate::keys::{Effect, find};
 use crate::reader::Key;
 use crate::values::ENCRYPTED;
@@ -73,6 +73,8 @@ const VALUE_WORDS_MAX: usize = 128;
 /// The parameter that binds RabbitMQ's inter-node port to one interface.
 const DIST_INTERFACE: (&str, &str) = ("kernel", "inet_dist_use_interface");
 const NO_EQUIVALENT: &str = "Tunes Erlang, or a part of RabbitMQ that Leveret does not have.";
+const TUNES_ERLANG: (&str, Consequence) = (NO_EQUIVALENT, Consequence::Tuning);
+const ABSENT: (&str, Consequence) = (NO_EQUIVALENT, Consequence::NoEffect);
 
 impl Settings {
     /// Adds the settings of a file of the form `[{Application, [{Parameter, Value}]}].`
@@ -122,7 +124,7 @@ impl Settings {
                 self.problem(origin, message);
             }
             let Some(application) = flag.strip_prefix('-').filter(|_| rest.len() > 1) else {
-                self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT);
+                self.ignore((*flag).to_owned(), origin, TUNES_ERLANG);
                 continue;
             };
             while let [name, after_name @ ..] = rest
@@ -142,7 +144,7 @@ impl Settings {
                 match is_translated(application) || (application, *name) == DIST_INTERFACE {
                     true => self.add_parameter(application, name, &value, origin),
                     // The words after another flag may be secrets, so only the flag is logged.
-                    false => self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT),
+                    false => self.ignore((*flag).to_owned(), origin, TUNES_ERLANG),
                 }
                 rest = after;
             }
@@ -171,7 +173,10 @@ impl Settings {
             None if (application, name) == DIST_INTERFACE => {
                 Key::dotted("distribution.listener.interface")
             }
-            None => return self.ignore(parameter, origin, NO_EQUIVALENT),
+            None if application.starts_with("rabbit") || application == "syslog" => {
+                return self.ignore(parameter, origin, ABSENT);
+            }
+            None => return self.ignore(parameter, origin, TUNES_ERLANG),
         };
         let Translation {
             replaces,
@@ -250,9 +255,9 @@ impl Settings {
                     None => Err(format!("`{name}` takes {}", spec.form())),
                 };
             }
-            (Some(spec), Some(_)) => spec.meaning,
+            (Some(spec), Some(_)) => (spec.meaning, spec.consequence()),
             _ if concerns_access(key) => return Err(format!("Leveret cannot apply `{name}`")),
-            _ => NO_EQUIVALENT,
+            _ => ABSENT,
         };
         self.ignore(name, origin, why);
         Ok(None)
@@ -280,9 +285,19 @@ impl Settings {
         }
     }
 
-    fn ignore(&mut self, key: String, origin: &str, why: &'static str) {
+    fn ignore(
+        &mut self,
+        key: String,
+        origin: &str,
+        (why, consequence): (&'static str, Consequence),
+    ) {
         let origin = origin.to_owned();
-        self.ignored.push(IgnoredSetting { key, origin, why });
+        self.ignored.push(Ignored {
+            key,
+            origin,
+            why,
+            consequence,
+        });
     }
 }
 

@@ -9,12 +9,17 @@ use super::cluster::ONE_NODE;
 use crate::kind::Kind;
 
 /// Builds the table from `reason => { "prefix" ["rest" ...] ... }`. A key whose value reports
-/// show is written `"rest" => KIND`.
+/// show is written `"rest" => KIND`. `config check` does not warn about a group with `#[tuning]`.
 macro_rules! ignored {
     (@kind) => { UNREAD };
     (@kind $kind:ident) => { $kind };
-    ($($why:expr => { $($prefix:literal [$($rest:literal $(=> $kind:ident)?)*])* })*) => {
-        &[$($($(KeySpec::accepted(concat!($prefix, $rest), ignored!(@kind $($kind)?), $why),)*)*)*]
+    (@groups $(($is_tuning:expr, $why:expr) { $($prefix:literal [$($rest:literal $(=> $kind:ident)?)*])* })*) => {
+        &[$($($(KeySpec::accepted(concat!($prefix, $rest), ignored!(@kind $($kind)?), $why).tuning($is_tuning),)*)*)*]
+    };
+    (@mark) => { false };
+    (@mark tuning) => { true };
+    ($($(#[$mark:ident])? $($why:literal)? $($named:ident)? => $keys:tt)*) => {
+        ignored!(@groups $((ignored!(@mark $($mark)?), $($why)? $($named)?) $keys)*)
     };
 }
 
@@ -23,7 +28,7 @@ const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster_tags.entry(&c.n
 const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node_tags.entry(&c.name) = text);
 
 pub(super) const KEYS: &[KeySpec] = ignored! {
-    "Connections are accepted by one task per listener." => {
+    #[tuning] "Connections are accepted by one task per listener." => {
         "" ["num_acceptors.ssl" "num_acceptors.tcp"]
     }
     "Peers are shown by address." => {
@@ -73,6 +78,15 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
             "time_format"
         ]
+        "log.exchange.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "log.syslog.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "log.syslog." ["multiline_mode"]
         "log.file.formatter." [
             "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
             "time_format"
@@ -104,7 +118,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Memory is the process's resident set without mapped files." => {
         "" ["vm_memory_calculation_strategy"]
     }
-    "Tuning of the Erlang runtime." => {
+    #[tuning] "Tuning of the Erlang runtime." => {
         "" [
             "background_gc_enabled" "background_gc_target_interval" "default_worker_pool_size"
             "delegate_count" "erlang.K" "hipe_compile" "log.error_logger_format_depth"
@@ -119,13 +133,13 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "The inter-node port is that of `cluster.listen` or of the node list." => {
         "" ["distribution.listener.port_range.max" "distribution.listener.port_range.min"]
     }
-    "Tuning of Mnesia or Khepri; metadata is in the journal." => {
+    #[tuning] "Tuning of Mnesia or Khepri; metadata is in the journal." => {
         "" [
             "metadata_store.khepri.default_timeout" "metadata_store.khepri.snapshot_interval"
             "mnesia_table_loading_retry_limit" "mnesia_table_loading_retry_timeout"
         ]
     }
-    "Tuning of RabbitMQ's message store; messages are in the journal." => {
+    #[tuning] "Tuning of RabbitMQ's message store; messages are in the journal." => {
         "" [
             "classic_queue.default_version" "message_store_shutdown_timeout"
             "queue_index_embed_msgs_below" "vhost_restart_strategy"
@@ -137,7 +151,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "mirroring_sync_max_throughput"
         ]
         "quorum_queue." [
-            "commands_soft_limit" "compress_mem_tables" "compute_checksums" "initial_cluster_size"
+            "commands_soft_limit" "compress_mem_tables" "compute_checksums"
             "max_append_entries_rpc_batch_size" "member_placement_tag"
             "property_equivalence.relaxed_checks_on_redeclaration" "segment_compute_checksums"
             "segment_max_entries" "segment_max_size_bytes" "snapshot_chunk_size"
@@ -172,32 +186,17 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Only shown, in the overview and the status." => {
         "" ["cluster_tags.$tag" => CLUSTER_TAG "node_tags.$tag" => NODE_TAG]
     }
-    "Rotate the log with the system's tools; a moved or removed file is reopened." => {
-        "log.$category.rotation." ["compress" "count" "date" "size"]
+    "The HTTP API has no access log; the audit trail records its changes." => {
+        "" ["http_dispatch.access_log_dir" "management.http_log_dir"]
     }
-    "There is one log file, `log.file`." => {
-        "" ["http_dispatch.access_log_dir" "log.$category.file" "management.http_log_dir"]
+    "journald takes the log of the console." => {
+        "log." ["journald" "journald.fields" "journald.level"]
     }
-    "The log goes to the console and to a file; journald takes the console's." => {
-        "log." ["exchange" "journald" "journald.fields" "journald.level" "syslog"]
-        "log.exchange." ["formatter" "level"]
-        "log.exchange.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
-        ]
-        "log.syslog." [
-            "facility" "formatter" "host" "identity" "ip" "level" "multiline_mode" "port" "protocol"
-            "transport"
-        ]
-        "log.syslog.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
-        ]
+    "The syslog client takes its certificates from files, and uses rustls' versions and suites." => {
         "log.syslog.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "client_renegotiation" "crl_check"
-            "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order"
-            "key.$type" "keyfile" "log_alert" "password" "psk_identity" "reuse_sessions"
-            "secure_renegotiate" "verify" "versions.$version"
+            "cacerts.$name" "cert" "client_renegotiation" "crl_check" "depth" "dh" "dhfile"
+            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "key.$type" "log_alert"
+            "psk_identity" "reuse_sessions" "secure_renegotiate" "versions.$version"
         ]
     }
     ONE_NODE => {
@@ -246,12 +245,6 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         "" [
             "cluster_partition_handling.pause_if_all_down.nodes.$name"
             "cluster_partition_handling.pause_if_all_down.recover"
-        ]
-    }
-    "The HTTP API allows no cross-origin requests." => {
-        "" [
-            "management.cors.allow_origins" "management.cors.allow_origins.$name"
-            "management.cors.max_age"
         ]
     }
     "Replaced by the `management.oauth_*` keys." => {

@@ -120,6 +120,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: this node's failure domain, such as a rack or an availability zone. The replicas of a queue are spread over zones. A node without one counts as a zone of its own.",
     ),
     KeySpec::used(
+        "quorum_queue.initial_cluster_size",
+        "",
+        Kind::Int(1, 255, "replicas", |c, n| c.quorum_replicas = Some(n as u8)),
+        "The replica count of a quorum queue that is declared through this node and asks for none; 2 becomes 3. It comes before `cluster.default_replicas`. Existing queues do not change.",
+    ),
+    KeySpec::used(
         "cluster.default_replicas",
         "",
         Kind::Int(1, 255, "replicas", |c, n| {

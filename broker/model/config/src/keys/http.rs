@@ -100,6 +100,24 @@ pub(super) const KEYS: &[KeySpec] = &[
         |c, on| c.restrictions.api.hide_allow_header = on,
         "Only a response with status 405 has an `Allow` header.",
     ),
+    KeySpec::used(
+        "management.cors.allow_origins.$name",
+        "",
+        Kind::Text(|c, origin| c.cors.origins.push(origin)),
+        "An origin, such as `https://ops.example.com`, whose pages may use the HTTP API with the browser's credentials. `*` allows all.",
+    ),
+    KeySpec::used(
+        "management.cors.allow_origins",
+        "",
+        Kind::Choice(&[("none", |c| c.cors.origins.clear())]),
+        "No page of another origin may use the HTTP API.",
+    ),
+    KeySpec::used(
+        "management.cors.max_age",
+        "1800",
+        Kind::Int(0, u64::MAX, "seconds", |c, n| c.cors.max_age_s = n),
+        "How long a browser may cache the answer to a preflight request.",
+    ),
     header(
         "management.csp.policy",
         |c, text| c.set_header("content-security-policy", text),

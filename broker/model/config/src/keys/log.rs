@@ -2,7 +2,36 @@
 
 use super::KeySpec;
 use crate::config::LogFormat;
+use crate::draft::Draft;
 use crate::kind::Kind;
+use crate::logging::{Rotation, SyslogServer, SyslogTransport};
+
+/// The facilities of syslog, in the order of their numbers.
+const FACILITIES: &[&str] = &[
+    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv",
+    "ftp", "ntp", "logaudit", "logalert", "clock", "local0", "local1", "local2", "local3",
+    "local4", "local5", "local6", "local7",
+];
+
+fn rotation(draft: &mut Draft) -> &mut Rotation {
+    draft.config.logging.rotations.entry(&draft.name)
+}
+
+fn server(draft: &mut Draft) -> &mut SyslogServer {
+    &mut draft.logging.syslog_server
+}
+
+/// The key with the level of a category.
+macro_rules! category {
+    ($name:literal) => {
+        KeySpec::used(
+            concat!("log.", $name, ".level"),
+            "",
+            Kind::Level(|c, level| *c.logging.levels.entry($name) = level),
+            "The level of this [category](../operate/logging.md#categories).",
+        )
+    };
+}
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
@@ -14,7 +43,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.console.level",
         "info",
-        Kind::Level(|c, level| c.log.console_level = level),
+        Kind::Level(|c, level| (c.log.console_level, c.explicit.console_level) = (level, true)),
         "Least severe level that the console shows.",
     ),
     KeySpec::used(
@@ -57,7 +86,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.file.level",
         "info",
-        Kind::Level(|c, level| c.log.file_level = level),
+        Kind::Level(|c, level| (c.log.file_level, c.explicit.file_level) = (level, true)),
         "Least severe level that the file gets.",
     ),
     KeySpec::used(
@@ -73,23 +102,178 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.default.level",
         "info",
-        Kind::Level(|c, level| c.log.level = level),
-        "Least severe level that is logged at all.",
+        Kind::Level(|c, level| (c.log.level, c.explicit.log_level) = (level, true)),
+        "Least severe level of a category without its own.",
     ),
-    category("log.connection.level"),
-    category("log.channel.level"),
-    category("log.queue.level"),
-    category("log.mirroring.level"),
-    category("log.federation.level"),
-    category("log.upgrade.level"),
-    category("log.ra.level"),
-    category("log.user.level"),
+    category!("connection"),
+    category!("channel"),
+    category!("queue"),
+    category!("mirroring"),
+    category!("federation"),
+    category!("upgrade"),
+    category!("ra"),
+    category!("user"),
+    KeySpec::used(
+        "log.$category.file",
+        "",
+        Kind::Path(|c, path| {
+            if path.as_os_str() != "false" {
+                *c.config.logging.files.entry(&c.name) = path;
+            }
+        }),
+        "A file that gets a category's lines instead of the other outputs.",
+    ),
+    KeySpec::used(
+        "log.$category.rotation.size",
+        "",
+        Kind::Int(0, u64::MAX, "bytes", |c, n| rotation(c).size_bytes = n),
+        "Rotates a category's file at this size. `log.file.rotation` is for the main file.",
+    ),
+    KeySpec::used(
+        "log.$category.rotation.date",
+        "",
+        Kind::Schedule(|c, schedule| rotation(c).schedule = schedule),
+        "Rotates the file at these local times.",
+    ),
+    KeySpec::used(
+        "log.$category.rotation.count",
+        "",
+        Kind::Int(0, u32::MAX as u64, "files", |c, n| {
+            rotation(c).count = n as u32
+        }),
+        "The number of rotated files to keep; none when not given.",
+    ),
+    KeySpec::used(
+        "log.$category.rotation.compress",
+        "",
+        Kind::Flag(|c, on| rotation(c).compresses = on),
+        "Compresses rotated files with gzip.",
+    ),
+    KeySpec::used(
+        "log.exchange",
+        "false",
+        Kind::Flag(|c, on| c.logging.exchange.is_on = on),
+        "Publishes the log to `amq.rabbitmq.log` in the default virtual host.",
+    ),
+    KeySpec::used(
+        "log.exchange.level",
+        "",
+        Kind::Level(|c, level| c.logging.exchange.level = Some(level)),
+        "Least severe level that the exchange gets.",
+    ),
+    KeySpec::used(
+        "log.exchange.formatter",
+        "plaintext",
+        Kind::Choice(&[
+            ("plaintext", |c| c.logging.exchange.format = LogFormat::Text),
+            ("json", |c| c.logging.exchange.format = LogFormat::Json),
+        ]),
+        "The format of the lines for the exchange.",
+    ),
+    KeySpec::used(
+        "log.syslog",
+        "false",
+        Kind::Flag(|c, on| c.logging.syslog.is_on = on),
+        "Sends the log to a syslog server.",
+    ),
+    KeySpec::used(
+        "log.syslog.level",
+        "",
+        Kind::Level(|c, level| c.logging.syslog.level = Some(level)),
+        "Least severe level that syslog gets.",
+    ),
+    KeySpec::used(
+        "log.syslog.formatter",
+        "plaintext",
+        Kind::Choice(&[
+            ("plaintext", |c| c.logging.syslog.format = LogFormat::Text),
+            ("json", |c| c.logging.syslog.format = LogFormat::Json),
+        ]),
+        "The format of the lines for syslog.",
+    ),
+    KeySpec::used(
+        "log.syslog.ip",
+        "",
+        Kind::Text(|c, host| server(c).host = host),
+        "The server's address; 127.0.0.1 when not given.",
+    ),
+    KeySpec::used(
+        "log.syslog.host",
+        "",
+        Kind::Text(|c, host| server(c).host = host),
+        "The server's name, in place of its address.",
+    ),
+    KeySpec::used(
+        "log.syslog.port",
+        "514",
+        Kind::Int(1, 65_535, "a port", |c, n| server(c).port = n as u16),
+        "The server's port.",
+    ),
+    KeySpec::used(
+        "log.syslog.transport",
+        "udp",
+        Kind::Choice(&[
+            ("udp", |c| server(c).transport = SyslogTransport::Udp),
+            ("tcp", |c| server(c).transport = SyslogTransport::Tcp),
+            ("tls", |c| server(c).transport = SyslogTransport::Tls),
+        ]),
+        "TCP and TLS put its length before each message.",
+    ),
+    KeySpec::used(
+        "log.syslog.protocol",
+        "rfc3164",
+        Kind::OneOf(&["rfc3164", "rfc5424"], |c, name| {
+            server(c).is_rfc_5424 = name == "rfc5424"
+        }),
+        "The header of a message. TLS always uses RFC 5424.",
+    ),
+    KeySpec::used(
+        "log.syslog.identity",
+        "rabbitmq-server",
+        Kind::Text(|c, name| server(c).identity = name),
+        "The program's name in each message.",
+    ),
+    KeySpec::used(
+        "log.syslog.facility",
+        "daemon",
+        Kind::OneOf(FACILITIES, |c, name| {
+            server(c).facility = FACILITIES
+                .iter()
+                .take_while(|other| **other != name)
+                .count() as u8
+        }),
+        "The facility of each message.",
+    ),
+    KeySpec::used(
+        "log.syslog.ssl_options.cacertfile",
+        "",
+        Kind::Existing(|c, path| server(c).tls.cacertfile = Some(path)),
+        "The server's authorities; the system's when not given.",
+    ),
+    KeySpec::used(
+        "log.syslog.ssl_options.certfile",
+        "",
+        Kind::Existing(|c, path| server(c).tls.certfile = Some(path)),
+        "The node's client certificate.",
+    ),
+    KeySpec::used(
+        "log.syslog.ssl_options.keyfile",
+        "",
+        Kind::Existing(|c, path| server(c).tls.keyfile = Some(path)),
+        "That certificate's private key.",
+    ),
+    KeySpec::used(
+        "log.syslog.ssl_options.password",
+        "",
+        Kind::Text(|c, text| server(c).tls.files.password = Some(text)),
+        "The password of an encrypted key.",
+    ),
+    KeySpec::used(
+        "log.syslog.ssl_options.verify",
+        "",
+        Kind::OneOf(&["verify_peer", "verify_none"], |c, mode| {
+            server(c).tls.verify = Some(mode == "verify_peer")
+        }),
+        "Whether the server's certificate is verified; it is when not given.",
+    ),
 ];
-
-const fn category(name: &'static str) -> KeySpec {
-    KeySpec::accepted(
-        name,
-        Kind::Level(|_, _| ()),
-        "All categories have the level `log.default.level`.",
-    )
-}

@@ -20,6 +20,7 @@ mod unknown;
 use std::sync::LazyLock;
 
 use crate::draft::Draft;
+use crate::ignored::Consequence;
 use crate::kind::{Kind, WrongForm};
 use crate::reader::Key;
 pub(crate) use restrictions::PATTERN_VALIDATOR;
@@ -40,6 +41,8 @@ pub struct KeySpec {
     pub(crate) kind: Kind,
     /// For keys that make a list: how the default list is emptied before the first of them.
     pub(crate) reset: Option<fn(&mut Draft)>,
+    /// The key only tunes RabbitMQ's Erlang processes.
+    is_tuning: bool,
 }
 
 /// Whether a key does anything.
@@ -65,6 +68,7 @@ impl KeySpec {
             meaning,
             kind,
             reset: None,
+            is_tuning: false,
         }
     }
 
@@ -81,6 +85,7 @@ impl KeySpec {
             meaning,
             kind,
             reset: Some(reset),
+            is_tuning: false,
         }
     }
 
@@ -92,6 +97,21 @@ impl KeySpec {
             meaning,
             kind,
             reset: None,
+            is_tuning: false,
+        }
+    }
+
+    const fn tuning(mut self, is_tuning: bool) -> Self {
+        self.is_tuning = is_tuning;
+        self
+    }
+
+    /// What it means that a node ignores this key, which has no effect.
+    pub(crate) fn consequence(&self) -> Consequence {
+        if self.is_tuning {
+            Consequence::Tuning
+        } else {
+            Consequence::NoEffect
         }
     }
 

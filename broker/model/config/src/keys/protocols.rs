@@ -2,11 +2,11 @@
 
 use super::KeySpec;
 use super::net::{CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX};
-use crate::Protocol::{self, Amqp, Mqtt, Stomp, WebMqtt, WebStomp};
 use crate::draft::Draft;
 use crate::kind::Kind::{
     AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
 };
+use crate::service::Service::{self, Amqp, Mqtt, Stomp, WebAmqp, WebMqtt, WebStomp};
 use crate::{CertLogin, SanKind, ServiceSettings, TlsVersion};
 
 const U16: u64 = u16::MAX as u64;
@@ -14,14 +14,14 @@ const I32: u64 = i32::MAX as u64;
 const U32: u64 = u32::MAX as u64;
 const PACKET_BYTES_MAX: u64 = 512 << 20;
 
-fn of(draft: &mut Draft, protocol: Protocol) -> &mut ServiceSettings {
+fn of(draft: &mut Draft, protocol: Service) -> &mut ServiceSettings {
     draft.protocols.service_mut(protocol)
 }
 
-fn enable(draft: &mut Draft, protocol: Protocol, on: bool) {
+fn enable(draft: &mut Draft, protocol: Service, on: bool) {
     draft.explicit.plugins.insert(protocol, on);
     if on {
-        draft.protocols.enable(protocol);
+        protocol.enable(&mut draft.protocols);
     }
 }
 
@@ -279,6 +279,10 @@ const STOMP: &[KeySpec] = keys! {
 pub(super) const TABLES: &[&[KeySpec]] = &[
     AMQP,
     PLUGINS,
+    service!("web_amqp", WebAmqp),
+    endpoint!("web_amqp.tcp", WebAmqp, 0),
+    endpoint!("web_amqp.ssl", WebAmqp, 1),
+    web!("web_amqp", WebAmqp),
     service!("mqtt", Mqtt),
     socket!("mqtt", Mqtt),
     MQTT,

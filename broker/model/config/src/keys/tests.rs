@@ -9,6 +9,8 @@ use crate::reader::Key;
 /// Keys that only modify another key.
 const PASSIVE: &[&str] = &[
     "management.listener.ssl",
+    "management.cors.allow_origins",
+    "web_amqp.allow_origins",
     "web_mqtt.allow_origins",
     "web_stomp.allow_origins",
 ];
@@ -34,6 +36,7 @@ fn samples(kind: &Kind) -> Vec<String> {
         Kind::Existing(_) => words(&["/"]),
         Kind::Choice(choices) => choices.iter().map(|(word, _)| (*word).to_owned()).collect(),
         Kind::Absent(all) | Kind::OneOf(all, _) => words(all),
+        Kind::Schedule(_) => words(&["$D0", "$W0D23", "$MLD0H30"]),
         Kind::Duration(_) => words(&["1h"]),
         Kind::AddressOrNone(_) => words(&["none", "192.0.2.1:1"]),
         Kind::Level(_) => words(&["debug", "none"]),

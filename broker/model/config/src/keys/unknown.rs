@@ -12,7 +12,8 @@ const HARMLESS: &str = "amqp1_0 auth_cache auth_http auth_ldap auth_oauth2 aws \
     channel_interceptor cluster_formation cluster_partition_handling definitions.tls erlang \
     event_exchange log.$category.rotation log.console.color_esc_seqs log.console.formatter \
     log.exchange log.file.formatter log.journald log.syslog management_agent message_interceptors \
-    metadata_store mqtt quorum_queue raft stomp stream sysmon_handler tracing web_mqtt web_stomp";
+    management.cors metadata_store mqtt quorum_queue raft stomp stream sysmon_handler tracing \
+    web_mqtt web_stomp";
 
 /// Families that hold both restrictions and tuning.
 const MIXED: &str = "distribution.listener management prometheus";

@@ -9,7 +9,7 @@ import { settingBadges } from "../features.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { deduplicationTable } from "./deduplication.js";
 
-const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-delayed-message", "x-message-deduplication"];
+const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-recent-history", "x-jms-topic", "x-delayed-message", "x-message-deduplication"];
 
 /** Badges of what an object is. */
 export function features(object) {

@@ -296,7 +296,7 @@ pub fn channels_of(call: &Call) -> Result {
 
 pub fn sessions(call: &Call) -> Result {
     match &*find(call)?.profile.protocol {
-        "AMQP 1-0" => channels_of(call),
+        "AMQP 1-0" | "Web AMQP 1-0" => channels_of(call),
         _ => Err(Failure::bad_request("connection does not use AMQP 1.0")),
     }
 }

@@ -110,7 +110,11 @@ pub fn list(call: &Call) -> Result {
     let item = move |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
         let mut item = value(exchange);
         // A delay queue has the identity of its exchange.
-        if let Some(queue) = exchange.plugin_id().and_then(|id| queues.get(&id)) {
+        if let Some(queue) = exchange
+            .delay_queue()
+            .and(exchange.plugin_id())
+            .and_then(|id| queues.get(&id))
+        {
             item.insert("messages_delayed".to_owned(), json!(queue.ready));
         }
         let key = (exchange.vhost.to_string(), exchange.name.to_string());
@@ -145,7 +149,8 @@ pub fn get(call: &Call) -> Result {
         return call.one(Value::Object(item));
     }
     let queue = found
-        .plugin_id()
+        .delay_queue()
+        .and(found.plugin_id())
         .and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
     if let Some(report) = queue.and_then(|queue| call.broker().queue(&queue)) {
         item.insert("messages_delayed".to_owned(), json!(report.ready));

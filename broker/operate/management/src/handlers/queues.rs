@@ -77,7 +77,11 @@ fn put_settings(
     let definition = definition(&broker.topology(), queue);
     set(out, "effective_policy_definition", definition);
     put_delivery_limit(out, queue, broker.rabbitmq_version());
-    set(out, "internal", queue.delayed_exchange().is_some());
+    set(
+        out,
+        "internal",
+        leveret_topology::internal::belongs_to_exchange(&queue.name),
+    );
     set(
         out,
         "state",

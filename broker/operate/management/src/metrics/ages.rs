@@ -29,7 +29,7 @@ pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named], is_p
         let is_drained = |queue: &&Named| {
             info(queue).is_some_and(|queue| {
                 queue.kind != leveret_topology::QueueType::Stream
-                    && queue.delayed_exchange().is_none()
+                    && !leveret_topology::internal::belongs_to_exchange(&queue.name)
             })
         };
         text.line(

@@ -40,6 +40,8 @@ pub struct Core {
     /// Bytes by which an incoming frame may exceed `frame_max`. A mover needs them for the headers
     /// that brokers have added to a message.
     pub(super) frame_slack: u32,
+    /// See [`Frames::properties_max`].
+    pub(super) properties_max: u32,
 }
 
 impl Core {
@@ -54,6 +56,7 @@ impl Core {
             frame_max,
             published: false,
             frame_slack: 0,
+            properties_max: u32::MAX,
         }
     }
 
@@ -64,6 +67,7 @@ impl Core {
             out: &mut self.out,
             progress: &mut self.progress,
             frame_max: self.frame_max,
+            properties_max: self.properties_max,
         };
         (&mut self.client, frames)
     }

@@ -1,5 +1,6 @@
 //! Encodes what the session sends: basic.deliver, get-ok, ack, nack and return.
 
+use leveret_node::internal::fit_properties;
 use leveret_node::session::{Content, Encoder, Message, Outgoing, Recipient, WriteProgress};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::encode::{self, ContentMethod, Deliver, GetOk, Return};
@@ -20,6 +21,8 @@ pub(crate) struct Frames<'a> {
     pub out: &'a mut Vec<u8>,
     pub progress: &'a mut WriteProgress,
     pub frame_max: u32,
+    /// The size to which the properties of another protocol's message are cut.
+    pub properties_max: u32,
 }
 
 impl Frames<'_> {
@@ -31,6 +34,11 @@ impl Frames<'_> {
         method: &impl ContentMethod,
         (message, properties, body): (&Message, &[u8], &[u8]),
     ) {
+        let bytes_max = self.properties_max as usize;
+        let fitted = (properties.len() > bytes_max)
+            .then(|| fit_properties(message, properties, bytes_max))
+            .flatten();
+        let properties = fitted.as_deref().unwrap_or(properties);
         let (size, frame_max) = (body.len(), self.frame_max);
         if size < WriteProgress::SHARED_BYTES_MIN {
             return encode::put_content(self.out, channel, method, properties, body, frame_max);
@@ -160,6 +168,7 @@ mod tests {
             let mut frames = Frames {
                 out,
                 progress: output,
+                properties_max: u32::MAX,
                 frame_max: 0,
             };
             let content = (&message, properties, body);
@@ -206,6 +215,7 @@ mod tests {
                         let mut encoder = Frames {
                             out: &mut frames,
                             progress: &mut output,
+                            properties_max: u32::MAX,
                             frame_max,
                         };
                         encoder.put_content(1, &METHOD, content);

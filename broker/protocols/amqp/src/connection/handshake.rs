@@ -5,11 +5,12 @@
 //! announced `authentication_failure_close`.
 
 use leveret_config::Mechanism;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, deliver_originals};
 use leveret_node::session::driver::Parsed;
 use leveret_node::session::{ClientSession, Credentials, Negotiated};
+use leveret_protocol::content::CONTENT_HEADER_HEAD;
 use leveret_protocol::field_table::decode_table;
-use leveret_protocol::frame::{PROTOCOL_HEADER, parse_protocol_header};
+use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionSecureOk, ConnectionStart,
     ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
@@ -248,6 +249,7 @@ impl Connection {
             cancel_notify: handshake.has_capability("consumer_cancel_notify"),
             blocked_notify: handshake.has_capability("connection.blocked"),
         };
+        let is_in_process = self.core.client.peer().is_some_and(|peer| peer.within);
         let vhost = super::name(&m.virtual_host);
         if let Err(fault) = self.core.client.open(vhost, &negotiated) {
             match fault.code {
@@ -257,7 +259,15 @@ impl Connection {
             }
             return Ok(());
         }
+        if self.core.client.is_mover() && handshake.has_capability("leveret.originals") {
+            deliver_originals(&mut self.core.client);
+        }
         self.handshake = None;
+        // A mover would lose the omitted headers for good.
+        if !self.core.client.is_mover() && !is_in_process && self.core.frame_max != 0 {
+            self.core.properties_max =
+                self.core.frame_max - (FRAME_OVERHEAD + CONTENT_HEADER_HEAD) as u32;
+        }
         if self.core.client.is_mover() && self.core.frame_max != 0 {
             self.core.frame_slack = 64 << 10;
         }

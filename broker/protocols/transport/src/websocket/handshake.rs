@@ -4,7 +4,8 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_config::{Protocol, Protocols, ServiceSettings};
+use leveret_config::internal::Service;
+use leveret_config::{Protocols, ServiceSettings};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
@@ -25,12 +26,12 @@ fn bad_request(why: impl ToString) -> Refusal {
 /// Answers the request. Returns the WebSocket, and the request's user and password.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
-    protocol: Protocol,
+    protocol: Service,
     settings: &Protocols,
 ) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
-    let (service, is_stomp) = (settings.service(protocol), protocol == Protocol::WebStomp);
+    let (service, is_stomp) = (protocol.settings(settings), protocol == Service::WebStomp);
     let request = read_request(&mut stream).await;
-    let checked = request.and_then(|it| Ok((respond(&it, service, is_stomp)?, basic_login(&it))));
+    let checked = request.and_then(|it| Ok((respond(&it, service, protocol)?, basic_login(&it))));
     let (response, login) = match checked {
         Ok(checked) => checked,
         Err((status, why)) => {
@@ -74,7 +75,7 @@ async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, 
 fn respond(
     request: &Request,
     service: &ServiceSettings,
-    is_stomp: bool,
+    protocol: Service,
 ) -> Result<Response, Refusal> {
     if request.uri().path() != service.path {
         return Err((
@@ -98,9 +99,10 @@ fn respond(
         }
     }
     let mut response = create_response(request).map_err(bad_request)?;
-    let known: &[&str] = match is_stomp {
-        true => &["v12.stomp", "v11.stomp", "v10.stomp"],
-        false => &["mqtt", "mqttv3.1"],
+    let known: &[&str] = match protocol {
+        Service::WebAmqp => &["amqp", "AMQPWSB10"],
+        Service::WebStomp => &["v12.stomp", "v11.stomp", "v10.stomp"],
+        _ => &["mqtt", "mqttv3.1"],
     };
     let lists = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter();
     let lists = lists.filter_map(|list| list.to_str().ok());
@@ -112,7 +114,7 @@ fn respond(
         response
             .headers_mut()
             .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
-    } else if !is_stomp {
+    } else if protocol == Service::WebMqtt {
         return Err(bad_request("the client must offer the subprotocol mqtt"));
     }
     Ok(response)

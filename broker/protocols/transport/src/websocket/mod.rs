@@ -1,4 +1,4 @@
-//! WebSockets (RFC 6455) as a byte stream, for MQTT and STOMP.
+//! WebSockets (RFC 6455) as a byte stream, for AMQP, MQTT and STOMP.
 //!
 //! tungstenite does the handshake and the frame headers. Payloads pass through without being
 //! collected, so the inner protocol's size limits apply, and an idle connection has no buffer.

@@ -16,9 +16,28 @@ const PROPERTIES_BYTES_MAX: usize = 4000;
 pub(crate) struct Event {
     pub(crate) key: &'static str,
     pub(crate) properties: Vec<u8>,
+    /// The body of a message for the log exchange.
+    pub(crate) log_line: Option<Vec<u8>>,
 }
 
 impl Event {
+    /// A line of the log of `node`, with RabbitMQ's properties.
+    pub(super) fn of_log(level: &'static str, node: &str, line: &[u8]) -> Event {
+        let mut headers = FieldTable::new();
+        headers.insert("node", node);
+        let properties = BasicProperties {
+            content_type: Some(ShortStr::truncated(b"text/plain")),
+            headers: Some(headers),
+            timestamp: Some(now_ms() / 1000),
+            ..BasicProperties::default()
+        };
+        Event {
+            key: level,
+            properties: properties.to_bytes(),
+            log_line: Some(line.to_vec()),
+        }
+    }
+
     /// Leaves out the headers that are null, and the largest ones while the rest is too large.
     pub(super) fn new(key: &'static str, headers: Value, time_ms: u64) -> Event {
         let mut headers = match headers {
@@ -37,7 +56,11 @@ impl Event {
             };
             decoded.encode(&mut properties);
             if properties.len() <= PROPERTIES_BYTES_MAX {
-                return Event { key, properties };
+                return Event {
+                    key,
+                    properties,
+                    log_line: None,
+                };
             }
             let size = |value: &Value| value.to_string().len();
             let largest = headers.values().map(size).max();

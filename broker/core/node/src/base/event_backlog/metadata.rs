@@ -83,9 +83,9 @@ fn merged(mut headers: Value, more: Value) -> Value {
     headers
 }
 
-/// RabbitMQ has no queue behind a delayed exchange, and none that outlives its connection.
+/// RabbitMQ has no queue behind an exchange, and none that outlives its connection.
 fn is_visible(queue: &Arc<QueueInfo>) -> bool {
-    queue.delayed_exchange().is_none() && !queue.is_ending()
+    !leveret_topology::internal::belongs_to_exchange(&queue.name) && !queue.is_ending()
 }
 
 fn queue(it: &QueueInfo) -> Value {

@@ -165,6 +165,20 @@ impl Events {
         found.map_or_else(acting_user, |(_, user, _)| user)
     }
 
+    /// Queues a line for the log exchange. Returns `false` if the backlog has no space for it; most
+    /// of that space is kept for events.
+    pub(crate) fn push_log_line(&self, level: &'static str, line: &[u8]) -> bool {
+        let has_space = self.backlog.lock().bytes < BACKLOG_BYTES_MAX / 4;
+        if has_space {
+            let event = Event::of_log(level, &self.node, line);
+            self.push(
+                event.properties.len() + line.len(),
+                Box::new(std::iter::once(event)),
+            );
+        }
+        has_space
+    }
+
     fn push(&self, bytes: usize, source: Source) {
         let mut backlog = self.backlog.lock();
         if backlog.bytes >= BACKLOG_BYTES_MAX {

@@ -11,6 +11,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use leveret_config::Protocol;
+use leveret_config::internal::Service;
 use leveret_stats::{
     ConnectionDetails, Counted, Flow, Look, ProtocolName, Series, VhostReport, Window,
 };
@@ -104,7 +105,7 @@ impl ConnectionInfo {
 
     /// The kind of listener that accepted the connection.
     pub fn listener(&self) -> Protocol {
-        listener_of(self.protocol())
+        service_of(self.protocol()).protocol()
     }
 
     fn count_in(&self, tally: &mut Tally, change: i64) {
@@ -117,19 +118,24 @@ impl ConnectionInfo {
             };
         }
         if !self.traffic.is_in_process {
-            let sockets = tally.sockets.entry(self.listener()).or_default();
+            let sockets = tally
+                .sockets
+                .entry(service_of(self.protocol()))
+                .or_default();
             sockets.add(&self.vhost, change);
         }
     }
 }
 
-pub(crate) fn listener_of(protocol: ProtocolName) -> Protocol {
+/// The kind of listener that serves a connection of `protocol`.
+pub fn service_of(protocol: ProtocolName) -> Service {
     match (protocol.family(), protocol.0.starts_with("Web ")) {
-        ("mqtt", false) => Protocol::Mqtt,
-        ("mqtt", true) => Protocol::WebMqtt,
-        ("stomp", false) => Protocol::Stomp,
-        ("stomp", true) => Protocol::WebStomp,
-        _ => Protocol::Amqp,
+        ("mqtt", false) => Service::Mqtt,
+        ("mqtt", true) => Service::WebMqtt,
+        ("stomp", false) => Service::Stomp,
+        ("stomp", true) => Service::WebStomp,
+        (_, true) => Service::WebAmqp,
+        _ => Service::Amqp,
     }
 }
 

@@ -30,7 +30,7 @@ impl Rules {
     ) -> Result<(), Refusal> {
         let limits = &self.restrictions().counts;
         if let Command::DeclareExchange(declare) = command
-            && let Some(name) = declare.delay_queue()
+            && let Some(name) = leveret_topology::internal::own_queue_of(declare)
         {
             let queue = DeclareQueue::new(&declare.vhost, &name);
             self.check_count_limits(base, &queue.into(), pending)?;

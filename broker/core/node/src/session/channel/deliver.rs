@@ -62,7 +62,7 @@ impl SessionChannel {
         }
         let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
         let properties = amended.as_deref().unwrap_or(properties);
-        let plain = match client.carries_originals {
+        let plain = match client.gets_originals {
             true => None,
             false => PropertiesRef::new(properties).without_original(),
         };

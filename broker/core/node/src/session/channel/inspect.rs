@@ -25,11 +25,10 @@ fn first_from(finder: &Finder, queue: &QueueInfo, from: Seq) -> Result<Option<Ge
         let Some(found) = page.found.first() else {
             continue;
         };
-        let plain = PropertiesRef::new(&found.content.properties).without_original();
         let message = EntryBuilder::single(&NewMessage {
             exchange: &found.content.exchange,
             routing_key: &found.content.routing_key,
-            properties: plain.as_deref().unwrap_or(&found.content.properties),
+            properties: &found.content.properties,
             body: &[&found.content.body],
             persistent: false,
             expiration_ms: None,
@@ -93,6 +92,8 @@ impl SessionChannel {
             return Ok(false);
         };
         self.peeked = (id, got.seq + 1);
+        let (exchange, routing_key, properties, body) = got.message.content();
+        let plain = PropertiesRef::new(properties).without_original();
         out.deliver(&Outgoing {
             seq: got.seq,
             channel: self.number,
@@ -100,7 +101,12 @@ impl SessionChannel {
             delivery_tag: self.tags.skip(),
             redelivered: got.redelivered,
             is_leased: false,
-            content: got.message.content(),
+            content: (
+                exchange,
+                routing_key,
+                plain.as_deref().unwrap_or(properties),
+                body,
+            ),
             message: &got.message,
         });
         Ok(true)

@@ -9,7 +9,7 @@ use leveret_topology::QueueInfo;
 
 use super::{SessionChannel, intercept, reply_to};
 use crate::run_blocking;
-use crate::session::{ClientSession, Content, Encoder, Fault};
+use crate::session::{ClientSession, Content, Encoder, Fault, history, originals};
 use crate::{Attributes, Delayed, DuplicateChecks, Route};
 
 /// A complete message, borrowed from the receive buffer.
@@ -332,6 +332,10 @@ impl SessionChannel {
         if let Some(user_id) = properties.user_id() {
             Self::check_user_id(client, user_id)?;
         }
+        if properties.as_bytes().len() > originals::UNMARKED_BYTES_MAX {
+            let so_far = special.edited.as_deref().unwrap_or(properties.as_bytes());
+            special.edited = originals::marked(client, so_far).or(special.edited);
+        }
         let Some(headers) = properties.headers() else {
             return Ok(special);
         };
@@ -464,6 +468,9 @@ impl SessionChannel {
             let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
+            if mandatory && history::is_only_target(client, queues) {
+                tx.add_return(message);
+            }
             return tx.account(client);
         }
         client.counts.received(mode.is_confirmed, queues.len());
@@ -476,6 +483,9 @@ impl SessionChannel {
                 self.return_unrouted(client, message, mark, out);
             }
             return Ok(());
+        }
+        if mandatory && history::is_only_target(client, queues) {
+            self.return_unrouted(client, message, mark, out);
         }
         client.enqueue_or_spread(queues, checks, message, mark);
         Ok(())

@@ -109,13 +109,7 @@ impl Tx {
         if queues.is_empty() {
             self.dropped += u64::from(!mandatory);
             if mandatory {
-                self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
-                self.returns.push(Unroutable {
-                    exchange: message.exchange.to_vec(),
-                    routing_key: message.routing_key.to_vec(),
-                    properties: message.properties.to_vec(),
-                    body: message.body.concat(),
-                });
+                self.add_return(message);
             }
             return Ok(());
         }
@@ -123,6 +117,18 @@ impl Tx {
             return Err(Fault::precondition("transaction of too many queues"));
         }
         Ok(())
+    }
+
+    /// Returns a mandatory message at the commit.
+    pub(super) fn add_return(&mut self, message: &NewMessage<'_>) {
+        let body: usize = message.body.iter().map(|part| part.len()).sum();
+        self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
+        self.returns.push(Unroutable {
+            exchange: message.exchange.to_vec(),
+            routing_key: message.routing_key.to_vec(),
+            properties: message.properties.to_vec(),
+            body: message.body.concat(),
+        });
     }
 
     /// Counts the transaction's messages among those of all open transactions.

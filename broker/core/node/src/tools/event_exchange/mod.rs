@@ -1,4 +1,5 @@
-//! Enables and disables the event exchange, by declaring and deleting it.
+//! Enables and disables the event exchange, by declaring and deleting it. The log exchange shares
+//! its backlog and its publishing task.
 
 mod publish;
 
@@ -8,9 +9,9 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, LOG_EXCHANGE};
 use leveret_topology::{
-    DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
+    DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, Name, PutVhost, Refusal,
 };
 
 use crate::base::event_backlog::{PLUGIN, explicit_plugins};
@@ -27,6 +28,18 @@ pub struct EventExchange {
     definitions: Arc<Definitions>,
     /// The node's settings enable the exchange, but that was not possible at its start.
     is_due: AtomicBool,
+    /// The same for the log exchange.
+    is_log_due: AtomicBool,
+}
+
+/// Takes a level's name and a line for the log exchange, and returns whether it had space for them.
+/// It does not block or log.
+pub type LogSink = Box<dyn Fn(&'static str, &[u8]) -> bool + Send + Sync>;
+
+/// The way into a node's log exchange.
+pub fn log_sink(base: &Base) -> LogSink {
+    let events = Arc::clone(&base.events);
+    Box::new(move |level, line| events.push_log_line(level, line))
 }
 
 impl EventExchange {
@@ -42,6 +55,7 @@ impl EventExchange {
             metadata: Arc::clone(metadata),
             definitions: Arc::clone(definitions),
             is_due: Default::default(),
+            is_log_due: Default::default(),
         }
     }
 
@@ -53,7 +67,10 @@ impl EventExchange {
     pub fn enable(&self) -> Result<Option<Location>, Refusal> {
         self.base
             .require_version(ClusterFeature::EventExchange.since(), "the event exchange")?;
-        let vhost = &self.base.events.vhost;
+        self.declare(&self.base.events.vhost, EVENT_EXCHANGE)
+    }
+
+    fn declare(&self, vhost: &Name, exchange: &str) -> Result<Option<Location>, Refusal> {
         if self.base.topology().vhost(vhost).is_none() {
             self.metadata.submit_and_wait(&Command::PutVhost(PutVhost {
                 name: vhost.clone(),
@@ -69,7 +86,7 @@ impl EventExchange {
             durable: true,
             internal: true,
             user: Some(INTERNAL_USER.into()),
-            ..DeclareExchange::new(vhost, EVENT_EXCHANGE, "topic")
+            ..DeclareExchange::new(vhost, exchange, "topic")
         });
         Ok(self.metadata.submit_and_wait(&declare)?.1)
     }
@@ -100,9 +117,30 @@ impl EventExchange {
         Ok(())
     }
 
+    fn declare_log_if_due(&self) -> Result<(), Refusal> {
+        if self.is_log_due.load(Ordering::Relaxed) && !self.definitions.needs_default_content() {
+            let version = ClusterFeature::HistoryAndJmsExchanges.since();
+            self.base.require_version(version, "the log exchange")?;
+            let vhost = self.base.config.access.default_vhost.as_str();
+            if self.base.topology().exchange(vhost, LOG_EXCHANGE).is_none() {
+                self.declare(&vhost.into(), LOG_EXCHANGE)?;
+            }
+            self.is_log_due.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Enables the exchange if the settings or an earlier `enable` on this node ask for it. This
     /// precedes the import of definitions, which may bind to it.
     pub(crate) fn enable_at_start(&self) {
+        self.is_log_due
+            .store(self.base.config.logging.exchange.is_on, Ordering::Relaxed);
+        if let Err(refusal) = self.declare_log_if_due() {
+            tracing::warn!(
+                reason = refusal.text,
+                "cannot create the log exchange yet; no lines are published until a retry succeeds"
+            );
+        }
         let plugins = explicit_plugins(&self.base.config.node.data_dir);
         let is_wanted = self.base.config.event_exchange.enabled
             || plugins.is_ok_and(|names| names.contains(PLUGIN));
@@ -118,10 +156,13 @@ impl EventExchange {
 
     /// Retries the start's attempt to enable the exchange, for example until an upgrade is finalized.
     pub async fn enable_when_possible(self: Arc<Self>) {
-        while self.is_due.load(Ordering::Relaxed) {
+        while self.is_due.load(Ordering::Relaxed) || self.is_log_due.load(Ordering::Relaxed) {
             let this = Arc::clone(&self);
             // The start has logged the reason for a failure.
-            let _ = leveret_host::spawn_blocking(move || this.enable_if_due()).await;
+            let _ = leveret_host::spawn_blocking(move || {
+                this.enable_if_due().and(this.declare_log_if_due())
+            })
+            .await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

@@ -1,0 +1,201 @@
+//! Binds to a recent-history exchange, and copies its history to the destination.
+//!
+//! The copies are committed before the binding exists. They therefore precede later publishes, and a
+//! failure leaves no binding without its history. A second pass copies the messages that entered
+//! the history in between; the binding may have routed those too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_protocol::PropertiesRef;
+use leveret_queue::{NewMessage, Seq};
+use leveret_storage::Location;
+use leveret_topology::internal::{Command, is_history_queue};
+use leveret_topology::{ChangeBinding, Destination, QueueInfo, Refusal};
+use tokio::sync::Semaphore;
+
+use super::own_entries::OwnEntries;
+use super::{ClientSession, Fault, SessionChannel};
+use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
+use crate::queues::route_own_checked;
+use crate::queues::search::{Filter, Finder, Found, Scan, unavailable};
+use crate::{Attributes, Base, Delayed, MetadataLog, Queues, enqueue_route};
+
+/// The binds that copy at once. Each has a thread and one page of messages.
+const BINDS_MAX: usize = 16;
+/// The time for which a bind waits for a queue's leader, or for the end of an alarm.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether a route has only history queues, so that a mandatory message is also returned. A mover
+/// gets no return, because each of its retries would enter the history.
+#[inline]
+pub(super) fn is_only_target(client: &ClientSession, route: &[Arc<QueueInfo>]) -> bool {
+    route.iter().all(|queue| is_history_queue(&queue.name)) && !route.is_empty() && !client.is_mover
+}
+
+impl ClientSession {
+    /// Makes a new binding that has passed its checks.
+    pub(super) fn bind_with_history(
+        &mut self,
+        bind: ChangeBinding,
+        history: Arc<QueueInfo>,
+    ) -> Result<Option<Location>, Fault> {
+        let user = self.session.user.clone();
+        let answer = self.ask(Question::Proposal, |parts, reply| {
+            let (part, reply) = (Arc::clone(&parts.history), Arc::downgrade(reply));
+            leveret_host::spawn(async move {
+                let permit = Arc::clone(&part.permits).acquire_owned().await;
+                leveret_host::spawn_blocking(move || {
+                    let _permit = permit;
+                    let is_wanted = || reply.strong_count() > 0;
+                    let work = || part.bind(&bind, &history, &is_wanted);
+                    let proposed = part.base.events().on_behalf_of(&user, work);
+                    if let Some(reply) = reply.upgrade() {
+                        reply.answer(Answer::Proposed(proposed));
+                    }
+                });
+            });
+            None
+        })?;
+        match answer {
+            Answer::Proposed(proposed) => Ok(proposed?.1),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+}
+
+/// Copies histories. Its methods block.
+pub(super) struct History {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    metadata: Arc<MetadataLog>,
+    finder: Finder,
+    permits: Arc<Semaphore>,
+}
+
+impl History {
+    pub fn new(base: &Arc<Base>, queues: &Arc<Queues>, metadata: &Arc<MetadataLog>) -> History {
+        History {
+            base: Arc::clone(base),
+            queues: Arc::clone(queues),
+            metadata: Arc::clone(metadata),
+            finder: Finder::new(base, queues),
+            permits: Arc::new(Semaphore::new(BINDS_MAX)),
+        }
+    }
+
+    fn bind(
+        &self,
+        bind: &ChangeBinding,
+        history: &QueueInfo,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Proposed {
+        // A client that has reconnected makes its own bind, or has changed its mind.
+        let check_wanted = || {
+            is_wanted()
+                .then_some(())
+                .ok_or_else(|| unavailable("the connection has closed"))
+        };
+        check_wanted()?;
+        let next = self.copy(history, 0, &bind.destination)?;
+        check_wanted()?;
+        let proposed = self
+            .metadata
+            .submit_and_wait(&Command::Bind(bind.clone()))?;
+        self.copy(history, next, &bind.destination)?;
+        Ok(proposed)
+    }
+
+    fn wait(&self, obstacle: &str, is_done: impl FnMut() -> bool) -> Result<(), Refusal> {
+        let failure = || unavailable(format!("cannot copy the exchange's history: {obstacle}"));
+        self.finder
+            .wait(TIMEOUT, is_done)
+            .then_some(())
+            .ok_or_else(failure)
+    }
+
+    /// Copies the messages from the number `next` on, and returns the number after the last one.
+    fn copy(&self, history: &QueueInfo, mut next: Seq, to: &Destination) -> Result<Seq, Refusal> {
+        // The leader answers this after the publishes that this node has submitted.
+        let counts = PendingReply::new(Question::Counts, Arc::default());
+        let at_once = self
+            .queues
+            .counts_for(history, false, self.base.now_ms(), &counts);
+        self.wait("it has no leader", || {
+            at_once.is_some() || counts.is_answered()
+        })?;
+        let mut scan = Scan::new(Filter::default(), u32::MAX);
+        scan.seqs.start = next;
+        while !scan.is_finished() {
+            let page = self.finder.next_page(history, &mut scan)?;
+            let Some(last) = page.found.last() else {
+                continue;
+            };
+            next = last.seq + 1;
+            self.wait("a memory or disk alarm blocks publishes", || {
+                !self.base.alarms().any()
+            })?;
+            self.wait("the node reaches no majority", || {
+                self.metadata.metadata_is_current(self.base.now_ms())
+            })?;
+            let mut entries = OwnEntries::default();
+            for found in &page.found {
+                self.add_copy(&mut entries, history, found, to);
+            }
+            let submitted = entries.submit(&self.base, &self.queues, true);
+            let submitted = submitted.ok_or_else(|| unavailable("the journal has failed"))?;
+            self.wait("the destination does not confirm it", || {
+                submitted
+                    .iter()
+                    .all(|(commit, _)| self.queues.has_reached(*commit))
+            })?;
+        }
+        Ok(next)
+    }
+
+    fn add_copy(
+        &self,
+        entries: &mut OwnEntries,
+        history: &QueueInfo,
+        found: &Found,
+        to: &Destination,
+    ) {
+        let (content, now_ms) = (&found.content, self.base.now_ms());
+        let properties = PropertiesRef::new(&content.properties);
+        let ttl_ms = properties
+            .expiration()
+            .and_then(|text| SessionChannel::expiration(text).ok());
+        if ttl_ms.is_some_and(|ms| ms <= found.age_ms) {
+            return;
+        }
+        let (exchange, key) = match to {
+            Destination::Queue(name) => ("", name.as_bytes()),
+            Destination::Exchange(name) => (name.as_str(), &content.routing_key[..]),
+        };
+        let attributes = Attributes::new(&properties);
+        let (mut route, checks) =
+            route_own_checked(&self.base, &history.vhost, exchange, &[key], &attributes);
+        // Bindings between exchanges may lead back to the source.
+        route.retain(|queue| queue.id != history.id);
+        let message = NewMessage {
+            exchange: &content.exchange,
+            routing_key: &content.routing_key,
+            properties: &content.properties,
+            body: &[&content.body],
+            persistent: properties.is_persistent(),
+            expiration_ms: ttl_ms.map(|ms| ms - found.age_ms),
+            priority: properties.priority().unwrap_or(0),
+            time_ms: now_ms,
+        };
+        if let Some(delayed) = Delayed::split(&route, message.properties, &[]) {
+            enqueue_route(
+                entries,
+                &delayed.queues,
+                checks.as_deref(),
+                &delayed.message(&message, now_ms),
+            );
+            route = delayed.others;
+        }
+        enqueue_route(entries, &route, checks.as_deref(), &message);
+    }
+}

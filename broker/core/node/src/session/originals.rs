@@ -1,0 +1,73 @@
+//! What a 0-9-1 connection gets of a message that another protocol has published.
+
+use std::cmp::Reverse;
+
+use leveret_amqp10_codec::internal::{is_converted, mark_converted};
+use leveret_bytes::internal::ClusterFeature;
+use leveret_config::internal::Service;
+use leveret_protocol::PropertiesRef;
+use leveret_protocol::properties::PropertiesEdit;
+use leveret_queue::Message;
+
+use super::{ClientSession, amended_properties};
+use crate::Base;
+use crate::clients::connections::service_of;
+
+/// The header that counts the headers which a delivery lacks.
+const OMITTED: &str = "x-leveret-omitted-headers";
+/// Half of the smallest frame. The other half is for the headers that the broker adds.
+pub(super) const UNMARKED_BYTES_MAX: usize = 2048;
+
+/// Whether every node can store each kind of original that another broker may send.
+pub fn stores_all_originals(base: &Base) -> bool {
+    ClusterFeature::HistoryAndJmsExchanges.is_on(base)
+}
+
+/// Makes the deliveries of a session keep their originals.
+pub fn deliver_originals(client: &mut ClientSession) {
+    client.gets_originals = true;
+}
+
+/// The properties with the mark by which [`fit_properties`] knows an MQTT or STOMP message.
+#[cold]
+pub(super) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
+    let is_amqp = service_of(client.info.as_ref()?.protocol()).carried() == Service::Amqp;
+    (!is_amqp && stores_all_originals(&client.base)).then(|| {
+        let mut stored = properties.to_vec();
+        mark_converted(&mut stored);
+        stored
+    })
+}
+
+/// Leaves the largest headers out of a delivery's `properties`, until they take at most `bytes_max`.
+/// Returns `None` for the message of a 0-9-1 publisher, which is sent whole, as RabbitMQ does.
+#[cold]
+pub fn fit_properties(message: &Message, properties: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+    let amended = message.amendment().map(|_| amended_properties(message));
+    if !is_converted(amended.as_deref().unwrap_or(message.content().2)) {
+        return None;
+    }
+    let table = PropertiesRef::new(properties).headers()?;
+    // A field also has the length of its name and its type. Most have a length of their value.
+    let size = |name: &[u8], value: usize| name.len() + value + 2;
+    let mut sizes = Vec::from_iter(
+        table
+            .iter()
+            .map(|field| size(field.name, field.raw.len()))
+            .enumerate(),
+    );
+    sizes.sort_unstable_by_key(|(at, size)| Reverse((*size, *at)));
+    let mut total = properties.len() + size(OMITTED.as_bytes(), size_of::<i64>());
+    let (mut is_kept, mut omitted) = (vec![true; sizes.len()], 0_i64);
+    for (at, size) in sizes {
+        if total <= bytes_max {
+            break;
+        }
+        (is_kept[at], omitted, total) = (false, omitted + 1, total.saturating_sub(size));
+    }
+    let all = table.decode().ok()?;
+    let kept = all.iter().zip(is_kept).filter(|(_, is_kept)| *is_kept);
+    let mut headers = leveret_protocol::FieldTable::from_iter(kept.map(|(field, _)| field.clone()));
+    headers.insert(OMITTED, omitted);
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
+}

@@ -1,0 +1,4 @@
+//! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
+//! release.
+
+pub use crate::message::foreign::{is_converted, mark_converted, with_checked_original};

@@ -1,0 +1,100 @@
+//! Valid values that a node does not use as they are written.
+
+use crate::configuration::Configuration;
+use crate::logging::{LOG_CATEGORIES, SyslogTransport};
+
+/// The largest effective `max_message_size` of a standalone node.
+pub const STANDALONE_MESSAGE_BYTES_MAX: u64 = 240 << 20;
+/// The largest effective `max_message_size` in a cluster.
+pub const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
+/// The longest effective `memory_monitor_interval`.
+pub const MONITOR_INTERVAL_MS_MAX: u64 = 10_000;
+/// The most connections of an HTTP service.
+pub const HTTP_CONNECTIONS_MAX: u64 = 256;
+/// The largest effective `management.http.max_body_size`. A body is held in memory whole.
+pub const HTTP_BODY_BYTES_MAX: u64 = 1 << 30;
+/// The longest effective timeout of an authentication backend.
+pub const BACKEND_TIMEOUT_MS_MAX: u64 = 60_000;
+
+impl Configuration {
+    /// One line for each given value that is capped, replaced, or useless without another key.
+    pub fn altered_values(&self, is_clustered: bool) -> Vec<String> {
+        let given = self.given.iter().zip(&self.origins);
+        let followed =
+            given.filter(|((key, _), _)| !self.ignored.iter().any(|ignored| ignored.key == *key));
+        let lines = followed.filter_map(|((key, value), origin)| {
+            let words = Vec::from_iter(key.split('.'));
+            let what = match self.effective_value(&words, value, is_clustered) {
+                Some(effective) => format!("`{key} = {value}` counts as {effective}"),
+                None => format!(
+                    "`{key}` has no effect. {}",
+                    self.why_useless(&words, value)?
+                ),
+            };
+            Some(format!("{origin}: {what}"))
+        });
+        lines.collect()
+    }
+
+    fn effective_value(&self, key: &[&str], value: &str, is_clustered: bool) -> Option<String> {
+        // A valid value that is no number is `infinity`.
+        let (number, size) = (
+            value.parse().unwrap_or(u64::MAX),
+            self.limits.max_message_size,
+        );
+        let (asked, max, unit) = match key {
+            ["max_message_size"] if is_clustered => (
+                size,
+                CLUSTER_MESSAGE_BYTES_MAX,
+                "bytes, the limit in a cluster",
+            ),
+            ["max_message_size"] => (size, STANDALONE_MESSAGE_BYTES_MAX, "bytes"),
+            ["memory_monitor_interval"] => (number, MONITOR_INTERVAL_MS_MAX, "ms"),
+            ["consumer_timeout"] => (number, self.queues.consumer_timeout_ms?, "ms"),
+            ["management" | "prometheus", _, "max_connections"] => {
+                (number, HTTP_CONNECTIONS_MAX, "connections")
+            }
+            ["management", "http", "max_body_size"] => (number, HTTP_BODY_BYTES_MAX, "bytes"),
+            ["auth_http", "request_timeout"] | ["auth_ldap", "timeout"] => {
+                (number, BACKEND_TIMEOUT_MS_MAX, "ms")
+            }
+            ["cluster", "default_replicas"] | ["quorum_queue", "initial_cluster_size"] => {
+                return (number == 2).then(|| "3, because two replicas survive no failure".into());
+            }
+            ["cluster_partition_handling"] if matches!(value, "autoheal" | "pause_if_all_down") => {
+                return Some("`pause_minority`".into());
+            }
+            _ => return None,
+        };
+        (asked > max).then(|| format!("{max} {unit}"))
+    }
+
+    fn why_useless(&self, key: &[&str], value: &str) -> Option<&'static str> {
+        let log = &self.logging;
+        let (is_useless, why) = match *key {
+            [.., "versions", _] => (
+                matches!(value, "tlsv1.1" | "tlsv1" | "sslv3"),
+                "Versions before TLS 1.2 are never offered.",
+            ),
+            ["log", "file" | "default", "rotation", _] => (
+                self.log.file.is_none() && log.files.is_empty(),
+                "The node has no log file.",
+            ),
+            ["log", category, "file" | "rotation", ..] if !LOG_CATEGORIES.contains(&category) => {
+                (true, "The log has no such category.")
+            }
+            ["log", category, "rotation", _] => (
+                log.files.get(category).is_none(),
+                "The category has no file of its own.",
+            ),
+            ["log", "syslog", "ssl_options", _] if log.syslog.is_on => (
+                log.syslog_server.transport != SyslogTransport::Tls,
+                "`log.syslog.transport` is not `tls`.",
+            ),
+            ["log", "syslog", _, ..] => (!log.syslog.is_on, "`log.syslog` is off."),
+            ["log", "exchange", _] => (!log.exchange.is_on, "`log.exchange` is off."),
+            _ => return None,
+        };
+        is_useless.then_some(why)
+    }
+}

@@ -1,0 +1,127 @@
+//! Settings that a node does not follow, and with which it still starts.
+
+use crate::config::IgnoredSetting;
+use crate::keys::{Effect, find, may_restrict};
+use crate::reader::Key;
+use crate::values::is_key_password;
+
+/// What it means for the node that a setting is ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Consequence {
+    /// The operator loses nothing, because the setting only tunes RabbitMQ's Erlang processes.
+    Tuning,
+    /// The setting does not do what it says.
+    NoEffect,
+    /// Like `NoEffect`, for an unknown key or an unreadable value. Loading warns about these.
+    NotUnderstood,
+    /// The value is invalid.
+    Invalid(Fallback),
+}
+
+/// What a node does instead of following an invalid value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    /// The key's protocol does not listen.
+    PortsClosed,
+    /// Clients need credentials.
+    NoAnonymous,
+    /// No line goes to syslog, because a default could send it to another host or without TLS.
+    NoSyslog,
+    /// The key has its default.
+    DefaultApplies,
+}
+
+impl Fallback {
+    /// The fallback for `key`, or `None` if an invalid value stops the start. Earlier releases
+    /// started with any value of these keys.
+    pub(crate) fn of(key: &Key) -> Option<Fallback> {
+        match Vec::from_iter(key.words().iter().map(String::as_str))[..] {
+            ["mqtt" | "stomp" | "web_amqp" | "web_mqtt" | "web_stomp", ..] => {
+                Some(Self::PortsClosed)
+            }
+            ["anonymous_login_pass" | "amqp1_0", ..] => Some(Self::NoAnonymous),
+            [
+                "log",
+                "syslog",
+                "host" | "ip" | "port" | "transport" | "ssl_options",
+                ..,
+            ] => Some(Self::NoSyslog),
+            [
+                "deprecated_features"
+                | "link_max_per_session"
+                | "max_incoming_window"
+                | "max_link_credit"
+                | "session_max_per_connection",
+                ..,
+            ]
+            | ["log", "syslog" | "exchange", ..]
+            | ["log", _, "rotation" | "file", ..]
+            | ["management", "cors", ..]
+            | ["quorum_queue", "initial_cluster_size"] => Some(Self::DefaultApplies),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::PortsClosed => {
+                "The ports of this protocol stay closed until the setting is corrected."
+            }
+            Self::NoAnonymous => "Anonymous logins are refused until the setting is corrected.",
+            Self::NoSyslog => "Nothing is sent to syslog until the setting is corrected.",
+            Self::DefaultApplies => "The default applies until the setting is corrected.",
+        }
+    }
+
+    /// The settings that have caused this fallback.
+    pub(crate) fn causes(self, ignored: &[Ignored]) -> impl Iterator<Item = &Ignored> {
+        ignored
+            .iter()
+            .filter(move |setting| setting.consequence == Consequence::Invalid(self))
+    }
+}
+
+/// A setting that the node does not follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ignored {
+    /// The key as it was written.
+    pub key: String,
+    /// Where it was written, as `file:line` or `--set`.
+    pub origin: String,
+    /// One line for the operator.
+    pub why: &'static str,
+    /// The meaning for the node.
+    pub consequence: Consequence,
+}
+
+impl Ignored {
+    pub(crate) fn to_released(&self) -> IgnoredSetting {
+        IgnoredSetting {
+            key: self.key.clone(),
+            origin: self.origin.clone(),
+            why: self.why,
+        }
+    }
+
+    /// The released form lacks the consequence, so the key table decides it. A key that has an
+    /// effect can be ignored only for its value.
+    pub(crate) fn from_released(setting: &IgnoredSetting) -> Ignored {
+        let IgnoredSetting { key, origin, why } = setting.clone();
+        let parsed = Key::from_shown(&key);
+        let invalid = Fallback::of(&parsed).map(Consequence::Invalid);
+        let consequence = match (find(&parsed), invalid) {
+            (Some((_, spec)), _) if spec.effect == Effect::NoEffect => spec.consequence(),
+            (Some(_), _) if is_key_password(&parsed) => Consequence::NotUnderstood,
+            (Some(_), invalid) => invalid.unwrap_or(Consequence::NoEffect),
+            // A single word stands for the unreadable parameters of an Erlang application.
+            (None, Some(invalid)) if parsed.words().len() == 1 || may_restrict(&parsed) => invalid,
+            (None, _) => Consequence::NotUnderstood,
+        };
+        Ignored {
+            key,
+            origin,
+            why,
+            consequence,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The log's rotation, categories, syslog and exchange.
+
+use std::path::PathBuf;
+
+use crate::auth::ClientTls;
+use crate::config::{LogFormat, LogLevel};
+use crate::macros::settings;
+use crate::named::Named;
+
+/// RabbitMQ's log categories, other than `default`.
+pub const LOG_CATEGORIES: [&str; 8] = [
+    "connection",
+    "channel",
+    "queue",
+    "mirroring",
+    "federation",
+    "upgrade",
+    "ra",
+    "user",
+];
+
+settings! {
+    /// The log's settings beyond the released `LogConfig`.
+    struct LogSettings {
+        /// The levels of categories.
+        pub levels: Named<LogLevel>,
+        /// The files of categories.
+        pub files: Named<PathBuf>,
+        /// By category, and `file` for `log.file`.
+        pub(crate) rotations: Named<Rotation>,
+        /// The output to syslog.
+        pub syslog: LogOutput,
+        /// The server of that output.
+        pub syslog_server: SyslogServer,
+        /// The output to the log exchange.
+        pub exchange: LogOutput,
+    }
+
+    /// An optional output of the log.
+    struct LogOutput {
+        /// Lines go to the output.
+        pub is_on: bool,
+        /// The least severe level of those lines.
+        pub level: Option<LogLevel>,
+        /// Their format.
+        pub format: LogFormat,
+    }
+
+    /// When a log file is rotated, and what is kept.
+    #[derive(Copy)]
+    struct Rotation {
+        /// The size at which the file is rotated; 0 is unlimited.
+        pub size_bytes: u64,
+        /// The times at which it is rotated.
+        pub schedule: Option<Schedule>,
+        /// The number of rotated files to keep.
+        pub count: u32,
+        /// Rotated files are compressed with gzip.
+        pub compresses: bool,
+    }
+
+    /// The address and the conventions of a syslog server.
+    struct SyslogServer {
+        /// A name or an IP address.
+        pub host: String = "127.0.0.1".into(),
+        /// The port.
+        pub port: u16 = 514,
+        /// The transport.
+        pub transport: SyslogTransport = SyslogTransport::Udp,
+        /// Messages have the header of RFC 5424 instead of RFC 3164.
+        pub is_rfc_5424: bool,
+        /// The program's name in each message.
+        pub identity: String = "rabbitmq-server".into(),
+        /// The facility's number.
+        pub facility: u8 = 3,
+        /// The files of TLS.
+        pub tls: ClientTls,
+    }
+}
+
+/// How messages reach a syslog server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SyslogTransport {
+    /// One datagram for each message.
+    Udp,
+    /// A stream with octet counting (RFC 6587).
+    Tcp,
+    /// The same over TLS (RFC 5425).
+    Tls,
+}
+
+impl LogSettings {
+    /// The rotation of a category's file, or of the main one for `file`. A file without rotation
+    /// keys of its own is rotated like the main one.
+    pub fn rotation(&self, name: &str) -> Rotation {
+        let given = [name, "file", "default"]
+            .into_iter()
+            .find_map(|name| self.rotations.get(name));
+        given.copied().unwrap_or_default()
+    }
+}
+
+/// The days of a [`Schedule`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Days {
+    /// Every day.
+    All,
+    /// A day of the week; 0 is Sunday.
+    OfWeek(u32),
+    /// A day of the month, or the last day of a shorter month.
+    OfMonth(u32),
+}
+
+/// Recurring local times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Schedule {
+    /// The days.
+    pub days: Days,
+    /// The hour, or `None` for every hour.
+    pub hour: Option<u32>,
+    /// The minute.
+    pub minute: u32,
+}
+
+impl Schedule {
+    /// Parses `$`, followed by at least one of `W` weekday or `M` day, `D` hour, and `H` minute.
+    pub(crate) fn parse(text: &str) -> Option<Schedule> {
+        let mut rest = text.strip_prefix('$').filter(|rest| !rest.is_empty())?;
+        let mut take_last = |letter: char, max: u32| {
+            let (before, digits) = rest.rsplit_once(letter)?;
+            let number = match (letter, digits) {
+                ('M', "L" | "l") => max,
+                _ => digits.parse().ok().filter(|number| *number <= max)?,
+            };
+            rest = before;
+            Some(number)
+        };
+        let (minute, hour) = (take_last('H', 59).unwrap_or(0), take_last('D', 23));
+        let weekly = take_last('W', 6).map(Days::OfWeek);
+        let days = weekly.or_else(|| take_last('M', 31).map(Days::OfMonth));
+        (rest.is_empty() && days != Some(Days::OfMonth(0))).then(|| Schedule {
+            days: days.unwrap_or(Days::All),
+            hour: hour.or(days.map(|_| 0)),
+            minute,
+        })
+    }
+}

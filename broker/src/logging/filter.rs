@@ -1,0 +1,134 @@
+//! Decides which lines an output gets, by their level and category.
+
+use leveret_config::LogLevel;
+use leveret_config::internal::Named;
+use parking_lot::Mutex;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::{Registry, reload};
+
+/// The category of the modules that [`MODULES`] does not name.
+pub(super) const DEFAULT: &str = "default";
+
+/// The prefixes of each category's module paths. The longest matching one counts.
+const MODULES: [(&str, &[&str]); 8] = [
+    (
+        "connection",
+        &[
+            "leveret_node::session",
+            "leveret_net::listeners",
+            "leveret_net::tls::peer",
+            "leveret_transport",
+            "leveret_amqp10",
+            "leveret_mqtt",
+            "leveret_stomp",
+        ],
+    ),
+    (
+        "channel",
+        &[
+            "leveret_amqp::",
+            "leveret_node::session::channel",
+            "leveret_node::session::consumer_checks",
+        ],
+    ),
+    ("queue", &["leveret_node::queues", "leveret_replication"]),
+    (
+        "mirroring",
+        &[
+            "leveret_node::membership::placement",
+            "leveret_node::replicas::leadership",
+        ],
+    ),
+    ("federation", &["leveret_federation"]),
+    ("upgrade", &["leveret_node::membership::upgrade"]),
+    ("ra", &["leveret_cluster::raft", "leveret_cluster::log"]),
+    ("user", &["leveret_auth", "leveret_management::login"]),
+];
+
+/// The modules of openraft whose errors name a cause, such as a failed write. Its other modules
+/// report a request to a stopped group as an error, which every clean shutdown provokes.
+const OPENRAFT_CAUSES: [&str; 2] = [
+    "openraft::core::raft_core",
+    "openraft::replication::stream_state",
+];
+
+/// The filter of each output, for changing its level at run time.
+static FILTERS: Mutex<Vec<(Selection, reload::Handle<Targets, Registry>)>> = Mutex::new(Vec::new());
+
+/// The lines of one output. A line must pass the levels of both its output and its category, as far
+/// as they are given. Without either, the level is `info`.
+#[derive(Clone, Default)]
+pub(super) struct Selection {
+    pub output_level: Option<LogLevel>,
+    pub default_level: Option<LogLevel>,
+    pub category_levels: Named<LogLevel>,
+    /// The categories that go elsewhere.
+    pub excluded: Vec<&'static str>,
+    /// The output publishes its lines, so the debug lines of replication would feed themselves.
+    pub is_published: bool,
+}
+
+impl Selection {
+    /// `forced` replaces all configured levels.
+    pub fn targets(&self, forced: Option<LogLevel>) -> Targets {
+        let level_of = |category: &'static str| {
+            let own = self
+                .category_levels
+                .get(category)
+                .copied()
+                .or(self.default_level);
+            let level = level_filter(
+                forced
+                    .or(own.max(self.output_level))
+                    .unwrap_or(LogLevel::Info),
+            );
+            match category {
+                _ if self.excluded.contains(&category) => LevelFilter::OFF,
+                "queue" | "ra" if self.is_published => level.min(LevelFilter::INFO),
+                _ => level,
+            }
+        };
+        let mut targets = Targets::new().with_default(level_of(DEFAULT));
+        for (category, modules) in MODULES {
+            targets.extend(modules.iter().map(|module| (*module, level_of(category))));
+        }
+        // openraft logs every step, so it is limited to the causes, or to info at debug level.
+        match level_of("ra") {
+            LevelFilter::DEBUG => targets.with_target("openraft", LevelFilter::INFO),
+            level => targets
+                .with_target("openraft", LevelFilter::OFF)
+                .with_targets(
+                    OPENRAFT_CAUSES.map(|module| (module, level.min(LevelFilter::ERROR))),
+                ),
+        }
+    }
+
+    /// A filter that [`set_level`] changes.
+    pub fn reloadable(self) -> reload::Layer<Targets, Registry> {
+        let (filter, handle) = reload::Layer::new(self.targets(None));
+        FILTERS.lock().push((self, handle));
+        filter
+    }
+}
+
+/// Sets the level of all outputs until the node restarts.
+pub fn set_level(level: LogLevel) {
+    for (selection, handle) in FILTERS.lock().iter() {
+        // A reload fails only while the process exits.
+        let _ = handle.reload(selection.targets(Some(level)));
+    }
+}
+
+fn level_filter(level: LogLevel) -> LevelFilter {
+    match level {
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Info => LevelFilter::INFO,
+        // RabbitMQ's `notice` has no equivalent in `tracing`, and means that an operator should
+        // look.
+        LogLevel::Notice | LogLevel::Warning => LevelFilter::WARN,
+        LogLevel::Error | LogLevel::Critical | LogLevel::Alert | LogLevel::Emergency => {
+            LevelFilter::ERROR
+        }
+        LogLevel::None => LevelFilter::OFF,
+    }
+}
