@@ -231,6 +231,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
+    stored_history.check(nodes, expected.get("histories", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:

@@ -383,6 +383,7 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
@@ -420,6 +421,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "histories": KEYS,
             "paused_queues": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
@@ -461,6 +463,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         nodes.stop()
 

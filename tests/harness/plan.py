@@ -56,7 +56,7 @@ CLUSTERS_AT_ONCE = 2
 GATE_PROGRAMS = {
     "settings": ["openssl", "jq"],
     "crash": ["strace"],
-    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
+    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
     "http": ["openssl", "chromium", "curl", "slapd"],

@@ -231,10 +231,19 @@ impl Connection {
 
     /// Publishes a probe. Returns whether it was routed, or `None` if it was nacked.
     pub(super) async fn probe(&mut self, to: &Address) -> Result<Option<bool>> {
+        self.confirm(to, &content::probe()).await
+    }
+
+    /// Like [`Self::probe`], with any message.
+    pub(super) async fn confirm(
+        &mut self,
+        to: &Address,
+        message: &Content,
+    ) -> Result<Option<bool>> {
         if !std::mem::replace(&mut self.has_confirms, true) {
             self.send(ConfirmSelect { no_wait: true });
         }
-        self.publish(to, &content::probe(), true);
+        self.publish(to, message, true);
         match self.reply("basic.publish").await?.method {
             Method::BasicAck(_) => Ok(Some(true)),
             Method::BasicNack(_) => Ok(None),

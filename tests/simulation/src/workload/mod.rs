@@ -20,6 +20,7 @@ mod methods;
 mod mqtt;
 mod mqtt_link;
 mod publisher;
+mod recent;
 mod recovery;
 mod replies;
 pub(crate) mod rules;
@@ -194,6 +195,9 @@ impl Workload {
         // These clients cannot learn that their sessions are short.
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
+        }
+        if cx.uses(Feature::RecentHistory, 2) {
+            clients.push(world.spawn(recent::run(cx.clone())));
         }
         if cx.uses(Feature::ReplyQueues, 1) {
             clients.extend((0..2).map(|_| world.spawn(replies::run(cx.clone()))));
