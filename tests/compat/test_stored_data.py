@@ -14,6 +14,7 @@ from contextlib import closing
 import pytest
 import stored_amqp10
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_mqtt
 import stored_pause

@@ -26,6 +26,7 @@ from typing import Any
 import methods
 import stored_amqp10
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_mqtt
 import stored_pause
