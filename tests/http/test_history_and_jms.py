@@ -7,7 +7,9 @@ import pytest
 from harness.cluster import name_of
 from harness.federation import PERSISTENT, channel_to
 from harness.management import start
+from harness.options import address
 from pika.exceptions import ChannelClosedByBroker, UnroutableError
+from wire import Wire
 
 pytestmark = pytest.mark.leveret_only
 
@@ -62,6 +64,21 @@ def test_unrouted_message_is_returned_and_kept(channel):
     for method in "basic_get", "queue_delete":
         with pytest.raises(ChannelClosedByBroker, match="403.*recent-history"):
             getattr(channel.connection.channel(), method)("amq.history.news")
+
+
+def test_bind_waits_while_the_vhost_is_above_max_bytes(channel, managed, api, vhost):
+    channel.exchange_declare("news", "x-recent-history")
+    channel.basic_publish("news", "", b"abc")
+    assert api.put(f"/vhost-limits/{vhost}/max-bytes", {"value": 1}).status == 204
+    api.eventually(f"/vhost-limits/{vhost}", lambda limits: limits[0].get("blocked"))
+    binder = Wire.opened(address(managed.server)._replace(vhost=vhost)).channel()
+    binder.declare("q")
+    binder.send("queue.bind", queue="q", exchange="news")
+    binder.nothing()
+    assert api.delete(f"/vhost-limits/{vhost}/max-bytes").status == 204
+    binder.expect("queue.bind-ok")
+    assert bodies(channel, "q") == b"abc"
+    binder.wire.close()
 
 
 def test_invalid_lengths_and_selectors_are_refused(channel, api, vhost):

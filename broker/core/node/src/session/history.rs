@@ -135,6 +135,9 @@ impl History {
             self.wait("a memory or disk alarm blocks publishes", || {
                 !self.base.alarms().any()
             })?;
+            self.wait("the vhost is above its max-bytes", || {
+                self.base.blocker.vhosts.get(&history.vhost).is_none()
+            })?;
             self.wait("the node reaches no majority", || {
                 self.metadata.metadata_is_current(self.base.now_ms())
             })?;
@@ -142,6 +145,11 @@ impl History {
             for found in &page.found {
                 self.add_copy(&mut entries, history, found, to);
             }
+            self.wait("an alarm blocks the destination's replicas", || {
+                !entries
+                    .groups()
+                    .any(|group| self.base.blocker.is_group_blocked(group))
+            })?;
             let submitted = entries.submit(&self.base, &self.queues, true);
             let submitted = submitted.ok_or_else(|| unavailable("the journal has failed"))?;
             self.wait("the destination does not confirm it", || {

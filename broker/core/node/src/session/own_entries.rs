@@ -28,6 +28,10 @@ impl EntrySink for OwnEntries {
 }
 
 impl OwnEntries {
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.0.keys().copied()
+    }
+
     /// Returns `None` if the journal has failed. The node then stops.
     pub fn submit(self, base: &Base, queues: &Queues, is_awaited: bool) -> Option<Submitted> {
         // Nothing reads the outbox, so each batch has its own.
