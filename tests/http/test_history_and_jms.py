@@ -70,7 +70,7 @@ def test_bind_waits_while_the_vhost_is_above_max_bytes(channel, managed, api, vh
     channel.exchange_declare("news", "x-recent-history")
     channel.basic_publish("news", "", b"abc")
     assert api.put(f"/vhost-limits/{vhost}/max-bytes", {"value": 1}).status == 204
-    api.eventually(f"/vhost-limits/{vhost}", lambda limits: limits[0].get("blocked"))
+    api.eventually(f"/vhost-limits/{vhost}", lambda limits: limits[0].get("publishers_blocked"))
     binder = Wire.opened(address(managed.server)._replace(vhost=vhost)).channel()
     binder.declare("q")
     binder.send("queue.bind", queue="q", exchange="news")

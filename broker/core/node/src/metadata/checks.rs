@@ -28,6 +28,10 @@ impl MetadataLog {
                 &format!("the pattern '{pattern}'"),
             )?;
         }
+        if matches!(command, Command::SetCallView { .. }) {
+            self.base
+                .require_version(ClusterFeature::CallView.since(), "the view of calls")?;
+        }
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             check_policy_count(&self.base.topology(), set, pending, version)?;
