@@ -16,7 +16,7 @@ use serde_json::to_vec;
 use super::forward::{ForwardedCommand, OK_START};
 use super::{audit, dispatch, encode_remote, handlers};
 use crate::status::query::StatusQuery;
-use crate::status::{details, queries, report};
+use crate::status::{activity, details, queries, report};
 use crate::{doctor, shovels};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
@@ -132,6 +132,8 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
         StatusQuery::QueueDetails(only) => {
             to_vec(&Vec::from_iter(details::queues(node, here, only)))
         }
+        StatusQuery::QueueActivity(ids) => to_vec(&activity::own(node).of_queues(&ids)),
+        StatusQuery::QueueSymptoms { window_s } => to_vec(&doctor::symptoms::own(node, window_s)),
         StatusQuery::SoleConsumers(queues) => to_vec(&details::own_sole_consumers(node, &queues)),
         StatusQuery::VhostMessages(window) => to_vec(&node.connections().vhost_messages(window)),
         StatusQuery::NodeDetails { is_full } => {

@@ -1,6 +1,6 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 //!
-//! Everything but `message_keys`, `probe` and `service` uses requests that release 0.1.0 has too.
+//! Only `message_keys`, `probe`, `service` and `symptoms` use requests that release 0.1.0 lacks.
 
 mod clients;
 mod deployment;
@@ -8,12 +8,15 @@ mod message_keys;
 pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
+mod startup;
+pub(crate) mod symptoms;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
+use leveret_doctor::internal::later_facts;
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
@@ -77,6 +80,8 @@ pub(crate) fn diagnose(
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
+    startup::gather(node, later_facts(&mut more));
+    symptoms::gather(node, &facts, later_facts(&mut more));
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
         deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));

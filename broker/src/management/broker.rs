@@ -335,6 +335,7 @@ impl Broker for NodeBroker {
         self.node.exchange_flows().sample(look, &topology);
         self.node.connections().sample_vhosts(look, &topology);
         drop(topology);
+        crate::status::activity::own(&self.node).sample();
         crate::doctor::sample_disk(&self.node);
     }
 

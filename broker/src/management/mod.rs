@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::{set_command_sink, set_connection_source};
+use leveret_management::internal::{set_activity_source, set_command_sink, set_connection_source};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
 use leveret_node::internal::Configured;
@@ -73,6 +73,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
+    set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);

@@ -1,5 +1,6 @@
 //! The state of this node and of its peers, as the HTTP API, the CLI and `doctor` show it.
 
+pub(crate) mod activity;
 pub(crate) mod certificates;
 pub(crate) mod details;
 pub(crate) mod queries;

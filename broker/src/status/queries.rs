@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 
 use super::query::StatusQuery;
 use super::report;
+pub(crate) use super::report::{channels as own_channels, connections as own_connections};
 
 /// Sends a query to all peers and returns their answers by node id.
 pub(crate) fn ask_all<T: DeserializeOwned>(node: &Node, query: &StatusQuery) -> BTreeMap<u64, T> {
@@ -78,7 +79,7 @@ pub(crate) fn connections(
     reach: Reach,
     samples: Option<Samples>,
 ) -> Vec<ConnectionStatus> {
-    let own = report::connections(node, samples.as_ref());
+    let own = own_connections(node, samples.as_ref()).collect();
     let mut all = gather(node, reach, &StatusQuery::Connections(samples), own);
     if reach == Reach::Everywhere && !ClusterFeature::ConnectionDetails.is_on(node.base()) {
         for member in node.upgrade().version_report().nodes {
@@ -111,7 +112,8 @@ pub(crate) fn channels(
     which: Channels,
     window: Option<Window>,
 ) -> Vec<DetailedChannel> {
-    let own = report::channels(node, &which, window);
+    let own = own_channels(node, &which, window).into_iter();
+    let own = own.map(|status| status.channel).collect();
     gather(node, reach, &StatusQuery::Channels(which, window), own)
 }
 

@@ -53,6 +53,10 @@ pub(crate) enum StatusQuery {
     Peek(u32, u64, Peek),
     /// Returns the ids and details of the queues that the node leads, or of one of them.
     QueueDetails(Option<u64>),
+    /// Returns the node's `QueueActivity` of each of these queues. From cluster version 8.
+    QueueActivity(Vec<u64>),
+    /// Returns the ids and `Symptoms` of the queues that the node leads. From cluster version 8.
+    QueueSymptoms { window_s: u64 },
     /// Returns the node's exclusive or single active consumers of these queues, with the queues' ids.
     SoleConsumers(BTreeSet<u64>),
     /// Returns the name and the message counters of each virtual host.
@@ -69,7 +73,7 @@ pub(crate) enum StatusQuery {
 mod tests {
     use super::*;
 
-    /// The JSON was printed by the enums of f5272a5a, for the same values.
+    /// The JSON was printed by the enums of f5272a5a, for the variants that it has.
     #[test]
     fn queries_have_the_bytes_of_release_0_4_0() {
         let window = Window::at(5000);
@@ -104,6 +108,8 @@ mod tests {
                 },
             ),
             StatusQuery::QueueDetails(Some(7)),
+            StatusQuery::QueueActivity(vec![7]),
+            StatusQuery::QueueSymptoms { window_s: 60 },
             StatusQuery::SoleConsumers([7, 8].into()),
             StatusQuery::VhostMessages(None),
             StatusQuery::NodeDetails { is_full: true },
@@ -139,6 +145,8 @@ mod tests {
                     r#"{"Peek":[256,7,{"skip":1,"count":2,"truncate":3,"auto":true}]}"#
                 }
                 StatusQuery::QueueDetails(..) => r#"{"QueueDetails":7}"#,
+                StatusQuery::QueueActivity(..) => r#"{"QueueActivity":[7]}"#,
+                StatusQuery::QueueSymptoms { .. } => r#"{"QueueSymptoms":{"window_s":60}}"#,
                 StatusQuery::SoleConsumers(..) => r#"{"SoleConsumers":[7,8]}"#,
                 StatusQuery::VhostMessages(..) => r#"{"VhostMessages":null}"#,
                 StatusQuery::NodeDetails { .. } => r#"{"NodeDetails":{"is_full":true}}"#,

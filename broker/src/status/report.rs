@@ -1,5 +1,6 @@
 //! Builds the reports of this node's local state, for its own HTTP API and for those of its peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,10 +11,11 @@ use leveret_management::{
 use leveret_node::internal::Configured;
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
+use leveret_protocol::FieldTable;
 use leveret_queue::QueueView;
 use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
 use leveret_stats::{ChannelDetails, DetailedChannel, idle_since};
-use leveret_topology::arguments_to_json;
+use leveret_topology::{OwnerId, arguments_to_json};
 use rustc_hash::FxHashSet;
 
 /// Converts a queue's stats snapshot to a report.
@@ -47,9 +49,12 @@ pub fn queue(view: &QueueView) -> QueueReport {
 }
 
 /// This node's connections, with time series for those that `samples` names.
-pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionStatus> {
+pub fn connections(
+    node: &Node,
+    samples: Option<&Samples>,
+) -> impl Iterator<Item = ConnectionStatus> {
     let now_ms = node.now_ms();
-    let of = |c: &Arc<ConnectionInfo>| {
+    let of = move |c: Arc<ConnectionInfo>| {
         let wanted = samples.filter(|samples| samples.of.contains(&c.name));
         let traffic = c
             .traffic
@@ -82,20 +87,44 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionStat
             connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
         }
     };
-    node.connections().sorted().iter().map(of).collect()
+    node.connections().sorted().into_iter().map(of)
 }
 
-/// A channel's idle time, the arguments of its consumers, and its AMQP 1.0 session.
-fn channel_details(node: &Node, channel: &ChannelState) -> ChannelDetails {
+/// A channel of this node, with the facts that its report to the peers lacks.
+pub(crate) struct ChannelStatus {
+    pub channel: DetailedChannel,
+    pub connection: OwnerId,
+    /// Its consumers, including those that their queues have just cancelled.
+    pub consumer_count: usize,
+    /// The arguments of its consumers by tag, with their AMQP types.
+    pub arguments: BTreeMap<String, FieldTable>,
+}
+
+/// Adds a channel's idle time, the arguments of its consumers, and its AMQP 1.0 session.
+fn channel_status(
+    node: &Node,
+    connection: OwnerId,
+    channel: &ChannelState,
+    report: ChannelReport,
+) -> ChannelStatus {
     let (mut details, notes) = (ChannelDetails::default(), channel.flow.notes());
     let idle_ms = idle_since(channel.flow.active_ms(), node.now_ms());
     details.idle_since_ms = idle_ms.map(|ms| node.queue_time().steady_to_wall(ms));
+    let mut arguments = BTreeMap::new();
     for (tag, table) in notes.arguments {
         let tag = String::from_utf8_lossy(&tag).into_owned();
-        details.arguments.insert(tag, arguments_to_json(&table));
+        details
+            .arguments
+            .insert(tag.clone(), arguments_to_json(&table));
+        arguments.insert(tag, table);
     }
     details.session = notes.session;
-    details
+    ChannelStatus {
+        channel: DetailedChannel { report, details },
+        connection,
+        consumer_count: channel.consumers.len(),
+        arguments,
+    }
 }
 
 /// This node's channels that match `which`, with their consumers and details.
@@ -103,7 +132,7 @@ pub(crate) fn channels(
     node: &Node,
     which: &Channels,
     window: Option<Window>,
-) -> Vec<DetailedChannel> {
+) -> Vec<ChannelStatus> {
     let connections = node.connections();
     let states = match which {
         Channels::All => connections.channels(),
@@ -200,8 +229,7 @@ pub(crate) fn channels(
                 publishes: publishes.collect(),
                 deliveries: deliveries.collect(),
             };
-            let details = channel_details(node, channel);
-            DetailedChannel { report, details }
+            channel_status(node, connection.id, channel, report)
         }));
     }
     all

@@ -429,8 +429,10 @@ impl Store for BodyStore {
     fn annotations_dropped(&self, queue: QueueId) {
         let count = self.annotations_dropped.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
+            let (vhost, name) = self.tenants.names(queue).unzip();
             tracing::warn!(
-                queue,
+                vhost = vhost.as_deref(),
+                queue = name.as_deref(),
                 count,
                 "dropped the annotations of a modified outcome; the message is kept without them. \
                  Keep annotations below 32 KiB for a message and 64 MiB for a queue"
@@ -484,7 +486,16 @@ impl Store for BodyStore {
         out: &mut Vec<Stored>,
     ) -> Result<u64, StoreError> {
         self.reader.set_tight(self.memory_tight());
-        self.reader.try_read(group, queue, run, out)
+        self.reader
+            .try_read(group, queue, run, out)
+            .map_err(|error| {
+                if !error.is_deferred()
+                    && let Some((vhost, name)) = self.tenants.names(queue)
+                {
+                    return StoreError(format!("{} (queue '{name}' in vhost '{vhost}')", error.0));
+                }
+                error
+            })
     }
 
     fn read_ahead(&self, group: u32, queue: QueueId, runs: Vec<leveret_queue::Run>) {

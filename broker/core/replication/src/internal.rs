@@ -1,6 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::leader::accounts::group_totals;
 pub use crate::leader::ext::GroupExt;
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::suspects::suspend_node;
@@ -13,4 +14,4 @@ pub use crate::protocol::{
 pub use crate::session::ext::SessionExt;
 pub use crate::session::lease::{LeasePeriod, SessionLease};
 pub use crate::session::transport::SessionTransport;
-pub use crate::tenants::Tenants;
+pub use crate::tenants::{Tenants, group_lock};

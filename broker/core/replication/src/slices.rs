@@ -10,6 +10,8 @@ use leveret_cluster::GroupId;
 use leveret_host::Age;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::tenants::Tenants;
+
 /// The duration from which a slice is reported.
 pub const LONG_SLICE: Duration = Duration::from_millis(100);
 /// The shortest interval between log lines about one operation.
@@ -30,10 +32,7 @@ pub fn long_slices() -> Vec<(&'static str, u64)> {
 /// A slice in progress. It ends when it is dropped.
 #[derive(Debug)]
 pub struct Slice {
-    operation: &'static str,
-    group: GroupId,
-    queue: Option<u64>,
-    started: Instant,
+    _hold: Hold<'static>,
 }
 
 impl Slice {
@@ -41,9 +40,29 @@ impl Slice {
     #[inline]
     pub fn start(operation: &'static str, group: GroupId) -> Slice {
         Slice {
+            _hold: Hold::start(operation, group, None),
+        }
+    }
+}
+
+/// Times a slice until it is dropped.
+#[derive(Debug)]
+struct Hold<'a> {
+    operation: &'static str,
+    group: GroupId,
+    queue: Option<u64>,
+    tenants: Option<&'a Tenants>,
+    started: Instant,
+}
+
+impl<'a> Hold<'a> {
+    #[inline]
+    fn start(operation: &'static str, group: GroupId, tenants: Option<&'a Tenants>) -> Self {
+        Hold {
             operation,
             group,
             queue: None,
+            tenants,
             started: leveret_host::now(),
         }
     }
@@ -59,10 +78,13 @@ impl Slice {
         }
         *logged = now;
         drop(long);
+        let (vhost, queue) = self.queue.and_then(|id| self.tenants?.names(id)).unzip();
         tracing::warn!(
             operation = self.operation,
             group = self.group,
             queue_id = self.queue,
+            vhost = vhost.as_deref(),
+            queue = queue.as_deref(),
             ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             "one step of an operation took over 100 ms; clients of its group waited for it. Check \
              the node's CPU and disk load"
@@ -70,7 +92,7 @@ impl Slice {
     }
 }
 
-impl Drop for Slice {
+impl Drop for Hold<'_> {
     #[inline]
     fn drop(&mut self) {
         let took = self.started.age();
@@ -86,6 +108,7 @@ pub struct TimedMutex<T> {
     group: GroupId,
     mutex: Mutex<T>,
     holder_may_block: AtomicBool,
+    pub(crate) tenants: Option<std::sync::Arc<Tenants>>,
 }
 
 /// Holds a [`TimedMutex`].
@@ -93,7 +116,7 @@ pub struct TimedMutex<T> {
 pub struct TimedGuard<'a, T> {
     // Declared first, so that the lock is released before the slice is logged.
     guard: MutexGuard<'a, T>,
-    slice: Slice,
+    slice: Hold<'a>,
 }
 
 impl<T> TimedMutex<T> {
@@ -103,6 +126,7 @@ impl<T> TimedMutex<T> {
             group,
             mutex: Mutex::new(value),
             holder_may_block: AtomicBool::new(false),
+            tenants: None,
         }
     }
 
@@ -121,7 +145,7 @@ impl<T> TimedMutex<T> {
     #[inline]
     pub fn lock_for(&self, operation: &'static str) -> TimedGuard<'_, T> {
         let guard = self.lock_untimed();
-        let slice = Slice::start(operation, self.group);
+        let slice = Hold::start(operation, self.group, self.tenants.as_deref());
         TimedGuard { guard, slice }
     }
 

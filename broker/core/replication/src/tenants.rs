@@ -1,4 +1,4 @@
-//! The [`Tenant`] of each queue. The node keeps this equal to the metadata.
+//! The [`Tenant`] and the name of each queue. The node keeps these equal to the metadata.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -10,6 +10,7 @@ use leveret_topology::{Name, Outcome, QueueInfo, Topology};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
+use crate::slices::TimedMutex;
 use crate::{BodyStore, MemoryBudget};
 
 /// The virtual hosts that have queues. No other lock is taken while its lock is held.
@@ -21,7 +22,7 @@ pub struct Tenants {
 
 #[derive(Debug, Default)]
 struct Tables {
-    by_queue: FxHashMap<QueueId, Arc<Tenant>>,
+    by_queue: FxHashMap<QueueId, (Arc<Tenant>, Name)>,
     by_vhost: HashMap<Name, Weak<Tenant>>,
     count: Arc<AtomicU64>,
 }
@@ -33,13 +34,14 @@ impl Tables {
             .upgrade()
             .unwrap_or_else(|| Arc::new(Tenant::new(&self.count)));
         *known = Arc::downgrade(&tenant);
-        self.by_queue.insert(queue.id.0, tenant);
+        self.by_queue
+            .insert(queue.id.0, (tenant, queue.name.clone()));
     }
 }
 
 impl Budgets for Tenants {
     fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
-        self.tables.read().by_queue.get(&queue).cloned()
+        Some(Arc::clone(&self.tables.read().by_queue.get(&queue)?.0))
     }
 
     fn key_indexes_limit(&self) -> u64 {
@@ -60,6 +62,16 @@ impl Tenants {
     /// The tenants that share the budgets of a store.
     pub fn of(store: &BodyStore) -> &Tenants {
         &store.tenants
+    }
+
+    /// The virtual host and the name of a queue, for a log line. Unlike the topology, this may be
+    /// read under a group's lock. It searches the virtual hosts.
+    pub fn names(&self, queue: QueueId) -> Option<(Name, Name)> {
+        let tables = self.tables.read();
+        let (tenant, name) = tables.by_queue.get(&queue)?;
+        let mut vhosts = tables.by_vhost.iter();
+        let (vhost, _) = vhosts.find(|(_, known)| std::ptr::eq(known.as_ptr(), &**tenant))?;
+        Some((vhost.clone(), name.clone()))
     }
 
     /// Takes the queues of a topology that replaces the previous one.
@@ -85,4 +97,15 @@ impl Tenants {
             tables.by_vhost.remove(vhost);
         }
     }
+}
+
+/// Creates a group's lock whose warnings name the queues of `store`.
+pub fn group_lock<T>(
+    store: &BodyStore,
+    group: leveret_cluster::GroupId,
+    value: T,
+) -> TimedMutex<T> {
+    let mut lock = TimedMutex::new(group, value);
+    lock.tenants = Some(Arc::clone(&store.tenants));
+    lock
 }

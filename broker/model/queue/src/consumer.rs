@@ -751,6 +751,7 @@ mod tests {
             store: &NoStore,
             effects: &mut Effects::default(),
             staging: &mut Staging::default(),
+            totals: &mut Default::default(),
         };
         queue.release(slot, false, ctx);
         let depth = queue.depth();

@@ -1,6 +1,8 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::activity::{DiscardRun, Totals, WaitTimes};
+pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::queue::with_budgets;

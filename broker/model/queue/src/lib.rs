@@ -14,6 +14,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod account;
+mod activity;
 pub mod amendment;
 pub mod capture;
 pub mod checkpoint;

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod account;
+mod activity;
 mod compat;
 mod condition;
 mod connection;

@@ -118,6 +118,50 @@ pub enum Kind {
     KeyIndexFull,
 }
 
+/// The types of finding that the released [`Kind`] lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LaterKind {
+    /// An OpenStack agent no longer consumes from the queues of its host.
+    AgentDeparted,
+    /// A queue expires or drops messages, and no dead-letter exchange gets them.
+    MessagesDiscarded,
+    /// The cluster has two nodes, so it survives the loss of neither.
+    TwoNodes,
+}
+
+/// The type of a finding, as reports show it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(untagged)]
+pub(crate) enum AnyKind {
+    Released(Kind),
+    Later(LaterKind),
+}
+
+impl From<Kind> for AnyKind {
+    fn from(kind: Kind) -> AnyKind {
+        AnyKind::Released(kind)
+    }
+}
+
+impl From<LaterKind> for AnyKind {
+    fn from(kind: LaterKind) -> AnyKind {
+        AnyKind::Later(kind)
+    }
+}
+
+impl AnyKind {
+    /// The closest type that programs know.
+    fn released(self) -> Kind {
+        match self {
+            AnyKind::Released(kind) => kind,
+            AnyKind::Later(LaterKind::AgentDeparted) => Kind::StaleQueue,
+            AnyKind::Later(LaterKind::MessagesDiscarded) => Kind::QueueFull,
+            AnyKind::Later(LaterKind::TwoNodes) => Kind::TooFewReplicas,
+        }
+    }
+}
+
 /// A command that ends a finding by destroying something. It is never the first advice.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
@@ -132,8 +176,11 @@ pub struct LastResort {
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The type of the finding.
+    /// The type of the finding. The JSON can have a more specific one.
+    #[serde(skip)]
     pub kind: Kind,
+    #[serde(rename = "kind")]
+    exact_kind: AnyKind,
     /// How urgent it is.
     pub severity: Severity,
     /// What is wrong, in one line.
@@ -165,6 +212,9 @@ pub struct Finding {
     /// A command that [`Finding::locate`] puts before `command`.
     #[serde(skip)]
     prelude: Option<String>,
+    /// The commands that [`Finding::locate`] appends to that of the last resort.
+    #[serde(skip)]
+    pub(crate) further_resorts: Vec<String>,
     /// Names the object in a finding that stands for several.
     #[serde(skip)]
     pub(crate) subject: String,
@@ -175,9 +225,16 @@ pub struct Finding {
 
 impl Finding {
     /// A finding whose summary is `subject` followed by `predicate`.
-    pub(crate) fn new(kind: Kind, severity: Severity, subject: String, predicate: &str) -> Finding {
+    pub(crate) fn new(
+        kind: impl Into<AnyKind>,
+        severity: Severity,
+        subject: String,
+        predicate: &str,
+    ) -> Finding {
+        let exact_kind = kind.into();
         Finding {
-            kind,
+            kind: exact_kind.released(),
+            exact_kind,
             severity,
             summary: format!("{subject} {predicate}"),
             evidence: Vec::new(),
@@ -190,6 +247,7 @@ impl Finding {
             queue: None,
             connection: None,
             prelude: None,
+            further_resorts: Vec::new(),
             subject,
             weight: 0,
         }
@@ -222,6 +280,9 @@ impl Finding {
         }
         if let Some(LastResort { command, .. }) = &mut self.last_resort {
             *command = deployment.locate(command);
+            for further in self.further_resorts.drain(..) {
+                *command += &format!(" && {}", deployment.locate(&further));
+            }
         }
     }
 
@@ -242,7 +303,7 @@ impl Finding {
         let worst = rest.first()?;
         let subjects = some_of(rest.iter().map(|finding| finding.subject.clone()));
         let more = format!("{} more", rest.len());
-        let group = Finding::new(worst.kind, worst.severity, more, "of the same kind")
+        let group = Finding::new(worst.exact_kind, worst.severity, more, "of the same kind")
             .because(subjects)
             .fix(
                 "Fix the findings above, and run the command again to see the next ones.",
@@ -282,11 +343,11 @@ impl Severity {
 impl Diagnosis {
     pub(crate) fn new(mut all: Vec<Finding>, window_seconds: u64, notes: Vec<String>) -> Diagnosis {
         all.sort_by(|a, b| {
-            let rank = |f: &Finding| (f.kind, Reverse((f.severity, f.weight)));
+            let rank = |f: &Finding| (f.exact_kind, Reverse((f.severity, f.weight)));
             (rank(a), &a.subject).cmp(&(rank(b), &b.subject))
         });
         let mut findings = Vec::new();
-        for of_kind in all.chunk_by(|a, b| a.kind == b.kind) {
+        for of_kind in all.chunk_by(|a, b| a.exact_kind == b.exact_kind) {
             // A group of one would hide a finding and save nothing.
             let listed = match of_kind.len() > LISTED_MAX + 1 {
                 true => LISTED_MAX,

@@ -382,6 +382,7 @@ pub struct MoreFacts {
     pub starting_nodes: Vec<String>,
     /// Where the node that gathered the facts runs.
     pub deployment: crate::Deployment,
+    pub(crate) later: crate::later::LaterFacts,
 }
 
 impl MoreFacts {

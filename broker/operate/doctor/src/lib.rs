@@ -11,6 +11,9 @@ mod checks;
 mod deployment;
 mod diagnosis;
 pub mod facts;
+#[doc(hidden)]
+pub mod internal;
+mod later;
 pub mod service;
 mod shell;
 #[cfg(test)]
@@ -36,10 +39,13 @@ pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -
     let notes = checks::notes(&facts, more, scope);
     let mut diagnosis = Diagnosis::new(findings, facts.window_s, notes);
     // Paths are facts about a node.
-    if scope.nodes {
-        for finding in &mut diagnosis.findings {
-            finding.locate(&more.deployment);
-        }
+    let unknown = Deployment::default();
+    for finding in &mut diagnosis.findings {
+        finding.locate(if scope.nodes {
+            &more.deployment
+        } else {
+            &unknown
+        });
     }
     diagnosis
 }

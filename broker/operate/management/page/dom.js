@@ -1,5 +1,7 @@
 // Elements are made here and nowhere else: what comes from the broker becomes text, never markup.
 
+import { beforeMove, keepPlace } from "./focus.js";
+
 /** h("a.big", {href: "#/"}, "text", child, [children]) */
 export function h(what, attributes, ...children) {
   const [tag, ...classes] = what.split(".");
@@ -18,22 +20,17 @@ export function h(what, attributes, ...children) {
 function append(element, children) {
   for (const child of children.flat(Infinity)) {
     if (child === undefined || child === null || child === false) continue;
+    if (child instanceof Node) beforeMove(child);
     element.append(child instanceof Node ? child : document.createTextNode(String(child)));
   }
 }
 
-/** Replaces what is in an element; the focus stays on what has the same `data-key`. */
+/** Replaces an element's content, and keeps the focus on the same control. */
 export function fill(element, ...children) {
-  const focused = element.contains(document.activeElement) ? document.activeElement.dataset?.key : undefined;
+  const restore = keepPlace(element);
   element.replaceChildren();
   append(element, children);
-  if (focused === undefined) return;
-  for (const candidate of element.querySelectorAll("[data-key]")) {
-    if (candidate.dataset.key === focused) {
-      candidate.focus({ preventScroll: true });
-      return;
-    }
-  }
+  restore();
 }
 
 /** What there is to say of one thing: `[[name, value], …]`. */

@@ -89,7 +89,7 @@ async function show() {
   shown = view;
   const title = view.title || found?.[1] || "Leveret";
   document.title = `${title} – Leveret`;
-  fill(main, h("h1", {}, title), view.element);
+  main.replaceChildren(h("h1", {}, title), view.element);
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
   return again(view);

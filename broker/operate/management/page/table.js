@@ -6,7 +6,7 @@ import { get } from "./api.js";
 
 /**
  * A table of a list of the API.
- * columns: {name, title?, cell(item), number?, sort?: field}; one that is false is left out
+ * columns: {name, title?, cell(item), number?, sort?: field, phone?: its place on a narrow screen}; one that is false is left out
  * named: its items have names to filter by; else there is nothing above the table while it has one page
  */
 export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, tools = [], onItems = undefined }) {
@@ -47,7 +47,7 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
           refresh();
         } }, column.name)
         : column.name;
-      return h(column.number ? "th.number" : "th", { scope: "col", "aria-sort": sorted }, inner);
+      return h(column.number ? "th.number" : "th", { scope: "col", "aria-sort": sorted, "data-phone": column.phone }, inner);
     }));
   }
 
@@ -91,7 +91,7 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     next.disabled = answer.page >= pages;
     onItems?.(answer.items);
     const rows = answer.items.map((item) => h("tr", {}, columns.map((column) =>
-      h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", {}, column.cell(item)))));
+      h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", { "data-phone": column.phone }, column.cell(item)))));
     fill(body, rows.length ? rows : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")));
     return answer;
   }

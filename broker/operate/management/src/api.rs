@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::activity::ActivitySource;
 use crate::broker::{Broker, Reach};
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
@@ -39,6 +40,11 @@ pub fn set_connection_source(api: &Api, source: ConnectionSource) {
     api.connection_source.get_or_init(|| source);
 }
 
+/// Gives an API the activity of queues, which it otherwise omits.
+pub fn set_activity_source(api: &Api, source: Box<dyn ActivitySource>) {
+    api.activity.get_or_init(|| source);
+}
+
 /// Applies a metadata command, and waits until it is durable.
 pub type CommandSink = Box<dyn Fn(&Command) -> Result<(), Refusal> + Send + Sync>;
 
@@ -59,6 +65,9 @@ pub struct Api {
     pub(crate) searches: Permits,
     pub(crate) listings: Permits,
     pub(crate) seats: Seats,
+    pub(crate) activity: std::sync::OnceLock<Box<dyn ActivitySource>>,
+    /// The highest term that a scrape has seen of each group, including removed ones.
+    pub(crate) terms: Mutex<std::collections::BTreeMap<u32, u64>>,
     /// The node's start time in seconds since 1970, from its first scrape on.
     pub(crate) started_s: std::sync::OnceLock<u64>,
 }
@@ -83,6 +92,8 @@ impl Api {
             searches: Permits::new(SEARCHES_MAX),
             listings: Permits::new(LISTINGS_MAX),
             seats: Seats::default(),
+            activity: Default::default(),
+            terms: Mutex::default(),
             started_s: Default::default(),
         })
     }

@@ -1,7 +1,10 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::api::{CommandSink, ConnectionSource, set_command_sink, set_connection_source};
+pub use crate::activity::ActivitySource;
+pub use crate::api::{
+    CommandSink, ConnectionSource, set_activity_source, set_command_sink, set_connection_source,
+};
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
 pub use crate::handlers::health::queue_at_risk;
 pub use crate::operations::parameters::parameters_of;

@@ -258,6 +258,7 @@ routes! {
     "/queues/{vhost}/{queue}/messages/export" => [post(Vhost, message_tools::export, "The next matching messages as JSON Lines")],
     "/queues/{vhost}/{queue}/messages/import" => [post(Vhost, message_tools::import, "Publishes JSON Lines to the queue")],
     "/queues/{vhost}/{queue}/messages/unacked" => [get(Vhost, message_tools::unacked, "Unacknowledged messages with their clients, oldest delivery first")],
+    "/queues/{vhost}/{queue}/activity" => [get(Vhost, queues::activity, "How long the messages of a queue waited, and its busiest publishers")],
     "/queues/{vhost}/{queue}/keys" => [get(Vhost, message_tools::keys, "The largest and the blocked message keys, with the clients that hold them")],
     "/queues/{vhost}/{queue}/messages/jobs" => [
         get(Vhost, message_tools::jobs, "Recent jobs on the messages of the queue"),

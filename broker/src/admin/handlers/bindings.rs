@@ -65,6 +65,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "set_cluster_name" => parameters::set_cluster_name,
         "list_queues" => listing::queues,
         "list_deduplication" => queues::deduplication,
+        "queue_activity" => super::activity::show,
         "list_keys" => message_keys::list,
         "list_events" => events::list,
         "list_exchanges" => listing::exchanges,

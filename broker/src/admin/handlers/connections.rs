@@ -1,93 +1,105 @@
 //! Connections, channels and consumers.
+//!
+//! The lists show this node's part of the queries that the HTTP API uses. `cluster_wide` joins the
+//! rows of all nodes, so only the requested columns travel.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
-use leveret_node::outbox::ConsumerReport;
 use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::FieldTable;
-use leveret_queue::ConsumerView;
-use leveret_topology::OwnerId;
+use leveret_stats::internal::ConnectionStatus;
+use leveret_stats::{Channels, ConsumerReport};
+use leveret_topology::{OwnerId, QueueId, table_from_json};
 use serde_json::{Value, json};
 
-use super::listing::{connection_of, pid, stream};
-use super::{Result, arg};
-use crate::status::queries::close_local;
+use super::listing::{arguments, columns, connection_of, pid, stream};
+use super::{Handled, Result, arg};
+use crate::status::queries::{close_local, own_channels, own_connections};
 
 /// `list_connections`, and `list_PROTOCOL_connections`.
-pub fn list(node: &Node, request: &Request) -> Result {
+pub fn list(_: &Node, request: &Request) -> Result {
     let family = request
         .verb
         .trim_start_matches("list_")
         .strip_suffix("_connections");
-    let mut connections = node.connections().sorted();
-    connections
-        .retain(|connection| family.is_none_or(|family| connection.protocol().family() == family));
-    stream(
-        request,
-        connections,
-        |node, connection, column| match column {
-            "pid" => json!(pid(node, connection.id, 0)),
-            "name" => json!(connection.name),
-            "user" => json!(connection.user),
-            "vhost" => json!(connection.vhost),
-            "peer_host" => json!(connection.peer.ip().to_string()),
-            "peer_port" => json!(connection.peer.port()),
-            "host" => json!(connection.local.ip().to_string()),
-            "port" => json!(connection.local.port()),
-            "ssl" => json!(connection.tls),
-            "state" => json!(connection.traffic.flow(node.now_ms())),
-            "auth_mechanism" => json!(connection.auth_mechanism),
-            "recv_oct" => json!(connection.traffic.snapshot(0, None).received_bytes.count),
-            "recv_cnt" => json!(connection.traffic.snapshot(0, None).reads),
-            "send_oct" => json!(connection.traffic.snapshot(0, None).sent_bytes.count),
-            "send_cnt" => json!(connection.traffic.snapshot(0, None).writes),
-            "send_pend" => json!(connection.outbox.queued_bytes()),
-            "protocol" => {
-                let (text, value) = connection.protocol().term();
-                cell(&text, value)
-            }
-            "channels" => json!(connection.channels.load(Ordering::Relaxed)),
-            "channel_max" => json!(connection.announced_channel_max()),
-            "frame_max" => json!(connection.frame_max),
-            "timeout" => json!(connection.heartbeat_s),
-            "connected_at" => json!(node.queue_time().steady_to_wall(connection.opened_ms)),
-            "user_provided_name" => json!(connection.client_name.as_deref().unwrap_or("")),
-            "client_id" => {
-                let all: Value =
-                    serde_json::from_str(&connection.client_properties).unwrap_or_default();
-                json!(all["client_id"].as_str().unwrap_or_default())
-            }
-            "client_properties" => client_properties(&connection.client_properties),
-            fact => json!(connection.details().facts.remove(fact).unwrap_or_default()),
-        },
-    )
+    let (family, columns) = (family.map(str::to_owned), columns(request)?);
+    Ok(Handled::streamed(move |node, out| {
+        let is_wanted = |connection: &ConnectionStatus| {
+            family
+                .as_deref()
+                .is_none_or(|family| connection.profile.protocol_family() == family)
+        };
+        let row = |connection: ConnectionStatus| {
+            columns
+                .iter()
+                .map(|column| connection_cell(node, &connection, column))
+                .collect()
+        };
+        write_rows(
+            out,
+            &columns,
+            own_connections(node, None).filter(is_wanted).map(row),
+        )
+    }))
 }
 
-/// Formats client properties, which the node stores as JSON, as an AMQP table.
-fn client_properties(given: &str) -> Value {
-    let fields = serde_json::from_str(given).unwrap_or_default();
-    let table = leveret_topology::table_from_json(&fields).unwrap_or_default();
-    super::listing::arguments(&table)
+fn connection_cell(node: &Node, connection: &ConnectionStatus, column: &str) -> Value {
+    let (details, properties) = (
+        &connection.profile.details,
+        &connection.profile.client_properties,
+    );
+    match column {
+        "pid" => json!(pid(node, connection.id, 0)),
+        "name" => json!(connection.name),
+        "user" => json!(connection.user),
+        "vhost" => json!(connection.vhost),
+        "peer_host" => json!(connection.peer.ip().to_string()),
+        "peer_port" => json!(connection.peer.port()),
+        "host" => json!(connection.local.ip().to_string()),
+        "port" => json!(connection.local.port()),
+        "ssl" => json!(connection.tls),
+        "state" => json!(connection.flow),
+        "auth_mechanism" => json!(connection.auth_mechanism),
+        "recv_oct" => json!(connection.received_bytes.count),
+        "recv_cnt" => json!(connection.reads),
+        "send_oct" => json!(connection.sent_bytes.count),
+        "send_cnt" => json!(connection.writes),
+        "send_pend" => json!(details.pending_bytes),
+        "protocol" => {
+            let (text, value) = connection.profile.protocol_term();
+            cell(&text, value)
+        }
+        "channels" => json!(connection.channels),
+        "channel_max" => json!(connection.channel_max),
+        "frame_max" => json!(connection.frame_max),
+        "timeout" => json!(connection.heartbeat_s),
+        "connected_at" => json!(connection.connected_at_ms),
+        "user_provided_name" => json!(connection.client_name.as_deref().unwrap_or("")),
+        "client_id" => json!(properties["client_id"].as_str().unwrap_or_default()),
+        "client_properties" => {
+            let fields = properties.as_object().cloned().unwrap_or_default();
+            arguments(&table_from_json(&fields).unwrap_or_default())
+        }
+        fact => json!(details.facts.get(fact).map_or("", String::as_str)),
+    }
 }
 
 pub fn list_channels(node: &Node, request: &Request) -> Result {
-    let reports = node.connections().channels().into_iter();
-    let channels = reports.flat_map(|(of, all)| all.into_iter().map(move |c| (of.clone(), c)));
-    stream(request, channels, |node, (connection, channel), column| {
-        let number = channel.number;
+    let channels = own_channels(node, &Channels::All, None);
+    stream(request, channels, |node, status, column| {
+        let (channel, number) = (&status.channel, status.channel.number);
         match column {
-            "pid" => json!(pid(node, connection.id, number)),
-            "connection" => json!(pid(node, connection.id, 0)),
-            "name" => json!(format!("{} ({number})", connection.name)),
+            "pid" => json!(pid(node, status.connection, number)),
+            "connection" => json!(pid(node, status.connection, 0)),
+            "name" => json!(format!("{} ({number})", channel.connection)),
             "number" => json!(number),
-            "user" => json!(connection.user),
-            "vhost" => json!(connection.vhost),
+            "user" => json!(channel.user),
+            "vhost" => json!(channel.vhost),
             "confirm" => json!(channel.confirm),
             "transactional" => json!(channel.transactional),
-            "consumer_count" => json!(channel.consumers.len()),
+            "consumer_count" => json!(status.consumer_count),
             "messages_unacknowledged" => json!(channel.unacknowledged),
             "messages_unconfirmed" => json!(channel.unconfirmed),
             "messages_uncommitted" => json!(channel.uncommitted.0),
@@ -99,52 +111,46 @@ pub fn list_channels(node: &Node, request: &Request) -> Result {
     })
 }
 
-/// A consumer's state from its channel and from its queue.
+/// A consumer and its channel.
 struct Row {
     connection: OwnerId,
     channel: u16,
     consumer: ConsumerReport,
-    view: ConsumerView,
     arguments: Option<FieldTable>,
 }
 
 pub fn list_consumers(node: &Node, request: &Request) -> Result {
-    let reports = node.connections().channels();
-    let view_of = node.admin().overview().consumer_views();
+    let channels = own_channels(node, &Channels::All, None).into_iter();
     let mut rows = Vec::new();
-    for (connection, channels) in reports {
-        if *connection.vhost != *request.vhost() {
-            continue;
-        }
-        for channel in channels {
-            let mut arguments: HashMap<_, _> = channel.flow.notes().arguments.into_iter().collect();
-            // Skip a consumer that is missing from its queue: it has just been cancelled.
-            rows.extend(channel.consumers.into_iter().filter_map(|consumer| {
-                let view = view_of(&consumer)?;
-                Some(Row {
-                    connection: connection.id,
-                    channel: channel.number,
-                    arguments: arguments.remove(&consumer.tag),
-                    consumer,
-                    view,
-                })
-            }));
-        }
+    for mut status in channels.filter(|status| status.channel.vhost == request.vhost()) {
+        let channel = status.channel.report;
+        rows.extend(channel.consumers.into_iter().map(|consumer| Row {
+            connection: status.connection,
+            channel: channel.number,
+            arguments: status.arguments.remove(&consumer.tag),
+            consumer,
+        }));
     }
     stream(request, rows, |node, row, column| match column {
-        "queue_name" => json!(row.consumer.queue.name),
+        "queue_name" => json!(row.consumer.queue),
         "channel_pid" => json!(pid(node, row.connection, row.channel)),
-        "consumer_tag" => json!(String::from_utf8_lossy(&row.consumer.tag)),
-        "ack_required" => json!(!row.consumer.no_ack),
-        "prefetch_count" => json!(row.view.prefetch),
-        "active" => json!(row.view.active),
+        "consumer_tag" => json!(row.consumer.tag),
+        "ack_required" => json!(row.consumer.ack_required),
+        "prefetch_count" => json!(row.consumer.prefetch_count),
+        "active" => json!(row.consumer.active),
         "activity_status" => {
-            let queue = node.topology().queue_by_id(row.consumer.queue.id).cloned();
+            let queue = node
+                .topology()
+                .queue_by_id(QueueId(row.consumer.queue_id))
+                .cloned();
             let is_single = queue.is_some_and(|queue| queue.settings.single_active_consumer);
-            json!(leveret_stats::activity_status(row.view.active, is_single))
+            json!(leveret_stats::activity_status(
+                row.consumer.active,
+                is_single
+            ))
         }
-        "arguments" => match (&row.arguments, row.view.priority) {
-            (Some(table), _) => super::listing::arguments(table),
+        "arguments" => match (&row.arguments, row.consumer.priority) {
+            (Some(table), _) => arguments(table),
             (None, 0) => cell("[]", json!([])),
             (None, priority) => cell(
                 format!("[{{\"x-priority\",{priority}}}]"),

@@ -40,7 +40,7 @@ pub(super) fn stream<T>(
     }))
 }
 
-fn columns(request: &Request) -> Result<Vec<String>> {
+pub(super) fn columns(request: &Request) -> Result<Vec<String>> {
     selected_columns(request).map_err(|unknown| {
         let text = format!("Info key(s) {} are not supported", unknown.join(","));
         Failure::plain(exit::USAGE, text)

@@ -5,6 +5,7 @@
 //! match on them.
 
 mod accounts;
+mod activity;
 mod backends;
 mod bindings;
 mod check_mirrors;

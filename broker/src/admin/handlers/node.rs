@@ -280,6 +280,14 @@ pub fn status(node: &Node) -> Result {
         "Connection count: {connections}\nQueue count: {queues}\nVirtual host count: {vhosts}\n"
     );
     section(&mut text, "Totals", &body);
+    // A node with this certificate neither makes nor accepts plain connections to its peers.
+    let inter_node_tls = node.configuration().cluster.tls.cert_file.is_some();
+    let state = if inter_node_tls {
+        "enabled"
+    } else {
+        "disabled"
+    };
+    section(&mut text, "Links Between Nodes", &format!("TLS: {state}\n"));
     let listeners = listeners(node);
     section(&mut text, "Listeners", &listener_lines(&listeners));
 
@@ -328,6 +336,7 @@ pub fn status(node: &Node) -> Result {
     for (category, bytes) in categories {
         value["memory"][category] = json!(bytes);
     }
+    value["inter_node_tls"] = json!(inter_node_tls);
     value["memory"]["total"]["allocated"] = json!(memory.anonymous_bytes);
     Ok(Output::Report { text, value }.into())
 }

@@ -126,8 +126,13 @@ impl Overview {
         if let Some(cluster) = self.mode.member() {
             let up = cluster.detector.up_nodes();
             for (number, figures) in cluster.groups.raft_stats() {
-                commit_us.add(&figures.commit_us);
+                if number == leveret_cluster::METADATA_GROUP {
+                    commit_us.add(&figures.commit_us);
+                }
                 reports.push(cluster.report(&up, number, &figures));
+            }
+            for group in cluster.groups.all_groups() {
+                group.raft.add_commit_us(&mut commit_us);
             }
         }
         (reports, commit_us)

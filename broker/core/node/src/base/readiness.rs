@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_cluster::bootstrap::Waiting;
 use parking_lot::Mutex;
 
 /// Whether a node has finished starting, and what it waits for.
@@ -9,6 +10,27 @@ use parking_lot::Mutex;
 pub struct Readiness {
     not_ready_reason: Mutex<Option<String>>,
     awaits_initial_members: AtomicBool,
+    pub(crate) bootstrap_wait: Mutex<Option<Waiting>>,
+    pub(crate) wiped_peers: Mutex<Vec<String>>,
+}
+
+/// The reasons why this node and its peers do not finish starting.
+pub trait StartObstacles {
+    /// The cause of [`Readiness::not_ready_reason`], if the bootstrap has given that.
+    fn bootstrap_wait(&self) -> Option<Waiting>;
+
+    /// The names of the members that run with another disk than the cluster knows.
+    fn wiped_peers(&self) -> Vec<String>;
+}
+
+impl StartObstacles for Readiness {
+    fn bootstrap_wait(&self) -> Option<Waiting> {
+        self.bootstrap_wait.lock().clone()
+    }
+
+    fn wiped_peers(&self) -> Vec<String> {
+        self.wiped_peers.lock().clone()
+    }
 }
 
 impl Readiness {
@@ -20,6 +42,7 @@ impl Readiness {
     /// Sets the reason why this node does not serve clients yet. `None` means that it serves.
     pub fn set_not_ready_reason(&self, why: Option<String>) {
         self.awaits_initial_members.store(false, Ordering::Relaxed);
+        *self.bootstrap_wait.lock() = None;
         *self.not_ready_reason.lock() = why;
     }
 

@@ -69,7 +69,8 @@ impl QueueGroup {
         let next = machine.next_timer_ms().unwrap_or(u64::MAX);
         QueueGroup {
             id,
-            state: TimedMutex::new(
+            state: leveret_replication::internal::group_lock(
+                &store,
                 id,
                 State {
                     machine,

@@ -148,7 +148,8 @@ impl ClientSession {
         let timed_out = |channel: &SessionChannel| {
             let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;
             let number = channel.number();
-            Some((number, self.timeout_fault(number, tag, timeout_ms)))
+            let holder = channel.holder_names(self, tag, None);
+            Some((number, self.timeout_fault(&holder, number, tag, timeout_ms)))
         };
         each(channels).filter_map(timed_out).collect()
     }

@@ -41,6 +41,15 @@ impl Drop for Timer {
     }
 }
 
+/// The queue and the consumer of a delivery, for log lines.
+#[derive(Debug, Default)]
+pub(super) struct HolderNames {
+    /// `None` if the queue is deleted.
+    pub queue: Option<leveret_topology::Name>,
+    /// `None` for a get, or if the consumer has ended.
+    pub consumer_tag: Option<String>,
+}
+
 impl ClientSession {
     /// The node's uptime at the current poll.
     pub(super) fn uptime_ms(&self) -> u64 {
@@ -90,12 +99,16 @@ impl ClientSession {
     }
 
     /// Logs that `count` late deliveries were requeued, unless the connection has done so recently.
-    pub(super) fn warn_of_requeue(&mut self, queue: &str, count: usize, timeout_ms: u64) {
+    pub(super) fn warn_of_requeue(&mut self, holder: &HolderNames, count: usize, timeout_ms: u64) {
         if self.now_ms >= self.checks.next_warning_ms {
             self.checks.next_warning_ms = self.now_ms + WARNING_INTERVAL_MS;
             tracing::warn!(
                 connection = self.log_name(),
-                queue,
+                vhost = self.principal().vhost.as_str(),
+                user = self.principal().user.as_str(),
+                client = self.client_name(),
+                queue = holder.queue.as_deref(),
+                consumer_tag = holder.consumer_tag.as_deref(),
                 count,
                 timeout_ms,
                 "requeued deliveries that were not acknowledged in time; they may be processed \
@@ -105,13 +118,28 @@ impl ClientSession {
     }
 
     /// Logs a consumer timeout that ends a channel or a consumer, and returns RabbitMQ's error.
-    pub(super) fn timeout_fault(&self, channel: u16, tag: u64, timeout_ms: u64) -> Fault {
+    pub(super) fn timeout_fault(
+        &self,
+        holder: &HolderNames,
+        channel: u16,
+        tag: u64,
+        timeout_ms: u64,
+    ) -> Fault {
         let text = format!(
             "delivery acknowledgement on channel {channel} timed out. Timeout value used: \
              {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
              to learn more"
         );
-        tracing::warn!(connection = self.log_name(), tag, "{text}");
+        tracing::warn!(
+            connection = self.log_name(),
+            vhost = self.principal().vhost.as_str(),
+            user = self.principal().user.as_str(),
+            client = self.client_name(),
+            queue = holder.queue.as_deref(),
+            consumer_tag = holder.consumer_tag.as_deref(),
+            tag,
+            "{text}"
+        );
         Fault::precondition(text)
     }
 }

@@ -91,8 +91,17 @@ impl ClientSession {
         }
         let unacked: usize = each(channels).map(SessionChannel::unlimited_unacked).sum();
         if unacked >= UNACKED_MAX && !std::mem::replace(&mut self.is_pause_logged, true) {
+            let fullest = each(channels).max_by_key(|channel| channel.unlimited_unacked());
+            let queues = fullest
+                .into_iter()
+                .flat_map(|channel| channel.consumed_queues());
+            let queues = Vec::from_iter(queues.take(5).map(|queue| queue.name.as_str()));
             tracing::warn!(
                 connection = self.log_name(),
+                vhost = self.principal().vhost.as_str(),
+                user = self.principal().user.as_str(),
+                client = self.client_name(),
+                ?queues,
                 unacked,
                 "pausing deliveries to a connection with many unacknowledged messages, because \
                  memory is low. Set a prefetch count for its consumers"

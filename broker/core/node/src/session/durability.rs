@@ -56,6 +56,7 @@ impl ClientSession {
     pub(super) fn warn_not_durable(&mut self, queue: Resource<'_>) {
         if !std::mem::replace(&mut self.warned_not_durable, true) {
             tracing::warn!(
+                connection = self.log_name(),
                 user = %self.session.user,
                 "accepted a durable declare of the non-durable {queue}; it stays non-durable, and \
                  a restart or power cut can lose its messages. Once all clients declare it as \

@@ -277,6 +277,8 @@ impl ClientSession {
             let fault = Fault::from(checked.err()?);
             tracing::warn!(
                 connection = self.log_name(),
+                vhost = self.principal().vhost.as_str(),
+                user = self.principal().user.as_str(),
                 channel = channel.number(),
                 reason = ?fault.text,
                 "closing a channel whose consumer has lost its permission; its unacknowledged \

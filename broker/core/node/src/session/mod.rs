@@ -496,6 +496,15 @@ impl ClientSession {
         self.parts.peers.has_quorum()
     }
 
+    /// The name that the client gave to itself.
+    fn client_name(&self) -> Option<&str> {
+        self.info
+            .as_ref()?
+            .client_name
+            .as_deref()
+            .or(self.session.client_id.as_deref())
+    }
+
     /// The connection's name in log lines.
     pub fn log_name(&self) -> String {
         match &self.info {

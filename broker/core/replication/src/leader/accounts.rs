@@ -8,6 +8,7 @@
 //! of its last run of departures, so uncommitted ones before that run can count twice.
 
 use leveret_queue::account::{Account, Reason, Tally};
+use leveret_queue::internal::{Totals, totals_of};
 use leveret_queue::{Machine, QueueId, QueueRef, Replica};
 use rustc_hash::FxHashMap;
 
@@ -50,6 +51,7 @@ fn split(queue: &QueueRef<'_>, replica: &Replica) -> (Account, Uncommitted) {
 pub(super) struct PastAccounts {
     queues: FxHashMap<QueueId, Tally>,
     pub(super) deleted: Tally,
+    totals: Totals,
     /// The term in which this node last led, and the work that entries of that term may commit.
     term: u64,
     uncommitted: Vec<Uncommitted>,
@@ -59,6 +61,7 @@ impl PastAccounts {
     /// Keeps the counts of a machine that is about to be dropped.
     pub(super) fn absorb(&mut self, machine: &Machine, term: u64, replica: &Replica) {
         (self.term, self.uncommitted) = (term, Vec::new());
+        self.totals.add(totals_of(machine));
         self.deleted.absorb(machine.deleted_account());
         for queue in machine.queues() {
             let (account, rest) = split(&queue, replica);
@@ -98,6 +101,16 @@ impl PastAccounts {
             self.deleted.absorb(tally.account());
         }
     }
+}
+
+/// The work of a group's queues, over all the times that this node has led it.
+pub fn group_totals(group: &ReplicatedGroup) -> Totals {
+    let state = group.state.lock();
+    let mut totals = state.accounts.totals.clone();
+    if let Some(leading) = &state.leading {
+        totals.add(totals_of(&leading.machine));
+    }
+    totals
 }
 
 impl ReplicatedGroup {

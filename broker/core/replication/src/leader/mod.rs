@@ -19,7 +19,7 @@
 //! - A message that names a queue missing from the local metadata waits, and so does everything
 //!   that its session sends afterwards.
 
-mod accounts;
+pub(crate) mod accounts;
 mod actions;
 mod capture;
 mod change;
@@ -82,6 +82,7 @@ use super::staging::Staging;
 use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
+use crate::tenants::group_lock;
 
 /// How long settles wait for a publish to share a Raft entry with, in milliseconds. Each entry costs
 /// every replica an fsync.
@@ -189,7 +190,8 @@ impl ReplicatedGroup {
             id,
             node,
             refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
-            state: TimedMutex::new(
+            state: group_lock(
+                &store,
                 id,
                 State {
                     replica,

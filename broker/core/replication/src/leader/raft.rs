@@ -83,9 +83,11 @@ impl ReplicatedGroup {
             if let Some((queue, account)) = leading.machine.find_unbalanced(queues_of(&applied)) {
                 // The replica is not affected, and the next era builds the machine from it.
                 assert!(!leveret_host::is_simulated(), "queue {queue}: {account:?}");
+                let (vhost, name) = self.store.tenants.names(queue).unzip();
                 tracing::error!(
                     group = self.id,
-                    queue,
+                    vhost = vhost.as_deref(),
+                    queue = name.as_deref(),
                     ?account,
                     "broken invariant: a queue's messages do not add up. This is a bug in Leveret; \
                      the leader rebuilds the group's queues from its replica, and no message is \

@@ -139,6 +139,7 @@ impl Setup<'_> {
             return Err(refusal);
         }
         tracing::warn!(
+            vhost = self.route.key.vhost.as_str(),
             upstream = self.route.key.upstream,
             queue = name,
             reason = refusal.to_string(),

@@ -117,7 +117,7 @@ pub(super) async fn bind(
                     .map(|_| queue.name);
             }
             Err(closed) if closed.is(ReplyCode::AccessRefused) => {
-                tracing::warn!(%closed, "shovel reads through an exclusive queue, so reconnects lose messages");
+                tracing::warn!(exchange, %closed, "shovel reads through an exclusive queue, so reconnects lose messages");
                 client.open_again().await?;
             }
             Err(closed) => return Err(closed),

@@ -264,6 +264,7 @@ impl Machine {
                     store,
                     effects,
                     staging: &mut self.staging,
+                    totals: &mut self.totals,
                 });
                 queue.fresh_from = Seq::MAX;
                 if is_due {
@@ -322,6 +323,8 @@ impl Machine {
                 };
                 let message = reader.message(&op);
                 if queue.stream.is_some() {
+                    self.totals.published += 1;
+                    self.totals.disk_writes += u64::from(location.is_journaled());
                     queue.append(number, message, location, store);
                     continue;
                 }
@@ -350,7 +353,7 @@ impl Machine {
                 };
                 match is_letter {
                     true => passed_on.push((*id, hot)),
-                    false => queue.enqueue(hot, store),
+                    false => queue.enqueue(hot, store, &mut self.totals),
                 }
             }
             if !paged.is_empty() {

@@ -5,6 +5,7 @@
 //! and restoring messages.
 
 mod account;
+pub(crate) mod activity;
 mod amend;
 mod backup;
 mod damage;
@@ -225,6 +226,7 @@ pub struct Machine {
     table: Vec<(QueueId, Seq)>,
     /// Deliveries not yet passed to their connections; empty between calls.
     staging: Staging,
+    totals: crate::activity::Totals,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
@@ -256,6 +258,7 @@ impl Machine {
             timers: BinaryHeap::new(),
             table: Vec::new(),
             staging: Staging::default(),
+            totals: Default::default(),
             deleted: Tally::default(),
             duplicates: Vec::new(),
         }
@@ -373,6 +376,7 @@ impl Machine {
             store,
             effects,
             staging: &mut self.staging,
+            totals: &mut self.totals,
         };
         let result = f(queue, &mut ctx);
         self.set_timers(effects);

@@ -57,6 +57,7 @@ impl Machine {
                 level: queue.ready.level_of(message.priority()),
             };
             queue.counters.published += 1;
+            self.totals.published += 1;
             queue.ready.append(*id, hot, store);
         }
     }

@@ -97,7 +97,9 @@ impl Machine {
                 continue;
             };
             if how != Shed::Capacity {
+                let (_, writes) = queue.disk_messages();
                 slice.evict_all(queue, store);
+                self.totals.disk_writes += queue.disk_messages().1 - writes;
             }
             queue.ready.shrink();
             queue.consumers.iter_mut().for_each(|c| c.shrink());

@@ -63,7 +63,7 @@ impl Queue {
             }
             match self.step(&mut quota, ctx)? {
                 Some(next_ms) => break next_ms,
-                None => self.counters.expired += 1,
+                None => self.count_expired(ctx),
             }
         };
         let begins_to_end = self.is_unused() && !self.is_ending();

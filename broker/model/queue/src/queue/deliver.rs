@@ -299,6 +299,7 @@ impl Queue {
         if hot.redelivered {
             self.counters.redelivered += 1;
         }
+        self.count_wait(&hot, ctx);
         self.log_delivery(&hot, Some(index), ctx);
         let amendment = self.amendments.as_ref().and_then(|all| all.get(hot.seq));
         let Some(consumer) = self.consumers.get(index) else {

@@ -215,7 +215,7 @@ impl Queue {
                 self.consumers.end_stalls();
             }
             quota.take(&hot);
-            self.counters.expired += 1;
+            self.count_expired(ctx);
             self.discard(hot, DeadReason::Expired, ctx);
             if why != Expire::InTime && self.has_many_letters() {
                 // The rest cost little memory in the ready list. Delivery resumes once enough dead
@@ -248,7 +248,7 @@ impl Queue {
             }
             let Some(hot) = ready.pop_first() else { break };
             quota.take(&hot);
-            self.counters.dropped += 1;
+            self.count_dropped(ctx);
             self.discard(hot, DeadReason::MaxLen, ctx);
         }
         Ok(true)

@@ -48,6 +48,7 @@ pub use self::usage::Measurements;
 use self::usage::Usage;
 use self::waiting::Waiting;
 use crate::account::{Reason, Tally};
+use crate::activity::Totals;
 use crate::amendment::QueueAmendments;
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
@@ -214,6 +215,7 @@ pub(crate) struct Ctx<'a> {
     pub effects: &'a mut Effects,
     /// Deliveries not yet passed to their connections.
     pub staging: &'a mut Staging,
+    pub totals: &'a mut Totals,
 }
 
 impl Queue {
@@ -298,11 +300,13 @@ impl Queue {
     }
 
     #[inline]
-    pub fn enqueue(&mut self, hot: Hot, store: &dyn Store) {
+    pub fn enqueue(&mut self, hot: Hot, store: &dyn Store, totals: &mut Totals) {
         self.counters.published += 1;
+        totals.published += 1;
         if hot.location.is_journaled() {
             self.journaled_messages += 1;
             self.journal_writes += 1;
+            totals.disk_writes += 1;
             self.journaled_bytes += u64::from(hot.size);
         }
         let paged = match self.ready.key_index() {
@@ -311,6 +315,7 @@ impl Queue {
         };
         if paged > 0 {
             self.usage.get_or_insert_default().paged += paged;
+            totals.disk_writes += paged;
         }
     }
 
@@ -596,6 +601,7 @@ impl Queue {
         if hot.redelivered {
             self.counters.redelivered += 1;
         }
+        self.count_wait(&hot, ctx);
         Ok(Some(hot))
     }
 

@@ -191,6 +191,7 @@ impl Queue {
             store: &store,
             effects: &mut *ctx.effects,
             staging: &mut *ctx.staging,
+            totals: &mut *ctx.totals,
             ..*ctx
         };
         let result = work(self, &mut inner);
@@ -208,6 +209,7 @@ impl Queue {
                 reading.waits_since_ms = None;
             }
             self.usage.get_or_insert_default().reads += reads;
+            ctx.totals.disk_reads += reads;
         }
         let (is_spent, is_cold) = (*store.is_spent.get_mut(), *store.is_cold.get_mut());
         if is_spent {

@@ -1,9 +1,10 @@
-//! Measures a queue for operators: its consumer capacity, its memory and its use of the disk.
+//! Measures a queue for operators: its consumer capacity, waits, memory and use of the disk.
 //!
 //! Nothing here is stored or replicated, and no delivery depends on it. A run pays one comparison
 //! unless the queue starts or stops being blocked.
 
-use super::Queue;
+use super::{Ctx, Queue};
+use crate::activity::{DiscardRun, WaitTimes};
 use crate::consumer::State;
 use crate::ready::Hot;
 use crate::settings::HIGH_PRIORITY;
@@ -12,7 +13,7 @@ use crate::{Message, Seq};
 /// The time after which a period counts half for the consumer capacity, as in RabbitMQ.
 const HALF_LIFE_MS: f32 = 1000.0;
 
-/// The figures that only a queue with a backlog has.
+/// The figures that a queue has only once it has had a message.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     /// When the queue last started or stopped being blocked.
@@ -23,6 +24,8 @@ pub(crate) struct Usage {
     pub reads: u64,
     /// Transient messages that were paged out.
     pub paged: u64,
+    pub waits: WaitTimes,
+    pub discards: Option<Box<DiscardRun>>,
 }
 
 impl Usage {
@@ -106,6 +109,43 @@ impl Queue {
         self.is_blocked = !self.is_blocked;
     }
 
+    /// Counts the wait of a message that is being delivered. The age of a redelivered message
+    /// includes the time with its consumers, and a stream's reader chooses how far back it starts.
+    #[inline]
+    pub(super) fn count_wait(&mut self, hot: &Hot, ctx: &mut Ctx<'_>) {
+        if let Some(message) = &hot.message
+            && !hot.redelivered
+            && self.stream.is_none()
+        {
+            let wait = ctx
+                .totals
+                .count_wait(message.time_ms(), ctx.now_ms, ctx.store);
+            self.usage.get_or_insert_default().waits.record(wait);
+        }
+    }
+
+    pub(super) fn count_expired(&mut self, ctx: &mut Ctx<'_>) {
+        self.counters.expired += 1;
+        ctx.totals.expired += 1;
+        self.discard_run(ctx.now_ms).expired += 1;
+    }
+
+    pub(super) fn count_dropped(&mut self, ctx: &mut Ctx<'_>) {
+        self.counters.dropped += 1;
+        ctx.totals.dropped += 1;
+        self.discard_run(ctx.now_ms).dropped += 1;
+    }
+
+    fn discard_run(&mut self, now_ms: u64) -> &mut DiscardRun {
+        let run = self
+            .usage
+            .get_or_insert_default()
+            .discards
+            .get_or_insert_default();
+        run.extend_to(now_ms);
+        run
+    }
+
     /// The messages that the queue has read from disk, and those that it has written.
     pub fn disk_messages(&self) -> (u64, u64) {
         let (reads, paged) = self
@@ -125,7 +165,8 @@ impl Queue {
     /// The memory of the queue, its consumers and its lists, without bodies.
     pub fn memory_bytes(&self) -> usize {
         let consumers = self.consumers.iter().map(|(_, it)| it.memory_bytes());
-        size_of::<Queue>() + self.ready.list_bytes() + consumers.sum::<usize>()
+        let usage = self.usage.as_deref().map_or(0, size_of_val);
+        size_of::<Queue>() + usage + self.ready.list_bytes() + consumers.sum::<usize>()
     }
 
     /// Looks at every message that is not part of a run.

@@ -75,6 +75,16 @@ pub struct ConnectionProfile {
 }
 
 impl ConnectionProfile {
+    /// The protocol as [`ProtocolName::term`] gives it.
+    pub fn protocol_term(&self) -> (String, Value) {
+        crate::protocol::term(&self.protocol)
+    }
+
+    /// The protocol as [`ProtocolName::family`] gives it.
+    pub fn protocol_family(&self) -> &'static str {
+        crate::protocol::family(&self.protocol)
+    }
+
     /// Drops the properties whose names the codec reserves, so that all nodes show the same ones.
     pub fn new(
         protocol: ProtocolName,

@@ -103,6 +103,14 @@ pub(super) const QUEUES: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
         .banner("Listing deduplication keys in vhost {vhost} ..."),
+    command("queue_activity")
+        .about("Displays how long the messages of a queue waited, and its busiest publishers")
+        .usage("[--vhost <vhost>] <queue> [--timeout <timeout>]")
+        .args(1, 1)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Activity of queue '{0}' in vhost '{vhost}' ...")
+        .examples(&["-p nova conductor"]),
     command("list_keys")
         .about("Lists the blocked and the largest message keys of a queue")
         .usage("[--vhost <vhost>] <queue> [--limit <count>] [--timeout <timeout>]")

@@ -68,7 +68,7 @@ fn blocked(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Fi
         if node.disk_free.alarm && !node.replicas_paused {
             let predicate = "is low on disk space and blocks all publishers";
             let finding = about(node, kind, Serious, predicate);
-            findings.push(low_on_disk(finding, node).because(waiting.clone()));
+            findings.push(low_on_disk(finding, facts, node).because(waiting.clone()));
         }
     }
 }
@@ -100,6 +100,19 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
     let is_broadcast = !sources.is_empty() && exchanges.all(|name| name.ends_with("_fanout"));
     let is_expected = sum.dropped == 0 || is_broadcast;
     let severity = if is_expected { Notice } else { Warning };
+    // The default exchange has neither bindings nor an alternate exchange.
+    let is_direct = !sources.is_empty() && sources.iter().all(|(_, (name, _))| name.is_empty());
+    let (advice, list) = match is_direct {
+        true => (
+            "Their routing keys name queues that do not exist. Correct them, or declare the queues.",
+            "list_queues name",
+        ),
+        false => (
+            "Compare the publishers' routing keys with the bindings. An alternate exchange would \
+             keep such messages.",
+            "list_bindings",
+        ),
+    };
     sources.sort_by_key(|(_, (_, count))| Reverse(*count));
     let sources = some_of(sources.iter().map(|(client, (exchange, count))| {
         format!(
@@ -115,11 +128,7 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
             facts.window_s, sum.dropped, sum.returned
         ))
         .because((!sources.is_empty()).then(|| format!("Since the clients connected: {sources}.")))
-        .fix(
-            "Compare the publishers' routing keys with the bindings. An alternate exchange would \
-             keep such messages.",
-            ctl("list_bindings", Some(("vhost", &sum.vhost)), &[]),
-        )
+        .fix(advice, ctl(list, Some(("vhost", &sum.vhost)), &[]))
         .weighing(sum.dropped + sum.returned);
     finding.vhost = Some(sum.vhost.clone());
     Some(finding)

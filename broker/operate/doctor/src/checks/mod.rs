@@ -1,5 +1,6 @@
 //! The rules that turn facts into findings.
 
+mod agents;
 mod clients;
 mod consumers;
 mod damage;
@@ -7,6 +8,7 @@ mod dead_letters;
 mod federation;
 mod groups;
 mod limits;
+mod membership;
 mod message_keys;
 mod nodes;
 mod policy;
@@ -28,6 +30,7 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
     queues::check(facts, more, scope, &mut findings);
+    agents::check(facts, more, &mut findings);
     clients::check(facts, more, scope, &mut findings);
     consumers::check(facts, more, &mut findings);
     dead_letters::check(facts, more, &mut findings);
@@ -89,6 +92,13 @@ pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Strin
                  report these."
             ));
         }
+    }
+    if more.later.lacks_peer_symptoms {
+        notes.push(
+            "discards and departed agents of the queues that other nodes lead, until the upgrade \
+             is finalized."
+                .to_owned(),
+        );
     }
     if facts.channels_skipped {
         notes.push(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::membership::{not_started, peers_advice, two_nodes, wiped};
 use super::resources::{low_on_descriptors, low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
@@ -28,15 +29,8 @@ const EXPIRY_WARNING_S: u64 = 30 * 86_400;
 const EXPIRY_SERIOUS_S: u64 = 7 * 86_400;
 
 pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
-    if let Some(why) = &facts.not_started {
-        let subject = "This node".to_owned();
-        let finding = Finding::new(Kind::NotStarted, Serious, subject, "serves no clients yet");
-        findings.push(
-            finding
-                .because(format!("Reason: {why}."))
-                .fix(peers_advice(more), ctl("await_startup", None, &[])),
-        );
-    }
+    findings.extend(not_started(facts, more));
+    findings.extend(two_nodes(facts));
     if facts.finalize_due {
         let subject = "The upgrade".to_owned();
         let finding = Finding::new(Kind::FinalizeDue, Notice, subject, "is not finalized");
@@ -53,6 +47,11 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
             rejected.insert(peer, rejection(peer, by, reason));
         }
     }
+    // The latest probe can be older than the node's return.
+    let answers = |name: &String| more.services.contains_key(name);
+    for name in more.later.wiped_nodes.iter().filter(|name| !answers(name)) {
+        rejected.insert(name, wiped(facts, more, name));
+    }
     findings.extend(rejected.values().cloned());
     for node in &facts.nodes {
         if node.presence != Presence::Running {
@@ -61,8 +60,8 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
         }
         findings.extend(minority(facts, more, node));
         findings.extend(drained(facts, node));
-        findings.extend(near_limits(more, node));
-        findings.extend(paused(more, node).or_else(|| lagging(facts, node)));
+        findings.extend(near_limits(facts, more, node));
+        findings.extend(paused(facts, more, node).or_else(|| lagging(facts, node)));
         findings.extend(slow_node(facts, node));
         findings.extend(skewed(node));
         findings.extend(open_websockets(more, node));
@@ -114,23 +113,28 @@ fn down(facts: &Facts, more: &MoreFacts, node: &Node) -> Finding {
         _ => (
             "does not answer",
             format!(
-                "Check its host and the network between the nodes. It may have stopped. {start}"
+                "Check its host and the network between the nodes. If its process hangs, kill it. \
+                 It may have stopped. {start}"
             ),
             command,
         ),
     };
     let severity = if node.drained { Warning } else { Serious };
+    let is_stopped = !more.starting_nodes.contains(&node.name);
+    let lost = "It counts as a member until it returns, or until forget_cluster_node removes it.";
     let planned = "It was drained before it stopped.";
     about(node, Kind::NodeDown, severity, predicate)
         .because(answering(facts))
         .because(node.drained.then(|| planned.to_owned()))
+        .because(is_stopped.then(|| lost.to_owned()))
         .fix(advice, command)
 }
 
 fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
     let advice = "Run this for each node, on its host and with its data directory. If a hash \
                   differs, give that node the cookie file of the others and restart it. Otherwise \
-                  compare their inter-node TLS settings and releases, and read their logs.";
+                  compare their inter-node TLS settings and releases, and read their logs. If \
+                  it now belongs to another cluster, remove it with forget_cluster_node.";
     let predicate = "runs, but handshakes with it fail";
     let mut finding = Finding::new(
         Kind::PeerRejected,
@@ -144,24 +148,10 @@ fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
         .fix(advice, ctl("erlang_cookie_hash", None, &[]))
 }
 
-fn peers_advice(more: &MoreFacts) -> &'static str {
-    match more
-        .services
-        .values()
-        .any(|it| !it.rejected_peers.is_empty())
-    {
-        true => "Fix the handshakes with the other nodes first.",
-        false if !more.starting_nodes.is_empty() => {
-            "Wait for the nodes that are starting, and start those that are down."
-        }
-        false => "Start the nodes that are down, or repair the network between the nodes.",
-    }
-}
-
 fn minority(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
     let effect = "It confirms no publishes, and its queues' lengths are unknown. Stored messages \
                   are kept.";
-    node.minority.then(|| {
+    (node.minority && more.later.start_obstacle.is_none()).then(|| {
         about(node, Kind::NoMajority, Serious, "cannot reach a majority")
             .because(answering(facts))
             .because(effect.to_owned())
@@ -184,14 +174,14 @@ fn drained(facts: &Facts, node: &Node) -> Option<Finding> {
     })
 }
 
-fn near_limits(more: &MoreFacts, node: &Node) -> impl Iterator<Item = Finding> {
+fn near_limits(facts: &Facts, more: &MoreFacts, node: &Node) -> impl Iterator<Item = Finding> {
     let is_high = |of: Level| !of.alarm && of.limit > 0 && of.now >= of.limit - of.limit / 10;
     let near = |predicate| about(node, Kind::NearLimit, Warning, predicate);
     let memory = is_high(node.memory)
         .then(|| low_on_memory(near("is close to its memory limit"), more, node));
     let free = node.disk_free;
     let disk = (!free.alarm && free.now < free.limit.saturating_mul(2))
-        .then(|| low_on_disk(near("is low on disk space"), node));
+        .then(|| low_on_disk(near("is low on disk space"), facts, node));
     let mut open = node.descriptors;
     if let Some(service) = more.services.get(&node.name) {
         open.limit = service.client_descriptors;
@@ -202,7 +192,7 @@ fn near_limits(more: &MoreFacts, node: &Node) -> impl Iterator<Item = Finding> {
     [memory, disk, descriptors].into_iter().flatten()
 }
 
-fn paused(more: &MoreFacts, node: &Node) -> Option<Finding> {
+fn paused(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
     let finding = |resource| {
         let predicate = format!("is low on {resource} and has paused its replicas");
         about(node, Kind::ReplicasPaused, Serious, &predicate)
@@ -210,7 +200,7 @@ fn paused(more: &MoreFacts, node: &Node) -> Option<Finding> {
     let effect = "The other nodes store new messages without it. If one of them fails, all \
                   publishers are blocked.";
     let finding = node.replicas_paused.then(|| match node.disk_free.alarm {
-        true => low_on_disk(finding("disk space"), node),
+        true => low_on_disk(finding("disk space"), facts, node),
         false => low_on_memory(finding("memory"), more, node),
     });
     Some(finding?.because(effect.to_owned()))

@@ -1,8 +1,8 @@
 //! Findings about queues.
 
-use super::policy;
+use super::{agents, policy};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
-use crate::diagnosis::{Finding, Kind, Severity};
+use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
 use crate::facts::{Facts, MoreFacts, Node, Presence, Queue, Sample, Scope};
 use crate::service::{Step, Tier};
 use crate::shell::ctl;
@@ -29,8 +29,9 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
     for queue in &facts.queues {
         let Some(now) = &queue.now else { continue };
         findings.extend(looping(facts, more, queue, now));
+        let blame = |finding: Finding| finding.because(top_publisher(more, scope, queue));
         if let Some(full) = full(more, queue, now) {
-            findings.push(full);
+            findings.push(blame(full));
             continue;
         }
         // The operator has chosen to let an unread queue drop its oldest messages.
@@ -47,13 +48,14 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
             continue;
         }
         let growing = growing(facts, more, queue, forecast.as_ref());
-        let unread = unread(facts, queue, now);
+        findings.extend(discarding(more, queue).map(blame));
+        let unread = unread(facts, queue, now).filter(|_| agents::departure(more, queue).is_none());
         // Every restart of an OpenStack service leaves queues that grow until they expire.
         let is_stale = unread.as_ref().is_some_and(|f| f.kind == Kind::StaleQueue);
         let growing = growing.filter(|_| !(is_stale && queue.bounded));
         // The finding about growth already says that the queue has no consumer.
         findings.extend(unread.filter(|f| growing.is_none() || f.kind != Kind::NoConsumer));
-        findings.extend(growing);
+        findings.extend(growing.map(blame));
     }
 }
 
@@ -61,7 +63,12 @@ pub(super) fn name(queue: &Queue) -> String {
     format!("{} in vhost {}", quoted(&queue.name), quoted(&queue.vhost))
 }
 
-pub(super) fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Finding {
+pub(super) fn about(
+    queue: &Queue,
+    kind: impl Into<AnyKind>,
+    severity: Severity,
+    predicate: &str,
+) -> Finding {
     let mut finding = Finding::new(kind, severity, format!("Queue {}", name(queue)), predicate);
     finding.vhost = Some(queue.vhost.clone());
     finding.queue = Some(queue.name.clone());
@@ -71,6 +78,75 @@ pub(super) fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &s
 /// A command in the queue's virtual host.
 pub(super) fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<String> {
     ctl(command, Some(("vhost", &queue.vhost)), args)
+}
+
+fn top_publisher(more: &MoreFacts, scope: &Scope, queue: &Queue) -> Option<String> {
+    let top = more.later.top_publishers.get(&queue.id)?;
+    let client = top
+        .client
+        .as_deref()
+        .map(|name| format!(" ({})", quoted(name)));
+    scope
+        .user
+        .as_ref()
+        .is_none_or(|user| *user == top.user)
+        .then(|| {
+            format!(
+                "Its busiest publisher is connection {}{} of user {}, with {}.",
+                top.connection,
+                client.unwrap_or_default(),
+                quoted(&top.user),
+                counted(top.messages, "message")
+            )
+        })
+}
+
+/// The advice for a queue that further consumers would not drain faster.
+fn bottleneck(more: &MoreFacts, queue: &Queue) -> Option<&'static str> {
+    let id = &queue.id;
+    Some(match () {
+        () if more.paused_queues.contains(id) => "Resume its deliveries, which are paused.",
+        () if queue.consumers == 0 => return None,
+        () if more.failing_keys.contains_key(id) => "Fix the message that blocks one of its keys.",
+        () if more.delivery_rates.contains_key(id) => {
+            "Raise its delivery rate. More consumers help only below that rate."
+        }
+        () if more.later.single_consumer_queues.contains(id) => {
+            "Speed up its single active consumer, or spread the messages over several queues."
+        }
+        () => return None,
+    })
+}
+
+fn discarding(more: &MoreFacts, queue: &Queue) -> Option<Finding> {
+    let discards = more.later.symptoms.get(&queue.id)?.discards?;
+    // Every restart of an OpenStack service leaves such queues, and no process wants their messages.
+    let is_abandoned = queue.consumers == 0 && is_per_process(&queue.name);
+    if queue.stream || is_abandoned || more.later.dead_lettering_queues.contains(&queue.id) {
+        return None;
+    }
+    let advice = bottleneck(more, queue).unwrap_or(match queue.consumers {
+        0 if is_for_notifications(&queue.name) => NOTIFICATIONS_ADVICE,
+        0 => "Start its consumer.",
+        _ => "Check its consumers, add more, or raise the TTL or the length limit.",
+    });
+    let evidence = format!(
+        "In the last {}: {} expired, {} dropped at its length limit. It has {}.",
+        duration(discards.age_ms.div_ceil(1000).max(1)),
+        discards.expired,
+        discards.dropped,
+        counted(queue.consumers.into(), "consumer")
+    );
+    let advice = format!("{advice} A dead-letter exchange would keep such messages.");
+    let finding = about(
+        queue,
+        LaterKind::MessagesDiscarded,
+        Warning,
+        "discards messages unread",
+    )
+    .because(evidence)
+    .fix(advice, within(queue, "queue_activity", &[&queue.name]));
+    Some(finding.weighing(discards.expired + discards.dropped))
 }
 
 fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
@@ -201,15 +277,21 @@ fn growing(
             }
         }))
         .weighing(bytes_per_s as u64);
-    let advice = match () {
-        () if queue.stream => "Add disk space, or give the stream a retention.",
-        () if queue.bounded => "Add consumers before the queue reaches its length limit or TTL.",
-        () if is_for_notifications(&queue.name) => NOTIFICATIONS_ADVICE,
-        () => "Start its consumers, or add more.",
+    // A length limit does not count unacknowledged messages.
+    let is_unacked = now.ready <= start.ready;
+    let advice = match bottleneck(more, queue) {
+        _ if queue.stream => "Add disk space, or give the stream a retention.",
+        _ if is_unacked => {
+            "Its consumers hold these messages. Make them acknowledge, and set a prefetch count."
+        }
+        Some(advice) => advice,
+        None if queue.bounded => "Add consumers before the queue reaches its length limit or TTL.",
+        None if is_for_notifications(&queue.name) && queue.consumers == 0 => NOTIFICATIONS_ADVICE,
+        None => "Start its consumers, or add more.",
     };
     let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
     // oslo.messaging repeats a nacked publish without end, so no advice makes a queue reject.
-    if queue.bounded || more.rejecting_queues.contains_key(&queue.id) {
+    if queue.bounded || is_unacked || more.rejecting_queues.contains_key(&queue.id) {
         return Some(finding);
     }
     let size = (queue.ready_bytes + queue.unacked_bytes).saturating_mul(2);
@@ -318,14 +400,17 @@ fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
         counted(queue.consumers.into(), "consumer")
     ))
     .weighing(now.ready);
+    let advice = bottleneck(more, queue).unwrap_or("Add consumers.");
     Some(
         match policy::raise(more, queue, key, most, used.max(1).saturating_mul(2)) {
             raise @ Some(_) => finding.fix(
-                "Add consumers. Meanwhile, this doubles the queue's limit.",
+                format!("{advice} Meanwhile, this doubles the queue's limit."),
                 raise,
             ),
             None => finding.fix(
-                "Add consumers. The limit is an argument of the queue, which no policy can raise.",
+                format!(
+                    "{advice} The limit is an argument of the queue, which no policy can raise."
+                ),
                 within(queue, "list_consumers", &[]),
             ),
         },
@@ -349,7 +434,8 @@ fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Opti
             counted(redelivered, "message")
         ))
         .weighing(redelivered);
-    let advice = "Fix its consumer, or make it reject such a message without requeueing it.";
+    let advice = "Fix its consumer, or make it reject such a message without requeueing it. \
+                  If the log shows consumer timeouts, raise the timeout.";
     let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
     Some(or_limit_deliveries(finding, more, queue))
 }

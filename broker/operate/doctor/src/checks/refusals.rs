@@ -130,6 +130,12 @@ fn refused(runs: &[&Refusal]) -> Option<Finding> {
             "Compare the clients' TLS or PROXY settings and certificates with the listener's.",
             ctl("listeners", None, &[]),
         ),
+        Step::Login if user == "guest" => (
+            "Logins",
+            "By default, guest can log in only from the node's own host. Correct its password, or \
+             give the client another user with add_user.",
+            ctl("list_users", None, &[]),
+        ),
         Step::Login => (
             "Logins",
             "Correct the client's credentials, or use add_user or change_password.",

@@ -2,7 +2,7 @@
 
 use super::nodes::on;
 use crate::diagnosis::Finding;
-use crate::facts::{Level, MoreFacts, Node};
+use crate::facts::{Facts, Level, MoreFacts, Node};
 use crate::shell::ctl;
 use crate::text::bytes;
 
@@ -40,18 +40,33 @@ pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> 
     )
 }
 
-pub(super) fn low_on_disk(finding: Finding, node: &Node) -> Finding {
+pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Finding {
     let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
     let finding = finding.because(format!(
         "Free disk space: {free}. The alarm is raised below {limit}."
     ));
+    let sizes = facts
+        .queues
+        .iter()
+        .map(|queue| (queue.ready_bytes + queue.unacked_bytes, queue));
+    let largest = sizes
+        .filter(|(size, _)| *size > 0)
+        .max_by_key(|(size, _)| *size);
+    let finding = finding.because(largest.map(|(size, queue)| {
+        format!(
+            "The largest queue is {}, with {}.",
+            super::queues::name(queue),
+            bytes(size)
+        )
+    }));
+    let vhost = largest.map(|(_, queue)| ("vhost", queue.vhost.as_str()));
     let advice = "Free space on its disk, or consume the largest queues.";
     match node.disk_free.now / 4 {
         lowered @ DISK_LIMIT_MIN.. => finding.fix(
             format!("{advice} Meanwhile, this lowers the limit until the node restarts."),
             on(node, &format!("set_disk_free_limit {lowered}")),
         ),
-        _ => finding.fix(advice, ctl("list_queues name message_bytes", None, &[])),
+        _ => finding.fix(advice, ctl("list_queues name message_bytes", vhost, &[])),
     }
 }
 

@@ -14,6 +14,7 @@ import { keysPanel } from "./keys.js";
 import { messageDetails, unackedPanel } from "./message.js";
 import { messagesPanel } from "./search.js";
 import { accountView } from "./account.js";
+import { activityPanel } from "./activity.js";
 import { deduplicationTable } from "./deduplication.js";
 import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
 
@@ -35,12 +36,12 @@ export function queues() {
     { name: "Features", class: "rest", cell: features },
     { name: "Policy", sort: "policy", cell: (q) => q.policy || "" },
     { name: "Leader", cell: (q) => q.leader || q.node || h("span.warn", {}, "no leader") },
-    { name: "State", sort: "state", cell: state },
-    { name: "Ready", sort: "messages_ready", number: true, cell: (q) => countOrUnknown(q.messages_ready) },
-    { name: "Unacked", sort: "messages_unacknowledged", number: true, cell: (q) => countOrUnknown(q.messages_unacknowledged) },
+    { name: "State", phone: "figure", sort: "state", cell: state },
+    { name: "Ready", phone: "figure", sort: "messages_ready", number: true, cell: (q) => countOrUnknown(q.messages_ready) },
+    { name: "Unacked", phone: "figure", sort: "messages_unacknowledged", number: true, cell: (q) => countOrUnknown(q.messages_unacknowledged) },
     { name: "Total", sort: "messages", number: true, cell: (q) => countOrUnknown(q.messages) },
     { name: "Oldest", sort: "oldest_message_age_ms", number: true, cell: oldest },
-    { name: "Consumers", sort: "consumers", number: true, cell: (q) => countOrUnknown(q.consumers) },
+    { name: "Consumers", phone: "figure", sort: "consumers", number: true, cell: (q) => countOrUnknown(q.consumers) },
     { name: "Incoming", sort: "message_stats.publish_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "publish")) },
     { name: "Delivered", sort: "message_stats.deliver_get_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "deliver_get")) },
     { name: "Acked", sort: "message_stats.ack_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "ack")) },
@@ -49,8 +50,8 @@ export function queues() {
     caption: "Queues", key: "queues", where: () => inVhost("queues"), tools: [columnMenu(optional), bulk.tools], onItems: bulk.show,
     columns: [
       bulk.column,
-      !session.vhost && session.vhosts.length > 1 && { name: "Vhost", sort: "vhost", cell: (q) => q.vhost },
-      { name: "Name", sort: "name", class: "name", cell: link },
+      !session.vhost && session.vhosts.length > 1 && { name: "Vhost", phone: "vhost", sort: "vhost", cell: (q) => q.vhost },
+      { name: "Name", phone: "name", sort: "name", class: "name", cell: link },
       ...optional,
     ],
   });
@@ -71,7 +72,7 @@ export function queues() {
       return `Queue ${name} was added.`;
     },
   });
-  return { element: h(".dense", {}, bulk.failures, table.element, add), refresh: table.refresh };
+  return { element: h(".dense.queues", {}, bulk.failures, table.element, add), refresh: table.refresh };
 }
 
 function getForm(where) {
@@ -180,6 +181,7 @@ export function queue(vhost, name) {
     Messages: messagesPanel(where),
     Unacknowledged: unackedPanel(where),
     Consumers: consumers,
+    Activity: activityPanel(where),
     Keys: keysPanel(where),
     Bindings: { element: h(".dense", {}, bind, bound.element), refresh: bound.refresh },
     "Publish and get": { element: h("div", {}, publishForm(vhost, "", name), getForm(where)) },

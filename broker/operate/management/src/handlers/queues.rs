@@ -432,6 +432,22 @@ pub fn get(call: &Call) -> Result {
     call.one(Value::Object(item))
 }
 
+/// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
+pub fn activity(call: &Call) -> Result {
+    let (queue, source) = find(call)
+        .zip(call.api.activity.get())
+        .ok_or_else(Failure::missing)?;
+    let mut activity = source.of_queue(queue.id.0);
+    let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
+    activity
+        .connections
+        .retain(|client| is_visible(&client.publishes.user));
+    activity
+        .users
+        .retain(|publishes| is_visible(&publishes.user));
+    call.one(activity.to_json())
+}
+
 pub fn put(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::not_found("vhost_not_found"));

@@ -3,12 +3,15 @@
 use leveret_stats::{GroupReport, NodeReport};
 
 use super::text::{Text, labels};
+use crate::api::Api;
 
 type Of = fn(&GroupReport) -> u64;
 
+const TERMS: &str = "raft_term_total";
+
 /// Sums over all groups, each with RabbitMQ's metric name up to 3.13 and its later name.
 const SUMS: &[(&str, &str, &str, Of)] = &[
-    ("raft_term_total", "raft_term", "Raft terms", |g| g.term),
+    (TERMS, "raft_term", "Raft terms", |g| g.term),
     (
         "raft_log_snapshot_index",
         "raft_snapshot_index",
@@ -35,17 +38,25 @@ const SUMS: &[(&str, &str, &str, Of)] = &[
     ),
 ];
 
+/// The sum of the groups' highest terms. It does not fall when a group leaves this node.
+fn highest_terms(api: &Api, groups: &[GroupReport]) -> u64 {
+    let mut terms = api.terms.lock();
+    for group in groups {
+        let highest = terms.entry(group.group).or_default();
+        *highest = group.term.max(*highest);
+    }
+    terms.values().sum()
+}
+
 /// Writes the Raft metrics, which are all zero on a standalone node.
-pub(super) fn raft(text: &mut Text, node: &NodeReport) {
+pub(super) fn raft(text: &mut Text, api: &Api, node: &NodeReport) {
     let groups = &node.groups;
     for (name, later, help, of) in SUMS {
         let sum: u64 = groups.iter().map(of).sum();
-        let kind = match name.ends_with("_total") {
-            true => "counter",
-            false => "gauge",
-        };
-        text.head(name, kind, help);
-        text.line(name, "", sum);
+        match *name {
+            TERMS => text.counter(name, help, highest_terms(api, groups)),
+            _ => text.gauge(name, help, sum),
+        }
         text.gauge(later, help, sum);
     }
     let slowest_us = groups

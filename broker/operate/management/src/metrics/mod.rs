@@ -5,6 +5,7 @@
 //! Overview dashboard and the Cluster Operator's alerts need.
 
 mod accounts;
+mod activity;
 mod ages;
 mod backends;
 mod damage;
@@ -35,7 +36,6 @@ use crate::api::Api;
 use crate::stream::Pieces;
 use objects::{
     BYTES, PACKETS, channels, connections, deliveries, own_channels, own_connections, publishes,
-    summed,
 };
 use queues::{COARSE, CONSUMERS, FINE, Named, PUBLISHED, each, own_queues};
 use text::{Text, labels};
@@ -83,15 +83,8 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             identity(&mut text, api, "aggregated");
             let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
-            // Without a majority the totals are unknown, and 0 would look like data loss.
-            if !node.alarms.minority {
-                for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
-                    summed(&mut text, families, &queues);
-                }
-                queues::summed_capacity(&mut text, &queues);
-            }
             ages::write(&mut text, broker, &queues, false);
-            totals::write(&mut text, api, &node, &totals);
+            totals::write(&mut text, api, &node, &queues, &totals);
         }
         Scope::PerObject => {
             identity(&mut text, api, "per-object");
@@ -108,6 +101,8 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             rates::routed(&mut text, api, &all);
             ages::write(&mut text, broker, &queues, true);
             accounts::queues(&mut text, broker, &[]);
+            activity::waits(&mut text, api, &[]);
+            activity::publishers(&mut text, api, &[]);
             let all = own_connections(api, &[]);
             for families in [BYTES, PACKETS] {
                 connections(&mut text, families, &all);
@@ -136,7 +131,7 @@ fn of_node(
     node::whole(text, api, node, queues);
     global::write(text, api, node, totals);
     node::shovels(text, api);
-    logs::raft(text, node);
+    logs::raft(text, api, node);
     logs::journal(text, node);
     memory(text, api);
     space::write(text, api.broker());
@@ -251,6 +246,8 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_consumer_count" => each(text, CONSUMERS, &queues),
             "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
             "queue_message_age" => ages::write(text, api.broker(), &queues, true),
+            "queue_wait" => activity::waits(text, api, &vhosts),
+            "queue_publishers" => activity::publishers(text, api, &vhosts),
             "queue_metrics" => {
                 each(text, FINE, &queues);
                 queues::each_measure(text, &queues);
@@ -273,7 +270,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "node_coarse_metrics" => node::resources(text, &api.broker().node()),
             "node_metrics" => node::limits(text, api, &api.broker().node()),
             "node_persister_metrics" => logs::persister(text, &api.broker().node()),
-            "ra_metrics" => logs::raft(text, &api.broker().node()),
+            "ra_metrics" => logs::raft(text, api, &api.broker().node()),
             "auth_attempt_metrics" => node::logins(text, api),
             "vhost_status" => {
                 text.prefix = "rabbitmq_cluster_";

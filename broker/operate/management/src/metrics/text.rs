@@ -132,19 +132,41 @@ impl Text {
     ) {
         self.head(name, "histogram", help);
         for (own, histogram) in all {
-            let comma = if own.is_empty() { "" } else { "," };
-            let (bucket, mut count) = (format!("{name}_bucket"), 0);
-            for (bound, values) in &histogram.buckets {
-                count += values;
-                if bound.is_finite() {
-                    let le = bound_label(*bound);
-                    self.line(&bucket, &format!("{own}{comma}le=\"{le}\""), count);
-                }
-            }
-            self.line(&bucket, &format!("{own}{comma}le=\"+Inf\""), count);
-            self.line(&format!("{name}_sum"), &own, histogram.sum);
-            self.line(&format!("{name}_count"), &own, count);
+            self.histogram_lines(name, &own, histogram);
         }
+    }
+
+    /// Like [`Text::histograms`], but each histogram is rendered only when it is sent.
+    pub fn histogram_table(
+        &mut self,
+        name: &'static str,
+        help: &str,
+        rows: Vec<(String, Histogram)>,
+    ) {
+        self.head(name, "histogram", help);
+        let prefix = self.prefix;
+        let lines = rows.into_iter().map(move |(own, histogram)| {
+            let mut text = Text::new(prefix);
+            text.histogram_lines(name, &own, &histogram);
+            text.out
+        });
+        let before = std::iter::once(std::mem::take(&mut self.out));
+        self.earlier.push(Pieces::new(before.chain(lines)));
+    }
+
+    fn histogram_lines(&mut self, name: &str, own: &str, histogram: &Histogram) {
+        let comma = if own.is_empty() { "" } else { "," };
+        let (bucket, mut count) = (format!("{name}_bucket"), 0);
+        for (bound, values) in &histogram.buckets {
+            count += values;
+            if bound.is_finite() {
+                let le = bound_label(*bound);
+                self.line(&bucket, &format!("{own}{comma}le=\"{le}\""), count);
+            }
+        }
+        self.line(&bucket, &format!("{own}{comma}le=\"+Inf\""), count);
+        self.line(&format!("{name}_sum"), own, histogram.sum);
+        self.line(&format!("{name}_count"), own, count);
     }
 }
 

@@ -1,16 +1,65 @@
-//! The series of channels, exchanges and connections, summed for `/metrics`.
+//! The series of queues, channels, exchanges and connections, summed for `/metrics`.
 //!
-//! Unlike RabbitMQ's, the message counters do not drop when a channel closes or an exchange goes.
+//! A gauge is a sum over the objects that exist. A counter is the node's own, so that it does not
+//! fall when an object goes, as RabbitMQ's do.
 
+use leveret_stats::internal::NodeTotals;
 use leveret_stats::{ChannelTotals, NodeReport};
 
-use super::objects::{self, BYTES, FROM_QUEUES, PACKETS, TO_EXCHANGES};
+use super::objects::{self, BYTES, FROM_QUEUES, Family, PACKETS, TO_EXCHANGES};
+use super::queues::{COARSE, CONSUMERS, FINE, Named, PUBLISHED};
 use super::text::Text;
-use super::{queues, rates};
+use super::{activity, queues, rates};
 use crate::api::Api;
 
+/// The node's counter that stands for the sum of a family.
+fn counter(totals: &NodeTotals, family: &str) -> Option<u64> {
+    let [received, sent, reads, writes] = totals.sockets;
+    Some(match family {
+        "queue_messages_published_total" => totals.published,
+        "queue_messages_expired_total" => totals.expired,
+        "queue_messages_dropped_total" => totals.dropped,
+        "queue_disk_reads_total" => totals.disk_reads,
+        "queue_disk_writes_total" => totals.disk_writes,
+        "connection_incoming_bytes_total" => received,
+        "connection_outgoing_bytes_total" => sent,
+        "connection_incoming_packets_total" => reads,
+        "connection_outgoing_packets_total" => writes,
+        _ => return None,
+    })
+}
+
+fn sums<T>(text: &mut Text, totals: Option<&NodeTotals>, families: &[Family<T>], all: &[T]) {
+    for family @ (name, kind, help, _) in families {
+        match totals.and_then(|totals| counter(totals, name)) {
+            Some(value) => text.counter(name, help, value),
+            None => {
+                debug_assert!(totals.is_none() || *kind != "counter", "{name} would fall");
+                objects::summed(text, std::slice::from_ref(family), all);
+            }
+        }
+    }
+}
+
 /// Writes the sums.
-pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &ChannelTotals) {
+pub(super) fn write(
+    text: &mut Text,
+    api: &Api,
+    node: &NodeReport,
+    own_queues: &[Named],
+    channels: &ChannelTotals,
+) {
+    let totals = api.activity.get().map(|source| source.totals());
+    // Without a majority the totals are unknown, and 0 would look like data loss.
+    if !node.alarms.minority {
+        for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
+            sums(text, totals.as_ref(), families, own_queues);
+        }
+        queues::summed_capacity(text, own_queues);
+    }
+    if let Some(totals) = &totals {
+        activity::all_waits(text, &totals.waits);
+    }
     let gauges = [
         channels.consumers.values().sum(),
         channels.unacknowledged,
@@ -36,6 +85,6 @@ pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &Ch
     objects::summed(text, rates::ROUTED, &[node.routed]);
     let connections = objects::own_connections(api, &[]);
     for families in [BYTES, PACKETS] {
-        objects::summed(text, families, &connections);
+        sums(text, totals.as_ref(), families, &connections);
     }
 }

@@ -253,6 +253,9 @@ impl Connection {
         if !std::mem::replace(&mut self.publishing.has_logged_refusal, true) {
             tracing::warn!(
                 connection = self.client.log_name(),
+                vhost = self.client.principal().vhost.as_str(),
+                user = self.client.principal().user.as_str(),
+                client_id = self.client.principal().client_id.as_deref(),
                 text = ?failure.text,
                 "refused a publish or subscription of an MQTT client, which stays connected; a \
                  refused message is lost. Check the user's permissions"
@@ -382,6 +385,9 @@ impl Connection {
         {
             tracing::warn!(
                 connection = self.client.log_name(),
+                vhost = self.client.principal().vhost.as_str(),
+                user = self.client.principal().user.as_str(),
+                client_id = self.client.principal().client_id.as_deref(),
                 routing_key = ?key,
                 "the store of retained messages is full; a message is delivered, but neither \
                  retained nor acknowledged as a success. Remove retained messages, or raise the \
@@ -422,6 +428,9 @@ impl Connection {
         {
             tracing::warn!(
                 connection = self.client.log_name(),
+                vhost = self.client.principal().vhost.as_str(),
+                user = self.client.principal().user.as_str(),
+                client_id = self.client.principal().client_id.as_deref(),
                 "withheld the acknowledgement of an MQTT message, because a queue or the store of \
                  retained messages is full; the publisher may stall until it reconnects. Consume \
                  or delete the full queue, or raise its limit"

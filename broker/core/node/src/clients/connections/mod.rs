@@ -1,5 +1,6 @@
 //! The registry of this node's open connections, and their traffic counters.
 
+mod publishers;
 mod readers;
 pub(crate) mod unacked;
 mod vhost;
@@ -198,6 +199,19 @@ impl Traffic {
         [&self.received_bytes, &self.sent_bytes].map(|bytes| bytes.load(Ordering::Relaxed))
     }
 
+    /// Adds the bytes received and sent, and the reads and writes, to `sums`.
+    fn add_to(&self, sums: &mut [u64; 4]) {
+        let counters = [
+            &self.received_bytes,
+            &self.sent_bytes,
+            &self.reads,
+            &self.writes,
+        ];
+        for (sum, counter) in sums.iter_mut().zip(counters) {
+            *sum += counter.load(Ordering::Relaxed);
+        }
+    }
+
     /// Samples the byte counters.
     pub fn sample(&self, look: &mut Look) {
         self.series.lock().look(look, self.bytes());
@@ -240,6 +254,10 @@ pub struct Connections {
     closing: AtomicBool,
     /// Counts in-process connections, to give each a port number.
     in_process: AtomicU16,
+    /// Locked after `vhosts` and the topology, and before `all`.
+    pub(crate) publishers: Mutex<publishers::Publishers>,
+    /// The socket counters of closed connections. Locked after `vhosts`.
+    closed_sockets: Mutex<[u64; 4]>,
     pub(crate) readers: Mutex<readers::Readers>,
     pub(crate) unacked: unacked::UnackedQueries,
 }
@@ -315,6 +333,8 @@ impl Connections {
             self.set_channels(&info, 0);
             info.count_in(&mut self.tally.lock(), -1);
             vhosts.add_closed(&info.vhost, of_connection(&info));
+            info.traffic.add_to(&mut self.closed_sockets.lock());
+            self.collect_publishes_of(&info);
         }
     }
 
@@ -324,7 +344,41 @@ impl Connections {
         let removed = info.flows.lock().remove(&number);
         if let Some(flow) = removed {
             vhosts.add_closed(&info.vhost, of_channel(&flow.stats()));
+            self.collect_channel(info, &flow);
         }
+    }
+
+    fn collect_channel(&self, info: &ConnectionInfo, channel: &FlowTotals) {
+        let has_published = channel.routed.lock().is_some();
+        if has_published {
+            self.publishers.lock().collect(info, channel);
+        }
+    }
+
+    fn collect_publishes_of(&self, info: &ConnectionInfo) {
+        for channel in info.flows.lock().values() {
+            self.collect_channel(info, channel);
+        }
+    }
+
+    /// Brings the lists of publishers up to date.
+    pub(crate) fn collect_publishes(&self) {
+        self.list()
+            .iter()
+            .for_each(|info| self.collect_publishes_of(info));
+        // A closing channel is in no list while its counts are collected under this lock.
+        drop(self.vhosts.lock());
+    }
+
+    /// The bytes received and sent, and the reads and writes, of all connections since the start.
+    pub(crate) fn socket_totals(&self) -> [u64; 4] {
+        // No connection closes meanwhile, so each counts exactly once.
+        let _vhosts = self.vhosts.lock();
+        let mut sums = *self.closed_sockets.lock();
+        self.list()
+            .iter()
+            .for_each(|info| info.traffic.add_to(&mut sums));
+        sums
     }
 
     /// Samples the counters of all virtual hosts.

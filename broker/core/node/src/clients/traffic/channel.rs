@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::by_type::ByType;
+use super::routed::Routed;
 use crate::{Counters, ExchangeFlow, ExchangeFlows};
 
 /// The queues that a message is routed to.
@@ -124,6 +125,7 @@ pub struct FlowTotals {
     /// When the channel was opened or last counted a message, on the node's clock.
     active_ms: AtomicU64,
     notes: Mutex<Option<Box<ChannelNotes>>>,
+    pub(crate) routed: Mutex<Option<Box<Routed>>>,
 }
 
 /// What a channel has added to its latest report. Most channels have nothing to add.
@@ -204,7 +206,7 @@ struct Publishes {
 }
 
 impl Publishes {
-    fn end_run(&mut self) {
+    fn end_run(&mut self, totals: &FlowTotals) {
         let run = std::mem::take(&mut self.run);
         self.count += run;
         match &*self.route {
@@ -213,16 +215,30 @@ impl Publishes {
             [queue] => {
                 self.single.push((queue.id.0, run));
                 if self.single.len() == SINGLE_MAX {
-                    self.add_single();
+                    self.add_single(totals);
                 }
             }
-            queues => self.exchange.add_several(run, queues),
+            queues => {
+                self.exchange.add_several(run, queues);
+                totals
+                    .routed
+                    .lock()
+                    .get_or_insert_default()
+                    .add_route(&self.route, run);
+            }
         }
     }
 
-    fn add_single(&mut self) {
+    fn add_single(&mut self, totals: &FlowTotals) {
+        if self.single.is_empty() {
+            return;
+        }
         self.exchange.add_single(&self.single);
-        self.single.clear();
+        let mut routed = totals.routed.lock();
+        let routed = routed.get_or_insert_default();
+        for (queue, messages) in self.single.drain(..) {
+            routed.add(queue, messages);
+        }
     }
 }
 
@@ -293,7 +309,7 @@ impl Flow {
     fn switch_route(&mut self, flows: &ExchangeFlows, vhost: &str, exchange: &[u8], route: &Route) {
         match &mut self.publishes {
             Some(last) if last.exchange.name() == exchange && !last.exchange.is_gone() => {
-                last.end_run();
+                last.end_run(&self.totals);
                 last.route = Arc::clone(route);
                 last.run = 1;
             }
@@ -344,14 +360,14 @@ impl Flow {
         let Some(last) = &mut self.publishes else {
             return;
         };
-        last.end_run();
+        last.end_run(&self.totals);
         let count = std::mem::take(&mut last.count);
         if count == 0 {
             return;
         }
         self.stats.publish += count;
         last.exchange.add(count);
-        last.add_single();
+        last.add_single(&self.totals);
         if let Some(tracked) = &last.tracked {
             tracked.tally.add([count, 0, 0, 0]);
         }

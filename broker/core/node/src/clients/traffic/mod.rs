@@ -4,3 +4,4 @@ mod by_type;
 pub mod channel;
 pub(crate) mod counters;
 pub(crate) mod exchange;
+mod routed;

@@ -1,5 +1,5 @@
-//! Finds and notifies a member that lost its disk and, having no configured peers, started
-//! standalone under the member's name.
+//! Finds the members that lost their disks. It notifies one that, having no configured peers,
+//! started standalone under the member's name.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leveret_cluster::bootstrap::standalone::{self, Replaced};
+use leveret_cluster::bootstrap::{Answer, message};
 use leveret_cluster::peers::{Peer, PeerState, Peers};
 use leveret_cluster::ticks::beat_within;
 use leveret_topology::NodeState;
@@ -18,6 +19,18 @@ use crate::membership::members::Membership;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the no-op command that confirms a majority.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a probe's answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The disk id of the node at a member's address, if that node belongs to no cluster.
+async fn candidate_disk(connections: &Peers, peer: &Peer) -> Option<u64> {
+    let asked = connections.ask(&peer.address, message::kind::ASK, Vec::new(), PROBE_TIMEOUT);
+    let (_, answer) = asked.await.ok()?;
+    match message::decode_answer(&answer) {
+        Ok(Answer::Candidate { incarnation, .. }) => Some(incarnation),
+        _ => None,
+    }
+}
 
 impl Membership {
     /// Periodically probes the unreachable members, and notifies those that run standalone.
@@ -28,9 +41,22 @@ impl Membership {
             let absent = members.iter().filter(|peer| {
                 peer.node != self.groups.id() && connections.state(peer.node).0 != PeerState::Up
             });
-            join_all(absent.map(|peer| self.notify_if_standalone(&connections, peer, &members)))
-                .await;
+            let wiped =
+                join_all(absent.map(|peer| self.probe_absent(&connections, peer, &members))).await;
+            *self.base.readiness.wiped_peers.lock() = wiped.into_iter().flatten().collect();
         }
+    }
+
+    /// Returns the member's name if it runs with another disk.
+    async fn probe_absent(
+        &self,
+        connections: &Peers,
+        peer: &Peer,
+        members: &[Peer],
+    ) -> Option<String> {
+        let disk = candidate_disk(connections, peer).await?;
+        self.notify_if_standalone(connections, peer, members).await;
+        (peer.incarnation? != disk).then(|| peer.address.name.to_string())
     }
 
     async fn notify_if_standalone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {

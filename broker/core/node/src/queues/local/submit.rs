@@ -175,7 +175,11 @@ impl Queues {
         if let Some(refused) = refused {
             if !journal.is_starved() {
                 // A starved journal has already logged the cause.
+                let tenants = leveret_replication::internal::Tenants::of(&self.base.bodies);
+                let (vhost, queue) = refused.queues().find_map(|id| tenants.names(id)).unzip();
                 tracing::warn!(
+                    vhost = vhost.as_deref(),
+                    queue = queue.as_deref(),
                     bytes = refused.len(),
                     "refused a publish because the disk is full; its messages are not stored. \
                      Free disk space"

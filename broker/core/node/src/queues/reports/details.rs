@@ -123,16 +123,9 @@ impl QueueReports {
         loaded.chain(cold).min()
     }
 
-    /// The messages that the queues which this node serves have read from disk, and have written.
+    /// The messages that this node's queues have read from disk, and have written, since its start.
     pub fn disk_messages(&self) -> (u64, u64) {
-        let mut sum = (0, 0);
-        for group in self.queues.group_handles() {
-            group.with_machine(|machine| {
-                for (reads, writes) in machine.queues().map(|queue| queue.disk_messages()) {
-                    sum = (sum.0 + reads, sum.1 + writes);
-                }
-            });
-        }
-        sum
+        let totals = super::activity::ActivityReports(self).queue_totals();
+        (totals.disk_reads, totals.disk_writes)
     }
 }

@@ -1,5 +1,6 @@
 //! Read-only queries on queues for operators: statistics, leaders, replicas and peeks.
 
+pub(crate) mod activity;
 mod ages;
 mod codec;
 pub(crate) mod contents;

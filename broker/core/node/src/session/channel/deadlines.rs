@@ -9,11 +9,12 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 use leveret_queue::{QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
-use leveret_topology::{Name, TimeoutAction};
+use leveret_topology::TimeoutAction;
 use rustc_hash::FxHashMap;
 
 use super::settle::{Settlement, add_to_batch, unknown_tag};
 use super::{DELIVERY_BYTES, SessionChannel};
+use crate::session::consumer_checks::HolderNames;
 use crate::session::{ClientSession, Fault};
 
 /// Added to each deadline. A delivery has only the whole second in which its poll began.
@@ -36,6 +37,8 @@ pub(super) struct Deadlines {
     last_late_tag: u64,
     /// The timeout of the latest delivery that was requeued.
     exceeded_ms: Option<u64>,
+    /// The holder of that delivery.
+    last_late: Option<Holder>,
 }
 
 /// The late deliveries of one consumer or getter.
@@ -43,7 +46,6 @@ pub(super) struct Deadlines {
 pub(in crate::session) struct Late {
     /// The consumer's index; `None` for a get, or if the consumer has ended.
     pub consumer: Option<u32>,
-    pub queue: Name,
     pub action: TimeoutAction,
     pub timeout_ms: u64,
     /// The delivery tags, in ascending order.
@@ -52,7 +54,11 @@ pub(in crate::session) struct Late {
 
 /// Reads a consumer's `x-consumer-timeout`. An invalid one is no error, because earlier releases
 /// accepted any value.
-pub(super) fn own_timeout_ms(client: &ClientSession, arguments: &FieldTable) -> Option<u64> {
+pub(super) fn own_timeout_ms(
+    client: &ClientSession,
+    queue: &str,
+    arguments: &FieldTable,
+) -> Option<u64> {
     let timeout_ms = match arguments.get("x-consumer-timeout")? {
         FieldValue::LongStr(digits) => str::from_utf8(digits).ok().and_then(|it| it.parse().ok()),
         value => value.as_integer().and_then(|it| it.try_into().ok()),
@@ -61,6 +67,9 @@ pub(super) fn own_timeout_ms(client: &ClientSession, arguments: &FieldTable) -> 
     if timeout_ms.is_none() {
         tracing::warn!(
             connection = client.log_name(),
+            vhost = client.principal().vhost.as_str(),
+            user = client.principal().user.as_str(),
+            queue,
             "ignored a consumer's invalid x-consumer-timeout; the queue's timeout applies. Set a \
              whole number of milliseconds, at least 1"
         );
@@ -150,7 +159,6 @@ impl SessionChannel {
             let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
             Late {
                 consumer: consumers.get(&holder).copied(),
-                queue: queue.map(|it| it.name.clone()).unwrap_or_default(),
                 // A blocked shovel or link would keep a further copy of a message at each requeue.
                 action: match queue {
                     Some(it) if !client.is_mover => topology.dispatch(it).timeout_action,
@@ -172,10 +180,41 @@ impl SessionChannel {
             for &tag in &late.tags {
                 if let Some(unacked) = self.tags.take(tag) {
                     add_to_batch(client, &mut self.flow, self.number, requeue, &unacked);
+                    self.deadlines.last_late = Some(unacked.holder());
                     self.deadlines.last_late_tag = self.deadlines.last_late_tag.max(tag);
                 }
             }
         });
+    }
+
+    /// Names the queue of an unacknowledged delivery, and the consumer with this index.
+    pub(in crate::session) fn holder_names(
+        &self,
+        client: &ClientSession,
+        tag: u64,
+        consumer: Option<u32>,
+    ) -> HolderNames {
+        self.names_of(
+            client,
+            self.tags.get(tag).map(|unacked| unacked.holder()),
+            consumer,
+        )
+    }
+
+    fn names_of(
+        &self,
+        client: &ClientSession,
+        holder: Option<Holder>,
+        consumer: Option<u32>,
+    ) -> HolderNames {
+        let topology = client.base.topology();
+        let queue = holder.and_then(|(id, _)| topology.queue_by_id(leveret_topology::QueueId(id)));
+        let consumer = consumer.and_then(|index| self.consumers.get(index));
+        HolderNames {
+            queue: queue.map(|queue| queue.name.clone()),
+            consumer_tag: consumer
+                .map(|consumer| String::from_utf8_lossy(&consumer.tag).into_owned()),
+        }
     }
 
     /// Fails if a client with late deliveries has read nothing for another timeout. Redeliveries
@@ -185,7 +224,8 @@ impl SessionChannel {
             (Some(since_ms), Some(ms))
                 if client.now_ms.saturating_sub(since_ms) > ms.max(MARGIN_MS) =>
             {
-                Err(client.timeout_fault(self.number, self.deadlines.last_late_tag, ms))
+                let holder = self.names_of(client, self.deadlines.last_late, None);
+                Err(client.timeout_fault(&holder, self.number, self.deadlines.last_late_tag, ms))
             }
             _ => Ok(()),
         }

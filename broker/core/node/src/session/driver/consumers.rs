@@ -54,8 +54,12 @@ fn check_channel(
         return Ok(());
     };
     for (index, fault) in channel.forbidden_consumers(client) {
+        let tag = channel.consumer_tag(index).map(String::from_utf8_lossy);
         tracing::warn!(
             connection = client.log_name(),
+            vhost = client.principal().vhost.as_str(),
+            user = client.principal().user.as_str(),
+            consumer_tag = tag.as_deref(),
             reason = fault.text,
             "ending a consumer with automatic acks, because its queue now has key-concurrency. \
              Use manual acks, or exclude the queue from the policy"
@@ -97,16 +101,17 @@ fn take_back(protocol: &mut impl ClientProtocol, number: u16, late: Late) -> Res
     let (Some(channel), Some(&oldest)) = (find_mut(channels, number), late.tags.first()) else {
         return Ok(());
     };
+    let holder = channel.holder_names(client, oldest, late.consumer);
     if reaction == Reaction::Close {
-        return Err(client.timeout_fault(number, oldest, late.timeout_ms));
+        return Err(client.timeout_fault(&holder, number, oldest, late.timeout_ms));
     }
     channel.mark_late(client, &late);
     match (reaction, late.consumer) {
         (Reaction::Cancel, Some(index)) if !channel.is_cancelling(index) => {
-            let reason = client.timeout_fault(number, oldest, late.timeout_ms);
+            let reason = client.timeout_fault(&holder, number, oldest, late.timeout_ms);
             channel.begin_cancel(client, index, reason);
         }
-        _ => client.warn_of_requeue(&late.queue, late.tags.len(), late.timeout_ms),
+        _ => client.warn_of_requeue(&holder, late.tags.len(), late.timeout_ms),
     }
     channel.requeue_late(client, &late);
     protocol.forget_late(number, &late.tags, reaction);

@@ -72,6 +72,7 @@ pub(crate) fn report_waiting(readiness: &Readiness, why: &Waiting) {
         Waiting::Unreachable(_) => readiness.set_awaits_initial_members(why.to_string()),
         _ => readiness.set_not_ready_reason(Some(why.to_string())),
     }
+    *readiness.bootstrap_wait.lock() = Some(why.clone());
 }
 
 impl Formation {

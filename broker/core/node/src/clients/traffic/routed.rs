@@ -1,0 +1,54 @@
+//! A channel's publishes by queue, until the node's lists of publishers take them.
+
+use std::sync::Arc;
+
+use leveret_queue::QueueId;
+use leveret_topology::QueueInfo;
+use rustc_hash::FxHashMap;
+
+/// The most queues that a channel counts between two samplings. It omits further ones.
+const QUEUES_MAX: usize = 64 * 1024;
+/// The most routes that are counted as a whole. Further ones are counted queue by queue.
+const ROUTES_MAX: usize = 64;
+
+/// The messages that a channel has published since the last sampling.
+#[derive(Debug, Default)]
+pub(crate) struct Routed {
+    queues: FxHashMap<QueueId, u64>,
+    /// Routes to several queues by their address, so that a wide fanout costs one addition.
+    routes: FxHashMap<usize, (Arc<[Arc<QueueInfo>]>, u64)>,
+}
+
+impl Routed {
+    #[inline]
+    pub(super) fn add(&mut self, queue: QueueId, messages: u64) {
+        if let Some(count) = self.queues.get_mut(&queue) {
+            *count += messages;
+        } else if self.queues.len() < QUEUES_MAX {
+            self.queues.insert(queue, messages);
+        }
+    }
+
+    pub(super) fn add_route(&mut self, route: &Arc<[Arc<QueueInfo>]>, messages: u64) {
+        let address = Arc::as_ptr(route).addr();
+        if let Some((_, count)) = self.routes.get_mut(&address) {
+            *count += messages;
+        } else if self.routes.len() < ROUTES_MAX {
+            self.routes.insert(address, (Arc::clone(route), messages));
+        } else {
+            route
+                .iter()
+                .for_each(|queue| self.add(queue.id.0, messages));
+        }
+    }
+
+    /// The messages for each queue.
+    pub(crate) fn by_queue(mut self) -> FxHashMap<QueueId, u64> {
+        for (route, messages) in std::mem::take(&mut self.routes).into_values() {
+            route
+                .iter()
+                .for_each(|queue| self.add(queue.id.0, messages));
+        }
+        self.queues
+    }
+}

@@ -1,0 +1,72 @@
+//! The facts that the released `MoreFacts` has no public fields for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// Further facts. Queues are identified by their ids.
+#[derive(Debug, Clone, Default)]
+pub struct LaterFacts {
+    /// Why the node that gathered the facts does not start without an operator.
+    pub start_obstacle: Option<StartObstacle>,
+    /// The members that run with another disk than the cluster knows.
+    pub wiped_nodes: Vec<String>,
+    /// The queues that have any symptom.
+    pub symptoms: BTreeMap<u64, Symptoms>,
+    /// The peers were not asked for symptoms, because an upgrade is not finalized.
+    pub lacks_peer_symptoms: bool,
+    /// The queues whose dead-letter exchange exists.
+    pub dead_lettering_queues: BTreeSet<u64>,
+    /// The queues with a single active consumer.
+    pub single_consumer_queues: BTreeSet<u64>,
+    /// The topics of oslo.messaging's RPC servers, by virtual host.
+    pub rpc_topics: BTreeMap<String, BTreeSet<String>>,
+    /// The busiest publisher of each queue that grows, is full or discards messages.
+    pub top_publishers: BTreeMap<u64, TopPublisher>,
+}
+
+/// A reason for not starting that other nodes' starts do not remove.
+#[derive(Debug, Clone)]
+pub enum StartObstacle {
+    /// The cluster knows the node, which has this name, with another disk.
+    Wiped(String),
+    /// `stop_app` keeps the node from joining.
+    Stopped,
+    /// The node's settings or data do not fit the cluster. Its reason has the steps.
+    Mismatch,
+}
+
+/// The signs of trouble that only a queue's leader sees. Nodes exchange this as JSON, so the field
+/// names are part of the cluster protocol.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Symptoms {
+    /// The time since the queue last had a consumer, a get or a declare.
+    pub unused_ms: Option<u64>,
+    /// Its run of discards, if that reaches into the window.
+    pub discards: Option<Discards>,
+}
+
+/// Messages that left a queue without a consumer's decision.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Discards {
+    /// Messages that expired.
+    pub expired: u64,
+    /// Messages that a length limit dropped.
+    pub dropped: u64,
+    /// The time since the first.
+    pub age_ms: u64,
+}
+
+/// The connection that publishes most to a queue.
+#[derive(Debug, Clone)]
+pub struct TopPublisher {
+    /// `peer -> local`.
+    pub connection: String,
+    /// The name that the client gave to itself.
+    pub client: Option<String>,
+    /// Its user.
+    pub user: String,
+    /// Its messages.
+    pub messages: u64,
+}

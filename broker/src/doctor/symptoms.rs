@@ -1,0 +1,119 @@
+//! The facts about discarded messages, departed agents and the publishers that fill queues.
+
+use std::cmp::Reverse;
+
+use leveret_cluster::internal::ClusterFeature;
+use leveret_doctor::facts::{Facts, Queue};
+use leveret_doctor::internal::{Discards, LaterFacts, Symptoms, TopPublisher};
+use leveret_node::Node;
+use leveret_queue::internal::QueueMeasures;
+use leveret_topology::Topology;
+
+use crate::status::query::StatusQuery;
+use crate::status::{activity, queries};
+
+/// The most queues whose publishers are looked up.
+const SUSPECTS_MAX: usize = 100;
+
+/// The symptoms of the queues that this node leads.
+pub(crate) fn own(node: &Node, window_s: u64) -> Vec<(u64, Symptoms)> {
+    let now_ms = node.now_ms();
+    let age = |ms: u64| now_ms.saturating_sub(ms);
+    activity::own(node).survey(|queue| {
+        let run = queue
+            .discard_run()
+            .filter(|run| age(run.last_ms) / 1000 < window_s);
+        let discards = run.map(|run| Discards {
+            expired: run.expired,
+            dropped: run.dropped,
+            age_ms: age(run.first_ms),
+        });
+        let unused_ms = queue.unused_since_ms().map(age);
+        (discards.is_some() || unused_ms.is_some()).then_some(Symptoms {
+            unused_ms,
+            discards,
+        })
+    })
+}
+
+pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
+    if facts.queues.is_empty() {
+        return;
+    }
+    let window_s = facts.window_s;
+    later.symptoms.extend(own(node, window_s));
+    if ClusterFeature::QueueActivity.is_on(node.base()) {
+        let answers = queries::ask_all::<Vec<(u64, Symptoms)>>(
+            node,
+            &StatusQuery::QueueSymptoms { window_s },
+        );
+        later.symptoms.extend(answers.into_values().flatten());
+    } else {
+        later.lacks_peer_symptoms = facts.nodes.len() > 1;
+    }
+    read_metadata(&node.topology(), later);
+    find_publishers(node, facts, later);
+}
+
+fn read_metadata(topology: &Topology, later: &mut LaterFacts) {
+    for vhost in topology.vhosts() {
+        // Each RPC server declares the exchange `TOPIC_fanout`, and a queue `TOPIC_fanout_ID`.
+        let topics = later
+            .rpc_topics
+            .entry(vhost.name().to_string())
+            .or_default();
+        for exchange in vhost.exchanges() {
+            topics.extend(exchange.name.strip_suffix("_fanout").map(str::to_owned));
+        }
+        for queue in vhost.queues() {
+            topics.extend(
+                queue
+                    .name
+                    .split_once("_fanout_")
+                    .map(|(topic, _)| topic.to_owned()),
+            );
+            let target = queue.settings.dead_letter_exchange.as_deref();
+            if target.is_some_and(|name| topology.exchange(vhost.name(), name).is_some()) {
+                later.dead_lettering_queues.insert(queue.id.0);
+            }
+            if queue.settings.single_active_consumer {
+                later.single_consumer_queues.insert(queue.id.0);
+            }
+        }
+    }
+}
+
+fn find_publishers(node: &Node, facts: &Facts, later: &mut LaterFacts) {
+    let excess = |queue: &Queue| {
+        let length = queue.now?.length();
+        let backlog = match queue.rejects_at {
+            (None, None) => queue
+                .past
+                .map_or(0, |[start, _]| length.saturating_sub(start.length())),
+            _ => length,
+        };
+        let discards = later
+            .symptoms
+            .get(&queue.id)
+            .and_then(|symptoms| symptoms.discards);
+        let messages = backlog + discards.map_or(0, |run| run.expired + run.dropped);
+        (messages > 0).then_some((Reverse(messages), queue.id))
+    };
+    let mut suspects = Vec::from_iter(facts.queues.iter().filter_map(excess));
+    if suspects.is_empty() {
+        return;
+    }
+    suspects.sort_unstable();
+    let ids = Vec::from_iter(suspects.iter().take(SUSPECTS_MAX).map(|(_, id)| *id));
+    for (id, activity) in ids.iter().zip(activity::of_queues(node, &ids)) {
+        if let Some(top) = activity.connections.into_iter().next() {
+            let publisher = TopPublisher {
+                connection: top.name,
+                client: top.client,
+                user: top.publishes.user,
+                messages: top.publishes.messages,
+            };
+            later.top_publishers.insert(*id, publisher);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Collects the waits and the publishers of queues, here and from the peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_cluster::internal::ClusterFeature;
+use leveret_management::internal::ActivitySource;
+use leveret_node::Node;
+use leveret_node::internal::ActivityReports;
+use leveret_stats::internal::{NodeTotals, QueueActivity, WaitReport};
+use leveret_topology::Name;
+
+use super::queries::by_node;
+use super::query::StatusQuery;
+
+/// This node's part.
+pub(crate) fn own(node: &Node) -> ActivityReports<'_> {
+    ActivityReports(node.queue_reports())
+}
+
+/// The activity of each of these queues on all nodes that answer.
+pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
+    let own = own(node).of_queues(ids);
+    let parts = match ClusterFeature::QueueActivity.is_on(node.base()) {
+        true => by_node(node, &StatusQuery::QueueActivity(ids.to_vec()), own),
+        false => BTreeMap::from([(node.name().to_owned(), own)]),
+    };
+    let members = node
+        .admin()
+        .overview()
+        .nodes()
+        .into_iter()
+        .map(|member| member.name);
+    let empty = QueueActivity {
+        missing_nodes: members.filter(|name| !parts.contains_key(name)).collect(),
+        ..QueueActivity::default()
+    };
+    let mut sums = vec![empty; ids.len()];
+    for of_node in parts.into_values() {
+        sums.iter_mut()
+            .zip(of_node)
+            .for_each(|(sum, part)| sum.add(part));
+    }
+    sums.iter_mut().for_each(QueueActivity::rank);
+    sums
+}
+
+/// The activity of one queue on all nodes that answer.
+pub(crate) fn of_queue(node: &Node, id: u64) -> QueueActivity {
+    of_queues(node, &[id]).pop().unwrap_or_default()
+}
+
+/// Gives the HTTP API and the metrics a node's activity.
+pub(crate) struct Source(pub Arc<Node>);
+
+impl ActivitySource for Source {
+    fn of_queue(&self, id: u64) -> QueueActivity {
+        of_queue(&self.0, id)
+    }
+
+    fn own_waits(&self) -> Vec<(u64, WaitReport)> {
+        own(&self.0).waits()
+    }
+
+    fn own_users(&self) -> Vec<(u64, Name, u64)> {
+        own(&self.0).users()
+    }
+
+    fn totals(&self) -> NodeTotals {
+        own(&self.0).totals()
+    }
+}
