@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from harness.clock import HostClock
-from harness.cluster import Cluster, ctl, name_of, rows, wipe
+from harness.cluster import Cluster, ctl, name_of, rows, wait_for_voters, wipe
 from harness.doctor import connect, cure, find, paste, poll, shell
 from harness.federation import federate, until
 from harness.logins import code, service_settings, web_service
@@ -28,7 +28,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def test_every_rule_has_a_test_and_a_row_in_the_manual():
-    variants = (ROOT / "broker/operate/doctor/src/diagnosis.rs").read_text().partition("pub enum Kind {")[2].partition("}")[0]
+    variants = "".join(re.findall(r"enum (?:Later)?Kind \{([^}]*)", (ROOT / "broker/operate/doctor/src/diagnosis.rs").read_text()))
     kinds = {re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower() for name in re.findall(r"^    (\w+),$", variants, re.MULTILINE)}
     assert set(re.findall(r'\bcure\(\w+, "(\w+)"', Path(__file__).read_text())) == kinds
     assert kinds <= set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/reference/findings.md").read_text(), re.MULTILINE))
@@ -449,8 +449,71 @@ def test_member_that_has_yet_to_find_its_cluster(make):
     wipe(third)
     third.settings |= {f"cluster_formation.classic_config.nodes.{at}": f"node{at}@127.0.0.1:{free_port()}" for at in (1, 2)}
     third.start(wait=False)
-    find(first, "node_down", "is starting")
+    find(first, "node_down", "has lost its data")
     assert "refuses this node" not in first.log()
+
+
+def test_member_that_returns_with_an_empty_disk(make):
+    first, _, third = make().start().nodes
+    wait_for_voters(first, 3)
+    third.kill()
+    wipe(third)
+    third.start(wait=False)
+    assert f"forget_cluster_node {name_of(third)}" in find(third, "not_started", "on another node")["advice"]
+    assert "repair the network" not in ctl(third, "doctor", code=69)
+    cure(first, "node_down", "has lost its data", last_resort=True)
+    third.wait_serving()
+
+
+def test_cluster_of_two(make):
+    cluster = make(2).start()
+    first = cluster.nodes[0]
+    cure(first, "two_nodes", by_hand=cluster.add().start)
+
+
+def test_discards_and_departed_agents_but_no_leftovers_of_a_restart(node):
+    client, agent = connect(node), connect(node)
+    client.exchange("compute_fanout", "fanout")
+    client.exchange("vo-Port-1.1_fanout", "fanout")
+    for queue in ("compute.gone.example", "vo-Port-1.1.gone.example", "compute.alive", "orders.failed"):
+        client.declare(queue)
+    agent.consume("compute.alive")
+    for queue in ("reply_1", "vo-Port-1.1_fanout_1"):
+        fill(client, queue, **{"x-message-ttl": 0})
+    fill(client, "retry", **{"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "compute.alive"})
+    agent.ack(agent.deliveries(1)[0].delivery_tag)
+    fill(client, "jobs", 3, **{"x-message-ttl": 0})
+
+    def reported(kind):
+        findings = json.loads(shell(node, "leveret ctl doctor --window 600 --formatter json").stdout)["findings"]
+        return [finding["queue"] for finding in findings if finding["kind"] == kind]
+
+    def publish():
+        client.put("jobs", b"x")
+
+    find(node, "agent_departed", "'compute.gone.example', 'vo-Port-1.1.gone.example'")
+    assert (reported("agent_departed"), reported("messages_discarded")) == (["compute.gone.example"], ["jobs"])
+    cure(node, "agent_departed", "host 'gone.example'", last_resort=True, client=client)
+    assert "gone" not in ctl(node, "list_queues")
+    cure(node, "messages_discarded", "busiest publisher", meanwhile=publish, by_hand=lambda: agent.consume("jobs", no_ack=True), client=client)
+
+
+def test_advice_fits_the_cause(node):
+    ctl(node, "add_vhost", "shop")
+    ctl(node, "set_permissions", "-p", "shop", "guest", ".*", ".*", ".*")
+    client, consumer = connect(node, vhost="shop"), connect(node, vhost="shop")
+    consumer.qos(1)
+    for queue, arguments in (("single", {"x-single-active-consumer": True}), ("rate", {"x-delivery-rate": 1}), ("paused", {})):
+        fill(client, queue, **arguments, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+        consumer.consume(queue)
+        consumer.deliveries(1)
+        client.put(queue, bytes(len(queue)))
+    paste(node, "leveret messages pause --vhost shop paused")
+    for advice in ("Speed up its single active consumer", "Raise its delivery rate", "Resume its deliveries"):
+        assert "busiest publisher" in find(node, "queue_full", advice)["evidence"][-1]
+    assert "list_queues" in find(node, "unroutable", "declare the queues", lambda: client.put("nowhere", b"x"))["command"]
+    ctl(node, "set_disk_free_limit", "1000000GB")
+    find(node, "publishers_blocked", "in vhost 'shop', with 7 B")
 
 
 def test_full_and_slow_member(make, tmp_path):

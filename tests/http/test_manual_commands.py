@@ -84,6 +84,7 @@ def test_pages_that_need_no_setup(follow):
         "clients/deduplication.md": ['Setting policy "once"'],
         "reference/deduplication.md": ["Listing deduplication keys"],
         "operate/tracing.md": ["5 bytes, routed to orders\n", "routing_key: publish.\n"],
+        "operate/queue-activity.md": ["Messages: 1.", "\t1\tguest"],
         "clients/keys.md": ['Setting policy "orders"'],
         "reference/http-api.md": ['"openapi"'],
     }.items():

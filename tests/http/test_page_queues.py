@@ -178,3 +178,51 @@ def test_user_without_the_read_permission_stays_logged_in(chromium, api, vhost, 
             page.choose(title)
             expect(page.tab.get_by_role("tabpanel")).to_contain_text("401")
     api.delete(f"/users/{q(name)}")
+
+
+def redraw(page, selector):
+    """Refreshes the page's figures, and waits until the first element that matches is replaced."""
+    old = page.tab.locator(selector).first.element_handle()
+    page.tab.evaluate("import('./main.js').then((main) => main.refresh())")
+    old.wait_for_element_state("hidden")
+
+
+def test_refresh_keeps_the_focus_on_every_kind_of_control(page, api, channel, vhost, name):
+    for queue in ("b", "a"):
+        channel.declare(queue)
+        channel.bind("b", "amq.direct", queue)
+        api.put(f"/policies/{vhost}/{queue}", {"pattern": queue, "definition": {"max-length": 9}})
+    channel.put("b", b"x")
+    page.tab.evaluate("name => import('./main.js').then((main) => { main.session.vhost = name; })", name)
+    for where, tab in (("queues", None), ("policies", None), ("connections", None), (f"queues/{vhost}/b", "Bindings"), (None, "Activity")):
+        if where:
+            page.open(where)
+        if tab:
+            page.choose(tab)
+        controls = page.tab.locator("main :is(th input, td input, td a, td button):visible")
+        expect(controls.first).to_be_visible()
+        for control in controls.all():
+            control.focus()
+            redraw(page, "main tbody tr:visible")
+            expect(control).to_be_focused()
+
+
+def test_phone_shows_the_counts_of_queues_without_scrolling_sideways(page, channel, name):
+    queue = TOPICS[0] + uuid.uuid4().hex
+    channel.declare(queue)
+    channel.put(queue, *[b"x"] * 7)
+    page.tab.set_viewport_size({"width": 360, "height": 740})
+    page.open("queues")
+    page.tab.get_by_label("Filter by name").fill(queue)
+    expect(page.row(queue).locator("td:visible")).to_have_text(["", name, queue, "running", "7", "0", "0"])
+    assert page.tab.locator("html, .scroll").evaluate_all("all => all.every((box) => box.scrollWidth <= box.clientWidth)")
+
+
+def test_activity_tab_shows_waits_and_publishers(page, channel, vhost):
+    channel.declare("q")
+    channel.put("q", *[b"x"] * 7)
+    channel.get("q")
+    page.open(f"queues/{vhost}/q")
+    page.choose("Activity")
+    expect(page.tab.get_by_role("table", name="first delivery").get_by_role("img", name="100 %")).to_be_visible()
+    expect(page.row("guest").get_by_role("cell", name="7", exact=True)).to_have_count(2)

@@ -1,5 +1,6 @@
 """Nodes that speak TLS to each other, each with a certificate."""
 
+import json
 import os
 import signal
 import socket
@@ -57,6 +58,7 @@ def test_nodes_speak_tls_and_only_to_their_own(cluster_of, authority, tmp_path, 
     channel.basic_publish("", name, b"over TLS", PERSISTENT, mandatory=True)
     connection.close()
     node = cluster.nodes[0]
+    assert "TLS: enabled" in ctl(node, "status")
     # They last 30 days.
     within = ("check_certificate_expiration", "--unit", "weeks", "--within")
     ctl(node, *within, "3")
@@ -97,6 +99,7 @@ def test_tls_is_turned_on_and_off_by_a_restart_of_all_nodes(cluster_of, authorit
             node.settings = {key: value for key, value in (node.settings | files).items() if has_tls or key not in files}
         cluster.start()
         until(lambda: len(status(cluster.nodes[0])["running_nodes"]) == 3, "all nodes run")
+        assert json.loads(ctl(cluster.nodes[0], "status", "--formatter", "json"))["inter_node_tls"] is has_tls
         if has_tls:
             assert all(hears(node, authority.trust(authority.server())) for node in cluster.nodes)
     with connect(cluster.nodes[2]) as connection:
