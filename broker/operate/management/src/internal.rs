@@ -3,8 +3,10 @@
 
 pub use crate::activity::ActivitySource;
 pub use crate::api::{
-    CommandSink, ConnectionSource, set_activity_source, set_command_sink, set_connection_source,
+    CommandSink, ConnectionSource, set_activity_source, set_call_source, set_command_sink,
+    set_connection_source,
 };
+pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
 pub use crate::handlers::health::queue_at_risk;
 pub use crate::operations::parameters::parameters_of;

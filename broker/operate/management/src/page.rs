@@ -60,6 +60,7 @@ pub const FILES: &[File] = files![
     "views/activity.js" SCRIPT "views/activity.js",
     "views/admin.js" SCRIPT "views/admin.js",
     "views/bulk.js" SCRIPT "views/bulk.js",
+    "views/calls.js" SCRIPT "views/calls.js",
     "views/cluster.js" SCRIPT "views/cluster.js",
     "views/connections.js" SCRIPT "views/connections.js",
     "views/deduplication.js" SCRIPT "views/deduplication.js",

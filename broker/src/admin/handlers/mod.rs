@@ -8,6 +8,7 @@ mod accounts;
 mod activity;
 mod backends;
 mod bindings;
+mod calls;
 mod check_mirrors;
 mod checks;
 mod cluster;

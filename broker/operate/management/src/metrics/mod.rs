@@ -8,6 +8,7 @@ mod accounts;
 mod activity;
 mod ages;
 mod backends;
+mod calls;
 mod damage;
 mod dedup;
 mod delays;
@@ -141,6 +142,7 @@ fn of_node(
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
     backends::write(text, api.broker());
+    calls::write(text, api);
     delays::write(text, api.broker(), queues);
     message_keys::write(text, api.broker(), queues);
     federation::write(text, api.broker());
