@@ -113,7 +113,11 @@ impl Totals {
     pub(crate) fn count_wait(&mut self, time_ms: u64, now_ms: u64, store: &dyn Store) -> Wait {
         if self.last_wait.0 != (time_ms, now_ms) {
             let ms = now_ms.saturating_sub(store.clock().published_ms(time_ms, now_ms));
-            let bucket = BOUNDS_MS.partition_point(|bound| *bound < ms);
+            // Most waits are short, so a search from the start ends at once.
+            let bucket = BOUNDS_MS
+                .iter()
+                .position(|bound| ms <= *bound)
+                .unwrap_or(BOUNDS_MS.len());
             self.last_wait = ((time_ms, now_ms), Wait { ms, bucket });
         }
         self.waits.record(self.last_wait.1);

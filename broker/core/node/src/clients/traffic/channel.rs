@@ -236,9 +236,10 @@ impl Publishes {
         self.exchange.add_single(&self.single);
         let mut routed = totals.routed.lock();
         let routed = routed.get_or_insert_default();
-        for (queue, messages) in self.single.drain(..) {
+        for &(queue, messages) in &self.single {
             routed.add(queue, messages);
         }
+        self.single.clear();
     }
 }
 

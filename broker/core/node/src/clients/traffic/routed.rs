@@ -14,6 +14,8 @@ const ROUTES_MAX: usize = 64;
 /// The messages that a channel has published since the last sampling.
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
+    /// The first queue and its count. Most channels publish to one queue, and need no lookup.
+    first: Option<(QueueId, u64)>,
     queues: FxHashMap<QueueId, u64>,
     /// Routes to several queues by their address, so that a wide fanout costs one addition.
     routes: FxHashMap<usize, (Arc<[Arc<QueueInfo>]>, u64)>,
@@ -22,7 +24,10 @@ pub(crate) struct Routed {
 impl Routed {
     #[inline]
     pub(super) fn add(&mut self, queue: QueueId, messages: u64) {
-        if let Some(count) = self.queues.get_mut(&queue) {
+        let (first, count) = self.first.get_or_insert((queue, 0));
+        if *first == queue {
+            *count += messages;
+        } else if let Some(count) = self.queues.get_mut(&queue) {
             *count += messages;
         } else if self.queues.len() < QUEUES_MAX {
             self.queues.insert(queue, messages);
@@ -43,12 +48,12 @@ impl Routed {
     }
 
     /// The messages for each queue.
-    pub(crate) fn by_queue(mut self) -> FxHashMap<QueueId, u64> {
+    pub(crate) fn by_queue(mut self) -> impl Iterator<Item = (QueueId, u64)> {
         for (route, messages) in std::mem::take(&mut self.routes).into_values() {
             route
                 .iter()
                 .for_each(|queue| self.add(queue.id.0, messages));
         }
-        self.queues
+        self.first.into_iter().chain(self.queues)
     }
 }
