@@ -1,8 +1,10 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::activity::ActivitySource;
 pub use crate::api::{
-    CommandSink, ConnectionSource, set_call_source, set_command_sink, set_connection_source,
+    CommandSink, ConnectionSource, set_activity_source, set_call_source, set_command_sink,
+    set_connection_source,
 };
 pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
