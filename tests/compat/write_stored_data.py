@@ -27,6 +27,7 @@ import methods
 import stored_amqp10
 import stored_calls
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_moves
 import stored_mqtt
@@ -387,6 +388,7 @@ class Writer:
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_moves.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -427,6 +429,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "moved_queues": KEYS,
+            "histories": KEYS,
             "paused_queues": KEYS,
             "call_views": KEYS,
             "queues_with_notes": KEYS,
@@ -471,6 +474,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         start(100, "rabbitmq-4")
         stored_moves.write(nodes, KEYS[0])
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])

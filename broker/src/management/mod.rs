@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::{set_call_source, set_command_sink, set_connection_source};
+use leveret_management::internal::{
+    set_activity_source, set_call_source, set_command_sink, set_connection_source,
+};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
 use leveret_node::internal::{Configured, calls_of};
@@ -74,6 +76,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
+    set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
     set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
     let source = Arc::clone(node);
@@ -95,7 +98,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path),
+            service: leveret_management::internal::with_cors(
+                Http::api(&api, &config.management.path),
+                &config.cors,
+            ),
         },
         Endpoint {
             family: "prometheus",

@@ -3,6 +3,8 @@
 
 pub use crate::checkpoint::sections::append_notes;
 pub use crate::handover::GroupNotes;
+pub use crate::activity::{DiscardRun, Totals, WaitTimes};
+pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;
