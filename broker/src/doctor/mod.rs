@@ -5,6 +5,7 @@
 mod clients;
 mod deployment;
 mod message_keys;
+mod moves;
 pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
@@ -81,6 +82,7 @@ pub(crate) fn diagnose(
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
     startup::gather(node, later_facts(&mut more));
+    moves::gather(&node.topology(), later_facts(&mut more));
     symptoms::gather(node, &facts, later_facts(&mut more));
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =

@@ -1,9 +1,9 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::activity::{DiscardRun, Totals, WaitTimes};
 pub use crate::checkpoint::sections::append_notes;
 pub use crate::handover::GroupNotes;
-pub use crate::activity::{DiscardRun, Totals, WaitTimes};
 pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};

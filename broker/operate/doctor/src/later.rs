@@ -23,6 +23,10 @@ pub struct LaterFacts {
     pub rpc_topics: BTreeMap<String, BTreeSet<String>>,
     /// The busiest publisher of each queue that grows, is full or discards messages.
     pub top_publishers: BTreeMap<u64, TopPublisher>,
+    /// The queues that have other replicas than they ask for, and are not about to move.
+    pub misplaced_queues: BTreeSet<u64>,
+    /// The queues whose move was aborted, with the reason.
+    pub move_obstacles: BTreeMap<u64, String>,
 }
 
 /// A reason for not starting that other nodes' starts do not remove.

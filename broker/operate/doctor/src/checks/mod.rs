@@ -10,6 +10,7 @@ mod groups;
 mod limits;
 mod membership;
 mod message_keys;
+mod moves;
 mod nodes;
 mod policy;
 mod queues;
@@ -25,6 +26,7 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     let mut findings = Vec::new();
     if scope.nodes {
         nodes::check(facts, more, &mut findings);
+        moves::check(facts, &more.later, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
     federation::check(facts, scope, &mut findings);

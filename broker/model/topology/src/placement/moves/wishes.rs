@@ -9,7 +9,7 @@ use super::Wish;
 use crate::command::SetPolicy;
 use crate::model::{Arguments, Name, QueueId, QueueInfo};
 use crate::outcome::Outcome;
-use crate::pattern::Pattern;
+use crate::pattern::requirements;
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
 use crate::refusal::Refusal;
@@ -119,35 +119,22 @@ impl Topology {
         set: Option<&SetPolicy>,
         change: impl FnOnce(&mut Topology) -> Result<Outcome, Refusal>,
     ) -> Result<Outcome, Refusal> {
-        let existing = self.vhost(vhost).into_iter().flat_map(|vhost| {
-            vhost
-                .policies
-                .values()
-                .chain(vhost.operator_policies.values())
-        });
-        let asks_for_replicas = existing
-            .map(|policy| &policy.definition)
-            .chain(set.map(|set| &set.definition))
-            .any(|keys| keys.contains_key("ha-mode") || keys.contains_key(TARGET_SIZE));
         // The hold of a restore displaces operator policies only for a while.
-        if !asks_for_replicas || !self.has_moves() || crate::is_restore_policy(name) {
+        if !self.has_moves() || crate::is_restore_policy(name) {
             return change(self);
         }
-        let mut patterns = Vec::from_iter(set.and_then(|set| Pattern::new(&set.pattern).ok()));
+        let mut affected = set.map_or_else(Vec::new, |set| requirements(&set.pattern));
         let mut before = Vec::new();
         if let Some(vhost) = self.vhost(vhost) {
-            let previous =
-                [&vhost.policies, &vhost.operator_policies].map(|policies| policies.get(name));
-            patterns.extend(
-                previous
-                    .into_iter()
-                    .flatten()
-                    .map(|policy| policy.pattern.clone()),
-            );
-            let matching = vhost
-                .queues
-                .iter()
-                .filter(|queue| patterns.iter().any(|pattern| pattern.is_match(&queue.name)));
+            for policies in [&vhost.policies, &vhost.operator_policies] {
+                affected.extend(
+                    policies
+                        .get(name)
+                        .into_iter()
+                        .flat_map(|old| old.pattern.requirements()),
+                );
+            }
+            let matching = vhost.queues.candidates(&affected).into_iter();
             before.extend(matching.map(|queue| (Arc::clone(queue), self.policy_request(queue))));
         }
         let outcome = change(self)?;

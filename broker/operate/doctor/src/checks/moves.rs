@@ -1,0 +1,61 @@
+//! Findings about queues that need another group.
+
+use std::collections::BTreeSet;
+
+use super::queues::name;
+use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Queue};
+use crate::later::LaterFacts;
+use crate::shell::ctl;
+use crate::text::{counted, some_of};
+
+pub(super) fn check(facts: &Facts, later: &LaterFacts, findings: &mut Vec<Finding>) {
+    findings.extend(misplaced(facts, later));
+    findings.extend(held_up(facts, later));
+}
+
+fn about(facts: &Facts, predicate: &str, is_affected: impl Fn(u64) -> bool) -> Option<Finding> {
+    let queues: Vec<&Queue> = facts
+        .queues
+        .iter()
+        .filter(|queue| is_affected(queue.id))
+        .collect();
+    let subject = counted(queues.len() as u64, "queue");
+    let names = format!("{}.", some_of(queues.iter().copied().map(name)));
+    (!queues.is_empty())
+        .then(|| Finding::new(Kind::TooFewReplicas, Warning, subject, predicate).because(names))
+}
+
+fn misplaced(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
+    let finding = about(facts, "did not get the requested replicas", |id| {
+        later.misplaced_queues.contains(&id)
+    })?;
+    let cause =
+        "A policy changed under a release up to 0.4.0, or cluster.default_replicas has changed.";
+    Some(finding.because(cause.to_owned()).fix(
+        "Finalize any upgrade, and then move the queues. They keep serving meanwhile.",
+        ctl("apply_replica_policies", None, &[]),
+    ))
+}
+
+fn held_up(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
+    let obstacles = &later.move_obstacles;
+    let finding = about(facts, "cannot move to the requested replicas", |id| {
+        obstacles.contains_key(&id)
+    })?;
+    let reasons: BTreeSet<&String> = facts
+        .queues
+        .iter()
+        .filter_map(|queue| obstacles.get(&queue.id))
+        .collect();
+    let reasons = some_of(reasons.into_iter().cloned());
+    Some(
+        finding
+            .because(format!("The last attempt failed: {reasons}."))
+            .fix(
+                "Remove the cause. The cluster tries again by itself.",
+                ctl("cluster_status", None, &[]),
+            ),
+    )
+}
