@@ -5,7 +5,7 @@ It edits the sources, builds the simulation once with a switch for each fault, a
 """
 
 import argparse
-import os
+import json
 import re
 import shutil
 import subprocess
@@ -50,11 +50,11 @@ def build(profile: str) -> None:
 
 def first_failure(name: str, seeds: list[int]) -> str | None:
     for seed in seeds:
-        command = [str(BINARY), str(seed), "--features", "QueueMoves"]
-        done = subprocess.run(command, env={**os.environ, "LEVERET_PLANTED": name}, capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            found = re.search(r"seed \d+.*", done.stdout)
-            return found[0] if found else f"seed {seed}"
+        # The runner would clear the environment of its children.
+        command = [str(BINARY), "--child", str(seed), str(seed), "--features", "QueueMoves"]
+        done = subprocess.run(command, env={"LEVERET_PLANTED": name}, capture_output=True, text=True, check=False)
+        if failure := json.loads(done.stdout.splitlines()[-1])["failure"]:
+            return f"seed {seed}: {failure}"
     return None
 
 
