@@ -19,6 +19,7 @@ pub(super) enum Value<'a> {
 }
 
 /// A position in an object. Each method returns `None` if the text is malformed.
+#[derive(Clone, Copy)]
 pub(super) struct Object<'a> {
     rest: &'a [u8],
     /// The number of strings that enclose the object, at most 2.
@@ -29,6 +30,17 @@ impl<'a> Object<'a> {
     pub(super) fn open(text: &'a [u8], level: usize) -> Option<Self> {
         let mut object = Object { rest: text, level };
         object.take(b'{').then_some(object)
+    }
+
+    /// The text that is not read yet.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    /// Continues at this offset in [`Self::rest`], where a member's name must start.
+    pub(super) fn skip(self, offset: usize) -> Option<Self> {
+        let rest = self.rest.get(offset..)?;
+        Some(Object { rest, ..self })
     }
 
     /// The object that is the current member's value.

@@ -1,9 +1,10 @@
 //! Reads oslo.messaging's envelope, `{"oslo.version": "2.0", "oslo.message": "JSON"}`.
 
 use leveret_protocol::PropertiesRef;
+use memchr::memmem;
 
 use super::json::{Object, Value};
-use super::{Depth, Reading, Request, Status, error_class, timeout_us};
+use super::{Depth, Field, Reading, Request, Status, error_class, timeout_us};
 use crate::SECOND;
 
 /// Returns `None` if the body starts like an envelope and cannot be read.
@@ -19,12 +20,55 @@ pub(super) fn read<'a>(
     if !members.trim_ascii_start().starts_with(b"\"oslo.") {
         return Some(Reading::Unrelated);
     }
-    let mut message = Object::open(body, 0)?
+    let message = Object::open(body, 0)?
         .seek(b"oslo.message")?
         .enter_string()?;
-    let (mut id, mut reply_to, mut method, mut request_id) = (None, None, None, None);
+    skip_payload(message, properties, depth)
+        .or_else(|| read_members(message, None, properties, depth))
+}
+
+/// Reads a call or a reply whose members are in oslo.messaging's own order. A substring search
+/// passes its arguments or its result much faster than the scanner. Returns `None` in any doubt.
+fn skip_payload<'a>(
+    mut message: Object<'a>,
+    properties: &PropertiesRef<'_>,
+    depth: Depth,
+) -> Option<Reading<'a>> {
+    const ID: &[u8] = br#"\"_msg_id\""#;
+    match message.name()?? {
+        b"method" => {
+            let method = message.value()?;
+            // Every other member of interest starts with an underscore.
+            let tail = message.skip(memmem::find(message.rest(), br#"\"_"#)?)?;
+            let is_only_id = memmem::find(tail.rest().strip_prefix(ID)?, ID).is_none();
+            is_only_id.then(|| read_members(tail, message.text(method), properties, depth))?
+        }
+        b"result" => {
+            let tail = message.skip(memmem::rfind(message.rest(), br#"\"failure\""#)?)?;
+            let reading = read_members(tail, None, properties, Depth::Full)?;
+            // A reply whose `ending` was skipped looks like a heartbeat.
+            let is_last =
+                matches!(&reading, Reading::Reply { status, .. } if *status != Status::Heartbeat);
+            is_last.then_some(reading)
+        }
+        _ => None,
+    }
+}
+
+fn read_members<'a>(
+    mut message: Object<'a>,
+    mut method: Option<Field<'a>>,
+    properties: &PropertiesRef<'_>,
+    depth: Depth,
+) -> Option<Reading<'a>> {
+    let (mut id, mut reply_to, mut request_id) = (None, None, None);
     let (mut heartbeat_timeout_us, mut failure, mut is_ending) = (None, None, false);
-    while let Some(name) = message.name()? {
+    while depth == Depth::Full || id.is_none() || reply_to.is_none() {
+        let Some(name) = message.name()? else {
+            // Only the outermost object ends where the envelope's string does.
+            message.rest().strip_prefix(b"\"")?;
+            break;
+        };
         let value = message.value()?;
         match name {
             b"_msg_id" if id.is_none() => id = message.text(value),
@@ -37,9 +81,6 @@ pub(super) fn read<'a>(
             // Only a notification has this member.
             b"event_type" => return Some(Reading::Unrelated),
             _ => {}
-        }
-        if depth == Depth::Identity && id.is_some() && reply_to.is_some() {
-            break;
         }
     }
     Some(match (id, reply_to, method) {

@@ -123,6 +123,23 @@ fn oslo_replies_heartbeats_and_notifications_differ() {
 }
 
 #[test]
+fn search_past_the_payload_is_not_misled_by_it() {
+    let cast = envelope(r#"{"method": "m", "args": {"_msg_id": "no", "_reply_q": "no"}}"#);
+    assert_reads(&cast, Reading::Cast { method: field("m") });
+    let decoy = r#"{"failure": "no", "ending": true, "_msg_id": "no"}"#;
+    for members in [
+        r#""failure": null, "ending": true"#,
+        r#""ending": true, "failure": null"#,
+        r#""ending": true"#,
+    ] {
+        let encoded = envelope(format!(
+            r#"{{"result": {decoy}, {members}, "_msg_id": "id"}}"#
+        ));
+        assert_reads(&encoded, reply(Status::Done));
+    }
+}
+
+#[test]
 fn celery_tasks_and_results_are_read() {
     let mut members = json!({"correlation_id": "id", "reply_to": "r", "task": "add", "expiration": "5", "expires": "2027"});
     let request = Request {
@@ -224,6 +241,10 @@ fn mutated_messages_pass_the_fuzz_check() {
     let seeds = [
         call(),
         compressed(call()),
+        envelope(
+            r#"{"method": "m", "args": {"a": [1]}, "_msg_id": "id", "_reply_q": "r", "_timeout": 1}"#,
+        ),
+        envelope(r#"{"result": {"a": [1]}, "failure": null, "ending": true, "_msg_id": "id"}"#),
         failure("Error"),
         celery_result("FAILURE"),
         (task, call().1),
