@@ -27,6 +27,7 @@ import methods
 import stored_amqp10
 import stored_calls
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_mqtt
 import stored_pause
@@ -384,6 +385,7 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -422,6 +424,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "histories": KEYS,
             "paused_queues": KEYS,
             "call_views": KEYS,
             "keyed_queues": KEYS,
@@ -464,6 +467,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         nodes.stop()
