@@ -7,6 +7,7 @@ import resource
 import socket
 import subprocess
 import threading
+import uuid
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,20 @@ def fill(channel, queue, count=1, **arguments):
 
 def is_ready(api):
     return api.user(None).get("/health/checks/ready-to-serve-clients").status == 200
+
+
+def test_service_that_takes_calls_and_does_not_answer(launch):
+    node, api, _ = start(launch)
+    with node:
+        api.put("/calls/%2F")
+        caller, service = connect(node), connect(node)
+        service.declare("service")
+        service.consume("service", no_ack=True)
+
+        def call():
+            caller.put("service", b"", reply_to="caller", correlation_id=uuid.uuid4().hex, expiration="500", type="ping")
+
+        cure(node, "calls_unanswered", "'ping'", meanwhile=call, by_hand=service.wire.sock.close, client=caller)
 
 
 def test_node_without_file_descriptors(launch):

@@ -57,6 +57,8 @@ def test_page_names_a_frozen_a_failing_and_a_killed_compute_service(pytestconfig
             request_ids = list(pool.map(failed_request_id, servers * 3))
         assert [bool(found) for found in request_ids] == [True, True, True, False] * 3
         api.eventually("/calls/nova", lambda view: round(sum(sample["unanswered_rate"] for sample in view["history"]) * 5) == 6)
+        findings = api.get("/doctor?window=600").json["findings"]
+        assert [found["queue"] for found in findings if found["kind"] == "calls_unanswered"] == [f"compute.{FROZEN}"]
 
         page = stack.enter_context(opened(chromium, api.port))
         page.log_in()

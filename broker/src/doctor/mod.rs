@@ -1,6 +1,7 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 //!
-//! Only `message_keys`, `probe`, `service` and `symptoms` use requests that release 0.1.0 lacks.
+//! Only `message_keys`, `probe`, `service`, `symptoms` and the view of calls use requests that
+//! release 0.1.0 lacks.
 
 mod clients;
 mod deployment;
@@ -20,7 +21,7 @@ use leveret_doctor::internal::later_facts;
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
-use leveret_node::internal::{Configured, PeerCalls};
+use leveret_node::internal::{Configured, PeerCalls, calls_of};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::sample_disk;
 
@@ -82,6 +83,9 @@ pub(crate) fn diagnose(
     more.tls = tls;
     startup::gather(node, later_facts(&mut more));
     symptoms::gather(node, &facts, later_facts(&mut more));
+    if scope.nodes && facts.not_started.is_none() {
+        later_facts(&mut more).stalled_calls = calls_of(node).stalls(window_s);
+    }
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
         deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));

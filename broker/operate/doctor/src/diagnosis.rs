@@ -122,6 +122,8 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LaterKind {
+    /// A service takes calls and does not answer them in time.
+    CallsUnanswered,
     /// An OpenStack agent no longer consumes from the queues of its host.
     AgentDeparted,
     /// A queue expires or drops messages, and no dead-letter exchange gets them.
@@ -155,6 +157,7 @@ impl AnyKind {
     fn released(self) -> Kind {
         match self {
             AnyKind::Released(kind) => kind,
+            AnyKind::Later(LaterKind::CallsUnanswered) => Kind::ConsumerStuck,
             AnyKind::Later(LaterKind::AgentDeparted) => Kind::StaleQueue,
             AnyKind::Later(LaterKind::MessagesDiscarded) => Kind::QueueFull,
             AnyKind::Later(LaterKind::TwoNodes) => Kind::TooFewReplicas,

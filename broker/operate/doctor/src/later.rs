@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_calls::internal::Stall;
+use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 
 /// Further facts. Queues are identified by their ids.
@@ -11,6 +13,8 @@ pub struct LaterFacts {
     pub start_obstacle: Option<StartObstacle>,
     /// The members that run with another disk than the cluster knows.
     pub wiped_nodes: Vec<String>,
+    /// The calls that timed out in a service within the window, with their virtual hosts.
+    pub stalled_calls: Vec<(Name, Stall)>,
     /// The queues that have any symptom.
     pub symptoms: BTreeMap<u64, Symptoms>,
     /// The peers were not asked for symptoms, because an upgrade is not finalized.

@@ -1,6 +1,7 @@
 //! The rules that turn facts into findings.
 
 mod agents;
+mod calls;
 mod clients;
 mod consumers;
 mod damage;
@@ -31,6 +32,7 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     groups::check(facts, scope, &mut findings);
     queues::check(facts, more, scope, &mut findings);
     agents::check(facts, more, &mut findings);
+    calls::check(facts, more, scope, &mut findings);
     clients::check(facts, more, scope, &mut findings);
     consumers::check(facts, more, &mut findings);
     dead_letters::check(facts, more, &mut findings);
