@@ -91,12 +91,13 @@ fn extend(branches: &mut Vec<Vec<Symbol>>, expr: &Expr) {
 }
 
 fn branches_of(native: &str) -> Vec<Vec<Symbol>> {
+    // A verb such as `(*ACCEPT)` could end a match before the text that follows it.
+    let is_readable = native.len() <= super::PATTERN_LEN_MAX && !native.contains("(*");
+    let Some(Ok(tree)) = is_readable.then(|| Expr::parse_tree(native)) else {
+        return vec![vec![Symbol::Unknown]];
+    };
     let mut branches = vec![Vec::new()];
-    match Expr::parse_tree(native) {
-        // A verb such as `(*ACCEPT)` could end a match before the text that follows it.
-        Ok(tree) if !native.contains("(*") => extend(&mut branches, &tree.expr),
-        _ => return vec![vec![Symbol::Unknown]],
-    }
+    extend(&mut branches, &tree.expr);
     branches
 }
 
@@ -194,6 +195,12 @@ mod tests {
     fn joined(parts: &'static str, count: usize) -> impl Strategy<Value = String> {
         let part = prop::sample::select(Vec::from_iter(parts.split(' ')));
         prop::collection::vec(part, 0..count).prop_map(|parts| parts.concat())
+    }
+
+    #[test]
+    fn overlong_pattern_is_not_analysed() {
+        let source = "abcd(a|b)".repeat(500);
+        assert_eq!(requirements(&source), [Requirement::Grams(Vec::new())]);
     }
 
     proptest! {
