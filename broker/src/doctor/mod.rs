@@ -1,23 +1,28 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 //!
-//! Everything but `message_keys`, `probe` and `service` uses requests that release 0.1.0 has too.
+//! Only `message_keys`, `probe`, `service`, `symptoms` and the view of calls use requests that
+//! release 0.1.0 lacks.
 
 mod clients;
 mod deployment;
 mod message_keys;
+mod moves;
 pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
+mod startup;
+pub(crate) mod symptoms;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
+use leveret_doctor::internal::later_facts;
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
-use leveret_node::internal::{Configured, PeerCalls};
+use leveret_node::internal::{Configured, PeerCalls, calls_of};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::sample_disk;
 
@@ -77,6 +82,12 @@ pub(crate) fn diagnose(
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
+    startup::gather(node, later_facts(&mut more));
+    moves::gather(&node.topology(), later_facts(&mut more));
+    symptoms::gather(node, &facts, later_facts(&mut more));
+    if scope.nodes && facts.not_started.is_none() {
+        later_facts(&mut more).stalled_calls = calls_of(node).stalls(window_s);
+    }
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
         deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
@@ -242,8 +253,9 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             group: info.group,
             vhost: info.vhost.to_string(),
             name: info.name.to_string(),
-            // A delay queue also has a backlog and no consumer by design.
-            stream: info.kind == QueueType::Stream || info.delayed_exchange().is_some(),
+            // An exchange's own queue also has a backlog and no consumer by design.
+            stream: info.kind == QueueType::Stream
+                || leveret_topology::internal::belongs_to_exchange(&info.name),
             quorum: info.kind == QueueType::Quorum,
             bounded: length_limits != (None, None)
                 || age_limit.is_some()

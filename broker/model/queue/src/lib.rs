@@ -14,6 +14,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod account;
+mod activity;
 pub mod amendment;
 pub mod capture;
 pub mod checkpoint;
@@ -27,6 +28,7 @@ pub mod dispatch;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
+mod handover;
 #[doc(hidden)]
 pub mod history;
 #[doc(hidden)]
@@ -36,6 +38,7 @@ mod link;
 pub mod listing;
 mod machine;
 pub mod memory;
+mod moves;
 mod queue;
 mod ready;
 mod replica;

@@ -21,6 +21,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod call_view;
 mod codec;
 mod command;
 mod compat;
@@ -30,6 +31,7 @@ mod definitions;
 mod delay;
 mod dispatch;
 mod durability;
+mod history;
 mod incoming;
 #[doc(hidden)]
 pub mod internal;
@@ -47,6 +49,7 @@ mod registry;
 mod routing;
 mod share;
 mod snapshot;
+mod sql;
 mod state;
 mod stored;
 mod term;

@@ -49,6 +49,7 @@ pub mod remote;
 mod reply;
 mod report;
 pub mod suggest;
+mod switched;
 pub mod table_cell;
 pub mod thresholds;
 mod timeouts;
@@ -59,6 +60,7 @@ mod usage;
 mod validate;
 pub mod verbs;
 mod wait;
+mod watch;
 
 pub use offline::salt;
 pub use tools::Tool;

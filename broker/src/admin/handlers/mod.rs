@@ -5,8 +5,10 @@
 //! match on them.
 
 mod accounts;
+mod activity;
 mod backends;
 mod bindings;
+mod calls;
 mod check_mirrors;
 mod checks;
 mod cluster;
@@ -24,6 +26,7 @@ mod federation;
 mod listing;
 mod message_keys;
 mod messages;
+mod moves;
 pub(crate) mod node;
 pub(crate) mod node_details;
 mod operations;

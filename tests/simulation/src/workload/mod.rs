@@ -17,9 +17,11 @@ mod jobs;
 mod lifetimes;
 mod metadata;
 mod methods;
+mod moves;
 mod mqtt;
 mod mqtt_link;
 mod publisher;
+mod recent;
 mod recovery;
 mod replies;
 pub(crate) mod rules;
@@ -187,6 +189,9 @@ impl Workload {
         clients.push(world.spawn(changes::run(cx.clone())));
         clients.push(world.spawn(lifetimes::delete(cx.clone())));
         clients.push(world.spawn(diagnosis::run(cx.clone())));
+        if cx.uses(Feature::QueueMoves, 1) {
+            clients.push(world.spawn(moves::run(cx.clone())));
+        }
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
         }
@@ -194,6 +199,9 @@ impl Workload {
         // These clients cannot learn that their sessions are short.
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
+        }
+        if cx.uses(Feature::RecentHistory, 2) {
+            clients.push(world.spawn(recent::run(cx.clone())));
         }
         if cx.uses(Feature::ReplyQueues, 1) {
             clients.extend((0..2).map(|_| world.spawn(replies::run(cx.clone()))));

@@ -18,6 +18,7 @@ impl MetadataLog {
     pub(crate) fn set_version(&self, topology: &Topology) {
         self.base.topology.store_version(topology);
         self.base.tracing().sync_firehose(topology);
+        self.base.call_views.follow(topology);
         self.base.events.follow(topology);
     }
 
@@ -31,9 +32,14 @@ impl MetadataLog {
         self.base
             .topology
             .record_changes(command, outcome, topology);
-        self.update_retries(command, topology);
+        self.update_retries(command, outcome, topology);
         Tenants::of(&self.base.bodies).update(outcome);
         super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
+        if let Command::SetCallView { vhost, .. }
+        | Command::DeleteVhost(DeleteVhost { name: vhost }) = command
+        {
+            self.base.call_views.follow_vhost(topology, vhost);
+        }
         match command {
             Command::PutVhost(PutVhost { name, .. })
             | Command::DeleteVhost(DeleteVhost { name, .. })
@@ -97,6 +103,9 @@ impl MetadataLog {
             self.base.bodies.retries().set_resending(queue.id.0, false);
             if let Some(group) = self.queues.group_handle(queue.group) {
                 group.remove(queue.id.0, follow_up);
+            }
+            if let Some(cluster) = self.cluster() {
+                cluster.groups.forget_moved(queue.id.0);
             }
         }
     }

@@ -19,7 +19,7 @@
 //! - A message that names a queue missing from the local metadata waits, and so does everything
 //!   that its session sends afterwards.
 
-mod accounts;
+pub(crate) mod accounts;
 mod actions;
 mod capture;
 mod change;
@@ -28,12 +28,13 @@ mod checkpoint;
 mod damage;
 mod dedup;
 pub(crate) mod ext;
-mod handover;
+pub(crate) mod handover;
 pub(crate) mod host;
 mod link;
 mod loading;
 mod lookup;
 mod memory;
+pub(crate) mod moves;
 mod node_events;
 mod pending_delete;
 mod pool;
@@ -76,12 +77,14 @@ use self::host::LeaderHost;
 use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
 use self::state::LeaderState;
+pub(crate) use self::state::uses_queue;
 use super::protocol::SessionId;
 use super::session::Leader;
 use super::staging::Staging;
 use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
+use crate::tenants::group_lock;
 
 /// How long settles wait for a publish to share a Raft entry with, in milliseconds. Each entry costs
 /// every replica an fsync.
@@ -132,6 +135,7 @@ struct State {
     leading: Option<Box<LeaderState>>,
     accounts: PastAccounts,
     removed: pending_delete::RemovedQueues,
+    moving: moves::Moving,
     /// Copies of the replica that snapshot transfers still use.
     pinned: Vec<Weak<Replica>>,
 }
@@ -185,11 +189,13 @@ impl ReplicatedGroup {
         store: Arc<BodyStore>,
         host: Arc<dyn LeaderHost>,
     ) -> ReplicatedGroup {
+        store.reader.set_replicated();
         ReplicatedGroup {
             id,
             node,
             refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
-            state: TimedMutex::new(
+            state: group_lock(
+                &store,
                 id,
                 State {
                     replica,
@@ -197,6 +203,7 @@ impl ReplicatedGroup {
                     leading: None,
                     accounts: PastAccounts::default(),
                     removed: Default::default(),
+                    moving: Default::default(),
                     pinned: Vec::new(),
                 },
             ),
@@ -263,7 +270,14 @@ impl ReplicatedGroup {
     /// Ends a critical section: collects the queue machine's effects, proposes the entry if it is
     /// due, sets the timer, unlocks, and performs the queued actions.
     fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
-        if let Some(leading) = guard.leading.as_mut() {
+        if guard
+            .leading
+            .as_ref()
+            .is_some_and(|leading| leading.fence.is_some())
+        {
+            // Nothing may follow a fence in the log.
+            self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
+        } else if let Some(leading) = guard.leading.as_mut() {
             // A caller that does not know the time leaves the deliveries to the timer.
             if now_ms > 0 {
                 leading.resume_pooled(&self.store, now_ms);
@@ -272,6 +286,7 @@ impl ReplicatedGroup {
                 assert_eq!(leading.machine.check(), Ok(()), "group {}", self.id);
             }
             self.collect_effects(leading, now_ms);
+            self.log_counters(leading, now_ms);
             let announce = |action| self.actions.lock().push_back(action);
             leading.throttle.update(&leading.machine, now_ms, announce);
             let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms

@@ -81,11 +81,7 @@ impl Machine {
         }
         if is_mirrored {
             self.note_admitted(entry, &passed_on);
-            for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
-                if let Some(queue) = self.queues.get_mut(&slot.queue) {
-                    queue.foresee(now_ms, effects);
-                }
-            }
+            self.foresee(entry, now_ms, effects);
         }
         outcome
     }
@@ -264,6 +260,7 @@ impl Machine {
                     store,
                     effects,
                     staging: &mut self.staging,
+                    totals: &mut self.totals,
                 });
                 queue.fresh_from = Seq::MAX;
                 if is_due {
@@ -322,6 +319,8 @@ impl Machine {
                 };
                 let message = reader.message(&op);
                 if queue.stream.is_some() {
+                    self.totals.published += 1;
+                    self.totals.disk_writes += u64::from(location.is_journaled());
                     queue.append(number, message, location, store);
                     continue;
                 }
@@ -350,7 +349,7 @@ impl Machine {
                 };
                 match is_letter {
                     true => passed_on.push((*id, hot)),
-                    false => queue.enqueue(hot, store),
+                    false => queue.enqueue(hot, store, &mut self.totals),
                 }
             }
             if !paged.is_empty() {

@@ -5,6 +5,7 @@
 //! and restoring messages.
 
 mod account;
+pub(crate) mod activity;
 mod amend;
 mod backup;
 mod damage;
@@ -13,6 +14,7 @@ mod dedup;
 mod entries;
 mod export;
 pub(crate) mod ext;
+pub(crate) mod handover;
 pub(crate) mod late_reattach;
 mod lead;
 mod leader;
@@ -37,6 +39,7 @@ use crate::account::Tally;
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
+use crate::handover::GroupNotes;
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
     DeadReason, Depth, Link, Message, QueueId, QueueState, Seq, Settings, Share, Store, StoreError,
@@ -104,6 +107,7 @@ pub struct Effects {
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
+    pub(crate) notes: handover::NoteLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
@@ -137,7 +141,16 @@ impl Effects {
     /// Takes the entries to journal, in order. There are several only if a queue table filled up.
     pub fn take_journal(&mut self) -> impl Iterator<Item = EntryBuilder> {
         let last = (!self.journal.is_empty()).then(|| std::mem::take(&mut self.journal));
-        std::mem::take(&mut self.full).into_iter().chain(last)
+        let keeps_watermark = self.notes.are_allowed;
+        std::mem::take(&mut self.full)
+            .into_iter()
+            .chain(last)
+            .map(move |mut entry| {
+                if keeps_watermark {
+                    entry.keep_watermark();
+                }
+                entry
+            })
     }
 
     /// Takes the counts of the messages that were discarded since the last call.
@@ -218,6 +231,7 @@ pub struct Machine {
     queues: FxHashMap<QueueId, Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
     replay_keys: SeenKeys,
+    replay_notes: GroupNotes,
     replay_amendments: Amendments,
     /// The queues that have deduplication keys.
     keyed: BTreeSet<QueueId>,
@@ -225,6 +239,7 @@ pub struct Machine {
     table: Vec<(QueueId, Seq)>,
     /// Deliveries not yet passed to their connections; empty between calls.
     staging: Staging,
+    totals: crate::activity::Totals,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
@@ -251,11 +266,13 @@ impl Machine {
             queues: FxHashMap::default(),
             replay: FxHashMap::default(),
             replay_keys: SeenKeys::default(),
+            replay_notes: GroupNotes::default(),
             replay_amendments: Amendments::default(),
             keyed: BTreeSet::new(),
             timers: BinaryHeap::new(),
             table: Vec::new(),
             staging: Staging::default(),
+            totals: Default::default(),
             deleted: Tally::default(),
             duplicates: Vec::new(),
         }
@@ -373,6 +390,7 @@ impl Machine {
             store,
             effects,
             staging: &mut self.staging,
+            totals: &mut self.totals,
         };
         let result = f(queue, &mut ctx);
         self.set_timers(effects);

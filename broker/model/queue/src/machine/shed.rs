@@ -72,7 +72,7 @@ impl Slice {
         if let paged @ 1.. = std::mem::take(&mut self.paged) {
             queue.usage.get_or_insert_default().paged += paged;
         }
-        let packed = queue.ready.pack_heads(queue.redelivered_below);
+        let packed = queue.ready.pack_heads(&queue.inherited);
         self.seen += packed;
         self.evicted += packed;
     }
@@ -97,7 +97,9 @@ impl Machine {
                 continue;
             };
             if how != Shed::Capacity {
+                let (_, writes) = queue.disk_messages();
                 slice.evict_all(queue, store);
+                self.totals.disk_writes += queue.disk_messages().1 - writes;
             }
             queue.ready.shrink();
             queue.consumers.iter_mut().for_each(|c| c.shrink());

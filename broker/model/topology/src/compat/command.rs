@@ -100,8 +100,10 @@ macro_rules! conversions {
                     $(Working::$variant(fields) => Command::$variant(fields),)*
                     // `written` has replaced these. A new variant must choose its released form here.
                     Working::NoOp
+                    | Working::SetCallView { .. }
                     | Working::SetClusterVersion(_)
                     | Working::ChangePlacement(_)
+                    | Working::ChangeMoves(_)
                     | Working::PauseQueue(_)
                     | Working::ResumeQueue(_)
                     | Working::ChangeSession(_)

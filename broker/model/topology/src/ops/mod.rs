@@ -10,7 +10,7 @@ mod parameters;
 pub(crate) mod pattern_version;
 mod pause;
 pub(crate) mod plugin_version;
-mod policies;
+pub(crate) mod policies;
 pub(crate) mod queues;
 mod rabbitmq_4;
 mod regroup;
@@ -58,6 +58,7 @@ impl Topology {
             Command::PutVhost(command) => self.apply_put_vhost(command),
             Command::DeleteVhost(command) => self.apply_delete_vhost(command),
             Command::SetVhostLimits(command) => self.apply_set_vhost_limits(command),
+            Command::SetCallView { vhost, is_on } => self.apply_set_call_view(vhost, *is_on),
             Command::PutUser(command) => self.apply_put_user(command),
             Command::DeleteUser(command) => self.apply_delete_user(command),
             Command::SetUserLimits(command) => self.apply_set_user_limits(command),
@@ -65,8 +66,16 @@ impl Topology {
             Command::ClearPermissions(command) => self.apply_clear_permissions(command),
             Command::SetTopicPermissions(command) => self.apply_set_topic_permissions(command),
             Command::ClearTopicPermissions(command) => self.apply_clear_topic_permissions(command),
-            Command::SetPolicy(command) => self.apply_set_policy(command),
-            Command::DeletePolicy(command) => self.apply_delete_policy(command),
+            Command::SetPolicy(command) => {
+                self.moving_queues((&command.vhost, &command.name), Some(command), |topology| {
+                    topology.apply_set_policy(command)
+                })
+            }
+            Command::DeletePolicy(command) => {
+                self.moving_queues((&command.vhost, &command.name), None, |topology| {
+                    topology.apply_delete_policy(command)
+                })
+            }
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
@@ -80,6 +89,7 @@ impl Topology {
             Command::KeepNode(command) => self.apply_keep_node(command),
             Command::NodeRemoved(command) => self.apply_node_removed(command),
             Command::SetMaintenance(command) => self.apply_set_maintenance(command),
+            Command::ChangeMoves(change) => self.apply_move_change(index, change),
             Command::NoOp => self.apply_node_joined(&codec::NO_NODE),
             Command::ChangePlacement(change) => self.apply_placement_change(index, change.clone()),
             Command::PauseQueue(queue) => self.apply_set_paused(*queue, true),

@@ -77,7 +77,11 @@ fn put_settings(
     let definition = definition(&broker.topology(), queue);
     set(out, "effective_policy_definition", definition);
     put_delivery_limit(out, queue, broker.rabbitmq_version());
-    set(out, "internal", queue.delayed_exchange().is_some());
+    set(
+        out,
+        "internal",
+        leveret_topology::internal::belongs_to_exchange(&queue.name),
+    );
     set(
         out,
         "state",
@@ -90,7 +94,13 @@ fn put_settings(
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(requested) = queue.requested_replicas() {
+    if let Some(status) = leveret_topology::internal::Moves::of(&broker.topology()).status(queue.id)
+    {
+        set(out, "replica_move", status);
+    }
+    if let Some(requested) =
+        leveret_topology::internal::requested_replicas(&broker.topology(), queue)
+    {
         set(out, "requested_replicas", requested.to_json());
     }
     set(out, "members", place.members.clone());
@@ -430,6 +440,22 @@ pub fn get(call: &Call) -> Result {
         }
     }
     call.one(Value::Object(item))
+}
+
+/// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
+pub fn activity(call: &Call) -> Result {
+    let (queue, source) = find(call)
+        .zip(call.api.activity.get())
+        .ok_or_else(Failure::missing)?;
+    let mut activity = source.of_queue(queue.id.0);
+    let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
+    activity
+        .connections
+        .retain(|client| is_visible(&client.publishes.user));
+    activity
+        .users
+        .retain(|publishes| is_visible(&publishes.user));
+    call.one(activity.to_json())
 }
 
 pub fn put(call: &Call) -> Result {

@@ -31,7 +31,7 @@ impl SessionChannel {
         };
         let Subscription { queue, slot } = &consumer.subscription;
         if !consumer.is_stream {
-            if client.withholds(queue.group, delivery) {
+            if client.withholds(queue, delivery) {
                 return;
             }
             // A session that loses a message marks the unsent deliveries of its connection.
@@ -62,7 +62,7 @@ impl SessionChannel {
         }
         let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
         let properties = amended.as_deref().unwrap_or(properties);
-        let plain = match client.carries_originals {
+        let plain = match client.gets_originals {
             true => None,
             false => PropertiesRef::new(properties).without_original(),
         };
@@ -110,6 +110,9 @@ impl SessionChannel {
         client.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
             client.counted.push(self.number);
+        }
+        if let Some(calls) = &mut client.calls {
+            calls.delivered(&queue.name, (exchange, routing_key, properties, body));
         }
         if client.tap.is_some() {
             let sent = SentMessage {
