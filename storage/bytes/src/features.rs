@@ -160,6 +160,13 @@ features! {
         HistoryAndJmsExchanges = 8,
         /// A virtual host may have more than 1,000 policies.
         ManyPolicies = 8,
+        /// A quorum queue may get its replica count from `quorum_queue.initial_cluster_size`.
+        InitialClusterSize = 8,
+        /// A federated message may keep its AMQP 1.0 form, and large headers of MQTT and STOMP are
+        /// marked as such.
+        ForeignOriginals = 8,
+        /// The exchange `amq.rabbitmq.log` may exist.
+        LogExchange = 8,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

@@ -76,7 +76,7 @@ impl MetadataLog {
         }
         if let Command::DeclareQueue(declare) = command
             && let Some(count) = declare.initial_replicas(self.base.config.quorum_replicas)
-            && ClusterFeature::HistoryAndJmsExchanges.is_on(&*self.base.topology())
+            && ClusterFeature::InitialClusterSize.is_on(&*self.base.topology())
         {
             let mut declare = self.with_defaults(declare.clone());
             declare.choices.initial_replicas = Some(count);

@@ -20,7 +20,7 @@ pub(super) const UNMARKED_BYTES_MAX: usize = 2048;
 
 /// Whether every node can store each kind of original that another broker may send.
 pub fn stores_all_originals(base: &Base) -> bool {
-    ClusterFeature::HistoryAndJmsExchanges.is_on(base)
+    ClusterFeature::ForeignOriginals.is_on(base)
 }
 
 /// Makes the deliveries of a session keep their originals.

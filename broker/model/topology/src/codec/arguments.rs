@@ -195,7 +195,7 @@ pub(crate) fn take_queue_choices(
     if choices.strict_policies {
         written.to_mut().arguments = written.arguments.without(STRICT_POLICIES);
     }
-    if ClusterFeature::HistoryAndJmsExchanges.is_on(topology)
+    if ClusterFeature::InitialClusterSize.is_on(topology)
         && let Some(count) = read_initial_replicas(&written.arguments)
     {
         choices.initial_replicas = Some(count);

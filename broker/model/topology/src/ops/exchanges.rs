@@ -32,7 +32,7 @@ impl Topology {
     fn switches_events(&self, exchange: &str, actor: Option<&Actor<'_>>) -> bool {
         let feature = match exchange {
             EVENT_EXCHANGE => ClusterFeature::EventExchange,
-            LOG_EXCHANGE => ClusterFeature::HistoryAndJmsExchanges,
+            LOG_EXCHANGE => ClusterFeature::LogExchange,
             _ => return false,
         };
         actor.is_none() && (self.nodes.is_empty() || feature.is_on(self))

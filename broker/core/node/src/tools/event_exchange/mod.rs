@@ -119,7 +119,7 @@ impl EventExchange {
 
     fn declare_log_if_due(&self) -> Result<(), Refusal> {
         if self.is_log_due.load(Ordering::Relaxed) && !self.definitions.needs_default_content() {
-            let version = ClusterFeature::HistoryAndJmsExchanges.since();
+            let version = ClusterFeature::LogExchange.since();
             self.base.require_version(version, "the log exchange")?;
             let vhost = self.base.config.access.default_vhost.as_str();
             if self.base.topology().exchange(vhost, LOG_EXCHANGE).is_none() {
