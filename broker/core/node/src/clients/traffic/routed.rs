@@ -11,6 +11,8 @@ const QUEUES_MAX: usize = 64 * 1024;
 /// The most routes that are counted as a whole. Further ones are counted queue by queue.
 const ROUTES_MAX: usize = 64;
 
+type RoutedQueues = Arc<[Arc<QueueInfo>]>;
+
 /// The messages that a channel has published since the last sampling.
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
@@ -18,7 +20,7 @@ pub(crate) struct Routed {
     first: Option<(QueueId, u64)>,
     queues: FxHashMap<QueueId, u64>,
     /// Routes to several queues by their address, so that a wide fanout costs one addition.
-    routes: FxHashMap<usize, (Arc<[Arc<QueueInfo>]>, u64)>,
+    routes: FxHashMap<usize, (RoutedQueues, u64)>,
 }
 
 impl Routed {
