@@ -121,7 +121,7 @@ def test_every_node_reports_the_cluster_and_keeps_its_counters_when_a_replica_le
         assert (counts(found["users"], "user"), found["missing_nodes"]) == ([("guest", 6)], [])
 
     def all_report_a_wait():
-        # A new leader starts with an empty histogram.
+        # After a failover, a leader starts with an empty histogram.
         channels[0].put("q", b"x")
         channels[1].bodies("q")
         return all((api.get("/queues/%2F/q/activity").json["wait"] or {}).get("count") for api in three.apis)

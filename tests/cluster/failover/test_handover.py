@@ -1,9 +1,11 @@
 """Delivery counts, queue listings and elections while leaders move as planned."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.cluster import balance_leaders, ctl, rows
 from harness.confirms import terms
+from harness.federation import until
 from test_nodes import connect
 from test_redelivery import fill
 
@@ -44,6 +46,21 @@ def test_every_delivery_is_counted_while_leaders_move(cluster_of):
         moves.result()
     for seen in counts.values():
         assert 0 < len(seen) == len(set(seen))
+
+
+def test_wait_histograms_continue_when_leaders_move(cluster_of):
+    nodes = start(cluster_of)
+    with connect(nodes[0]) as connection:
+        channel = connection.channel()
+        for queue in QUEUES:
+            assert channel.basic_get(queue, auto_ack=True)[0]
+    move_leaders(nodes)
+    ctl(nodes[0], "drain")
+
+    def count(queue):
+        return (json.loads(ctl(nodes[1], "queue_activity", queue, "--formatter", "json"))["wait"] or {}).get("count")
+
+    until(lambda: all(count(queue) == 1 for queue in QUEUES), "each new leader has the wait")
 
 
 def test_listing_has_every_length_while_leaders_move(cluster_of):

@@ -1,10 +1,11 @@
 //! Measures how long messages wait, which queues discard them, and a machine's totals.
 //!
-//! Nothing here is stored, replicated or handed over, and no delivery depends on it.
+//! No delivery depends on these. A planned handover keeps a queue's waits, and nothing else here.
 
 use crate::Store;
 
 /// The inclusive upper bounds of the buckets of [`WaitTimes`]. The last bucket has no bound.
+/// Handovers store the buckets, so other bounds need a new data version.
 const BOUNDS_MS: [u64; 13] = [
     1, 3, 10, 30, 100, 300, 1_000, 3_000, 10_000, 30_000, 60_000, 300_000, 3_600_000,
 ];
@@ -38,6 +39,13 @@ impl WaitTimes {
         for (sum, more) in self.counts.iter_mut().zip(other.counts) {
             *sum += more;
         }
+    }
+
+    /// All numbers, in the order in which a handover stores them.
+    pub(crate) fn fields(&mut self) -> impl Iterator<Item = &mut u64> {
+        [&mut self.sum_ms, &mut self.max_ms]
+            .into_iter()
+            .chain(&mut self.counts)
     }
 
     /// The upper bound and the count of each bucket. The counts are not cumulative.

@@ -14,6 +14,7 @@ use leveret_bytes::ByteReader;
 
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
+use crate::activity::WaitTimes;
 use crate::{Counters, EntryError, QueueId, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
@@ -43,6 +44,7 @@ pub(crate) struct Planned {
     /// The time that counts towards `x-expires`.
     pub idle_ms: u64,
     pub turns: Turns,
+    pub waits: Option<Box<WaitTimes>>,
 }
 
 /// The order of the next deliveries, where the messages alone do not determine it.

@@ -4,6 +4,7 @@
 //! records := { tag u8, length, body }*, 0 u8        the end of the input also ends them
 //! tag 1  Planned     delivered_below, doubted_below, idle_ms, priority turn,
 //!                    3 × { count, count × number }: requeued messages, keys, consumers
+//!                    optionally the waits: sum_ms, max_ms, 14 × count
 //!                    it replaces the delivery watermark, and removes all marks
 //!     2  Taken       removes Planned
 //!     3  Marks       { first sequence number / 64, 64 bits }*
@@ -19,6 +20,7 @@ use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
 use super::{Notes, Planned, SeqSet, TURNS_MAX, Tokens, Turns};
+use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
 use crate::{Counters, EntryError, Seq, varint};
 
@@ -125,6 +127,7 @@ fn planned(planned: &Planned) -> Vec<u8> {
                 keys,
                 consumers,
             },
+        waits,
     } = planned;
     let mut numbers = vec![
         *delivered_below,
@@ -135,6 +138,9 @@ fn planned(planned: &Planned) -> Vec<u8> {
     for list in [requeued, keys, consumers] {
         numbers.push(list.len() as u64);
         numbers.extend(list);
+    }
+    if let Some(mut waits) = waits.as_deref().cloned() {
+        numbers.extend(waits.fields().map(|number| *number));
     }
     record(PLANNED, numbers)
 }
@@ -152,6 +158,17 @@ fn read_list(body: &mut ByteReader<'_>) -> Result<Vec<u64>, EntryError> {
         .collect()
 }
 
+fn read_waits(body: &mut ByteReader<'_>) -> Result<Option<Box<WaitTimes>>, EntryError> {
+    if body.is_empty() {
+        return Ok(None);
+    }
+    let mut waits = WaitTimes::default();
+    for number in waits.fields() {
+        *number = body.varint::<u64>()?.min(COUNT_MAX);
+    }
+    Ok(Some(Box::new(waits)))
+}
+
 fn read_planned(body: &mut ByteReader<'_>) -> Result<Planned, EntryError> {
     Ok(Planned {
         delivered_below: body.varint()?,
@@ -163,6 +180,7 @@ fn read_planned(body: &mut ByteReader<'_>) -> Result<Planned, EntryError> {
             keys: read_list(body)?,
             consumers: read_list(body)?,
         },
+        waits: read_waits(body)?,
     })
 }
 

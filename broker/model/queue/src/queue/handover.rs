@@ -65,9 +65,9 @@ impl Queue {
             has_stale_rules: _,
             has_stale_counts: _,
             has_unlogged_counters: _,
-            // Each node measures these for itself.
+            // Each node measures these for itself. The notes have the waits in `usage`.
             tally: _,
-            usage: _,
+            usage,
             journal_writes: _,
             turn: _,
             congested_turn: _,
@@ -103,6 +103,7 @@ impl Queue {
             turns: planned
                 .as_ref()
                 .map_or_else(current_turns, |unused| unused.turns.clone()),
+            waits: usage.as_ref().map(|usage| Box::new(usage.waits.clone())),
         };
         Notes {
             marks: delivered.marks.clone(),
@@ -139,7 +140,13 @@ impl Queue {
                 idle_ms: _,
                 // See `resume_turns`.
                 turns: _,
-            }) => *doubted_below,
+                waits,
+            }) => {
+                if let Some(waits) = waits.as_deref() {
+                    self.usage.get_or_insert_default().waits.clone_from(waits);
+                }
+                *doubted_below
+            }
             None => self.next_seq,
         };
         self.inherited = Inherited::new(
