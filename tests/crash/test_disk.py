@@ -188,6 +188,19 @@ def test_what_finds_no_room_is_refused_and_the_node_goes_on(launch, small_disk):
     server.close()
 
 
+def test_refusal_of_a_message_larger_than_the_disk_names_its_publisher(launch, small_disk):
+    settings = {**SMALL, "disk_free_limit.absolute": 0, "max_message_size": 128 * MIB}
+    server = launch("large", data_dir=small_disk / "data", **settings).start()
+    declare(server, "q")
+    channel = Wire.opened(address(server)).channel()
+    channel.confirm()
+    channel.publish("", "q", bytes(shutil.disk_usage(small_disk).total), delivery_mode=2)
+    channel.expect("basic.nack")
+    names = r'refused a publish because the disk is full.* connection="127.* user="guest" vhost="/" queue="q"'
+    wait(lambda: re.search(names, server.log()), "the warning with all names")
+    server.close()
+
+
 def test_each_commit_waits_for_its_own_sync(launch, tmp_path):
     """Syncs are slowed down, so commits that did not wait would share them."""
     if not have("strace"):

@@ -94,7 +94,8 @@ def test_later_messages_pass_one_that_cannot_be_converted(managed, client, shove
             _, (_, first, last, *_), _ = peer.next(a.DISPOSITION)
             assert (first, last or first) == (1, 1)
     assert [it.body for it in take(client, target, 1)] == [1]
-    assert "a shovel cannot convert an AMQP 1.0 message" in managed.server.log()
+    parts = ("a shovel cannot convert an AMQP 1.0 message", " vhost=", " name=")
+    until(lambda: any(all(part in line for part in parts) for line in managed.server.log().splitlines()), "the warning names the shovel")
 
 
 def test_missing_destination_loses_nothing(client, shovel, name):

@@ -49,7 +49,8 @@ def test_version_3_publisher_stays_connected_beside_a_full_queue(node, name, qos
         assert_withheld(writer, name, b"once", qos)
     assert MqttWire(node, "").publish(name, b"end") == 0x97
     assert healthy.bodies(2) == [b"once", b"end"]
-    until(lambda: "withheld the acknowledgement of an MQTT message" in node.log(), "the refusal is logged")
+    parts = ("withheld the acknowledgement of an MQTT message", f"mqtt-subscription-{name}full")
+    until(lambda: any(all(part in line for part in parts) for line in node.log().splitlines()), "the warning names the full queue")
 
 
 def test_resend_before_the_refusal_is_not_acknowledged(node, name):

@@ -16,6 +16,8 @@
 
 pub mod amqp;
 pub mod http;
+#[doc(hidden)]
+pub mod internal;
 pub mod link;
 pub mod tls;
 pub mod uri;

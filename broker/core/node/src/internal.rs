@@ -20,6 +20,7 @@ pub use crate::replicas::group_majorities::risk::name_queues;
 pub use crate::replicas::rpc::{AdminRequest, NodeQuery};
 pub use crate::session::channel::late::LateResponses;
 pub use crate::session::driver::vhost_block::MaxBytesBlock;
+pub use crate::session::full_queues::full_queue_names;
 pub use crate::session::originals::{deliver_originals, fit_properties, stores_all_originals};
 pub use crate::session::returns::OrderedReturns;
 pub use crate::startup::config_check::{check_config, try_definitions};

@@ -6,7 +6,7 @@
 //!
 //! Input is bounded: frames by 16 MiB, messages by [`MESSAGE_BYTES_MAX`].
 
-mod amqp10;
+pub(crate) mod amqp10;
 mod content;
 mod handshake;
 #[cfg(test)]

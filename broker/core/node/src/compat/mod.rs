@@ -73,7 +73,7 @@ impl Node {
         match self.queues.group(group) {
             Some(group) => self
                 .queues
-                .submit_local(group, entry, settles, sync, now_ms),
+                .submit_local(group, entry, settles, sync, None, now_ms),
             None => Ok(Submitted::default()),
         }
     }

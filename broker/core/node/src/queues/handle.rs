@@ -46,7 +46,8 @@ impl GroupHandle<'_> {
                     sync,
                     ..
                 } = submission;
-                let submitted = queues.submit_local(group, entry, settles, sync, now_ms)?;
+                let submitted =
+                    queues.submit_local(group, entry, settles, sync, Some(outbox), now_ms)?;
                 Ok(Receipt {
                     commit: submitted
                         .location

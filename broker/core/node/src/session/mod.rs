@@ -33,6 +33,7 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+pub(crate) mod full_queues;
 mod history;
 mod holds;
 pub(crate) mod in_flight;

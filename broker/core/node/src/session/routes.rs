@@ -61,6 +61,15 @@ impl RouteCache {
         self.version
     }
 
+    /// The queues of all cached routes, with repetitions.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &Arc<leveret_topology::QueueInfo>> {
+        let checked = self.checked.values().map(|(route, _)| route);
+        self.routes
+            .values()
+            .chain(checked)
+            .flat_map(|route| route.iter())
+    }
+
     /// Drops the routes that have changed, and returns the topology's version.
     #[inline]
     pub(crate) fn follow(&mut self, topology: &SharedTopology) -> u64 {

@@ -2,6 +2,7 @@
 
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{CloseCause, short};
+use leveret_client::internal::name_shovel;
 use leveret_protocol::method::QueueBind;
 
 use super::progress::Watching;
@@ -33,6 +34,7 @@ impl Shovel {
             .first_with(&definition.src_uris, attempt, definition.src_link())
             .await
             .map_err(Failure::Source)?;
+        name_shovel(&mut source, &definition.vhost, &definition.name);
         if src_uri.host.is_none() {
             source.carry_originals();
         }
@@ -60,6 +62,7 @@ impl Shovel {
             }
             Source::Exchange(exchange, key) => {
                 let name = bind(
+                    definition,
                     &mut source,
                     self.buffer_name().filter(|_| stored.is_some()),
                     exchange,

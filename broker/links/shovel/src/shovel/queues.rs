@@ -96,6 +96,7 @@ pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, C
 
 /// Binds the durable queue `buffer`, or else an exclusive one, and returns the queue's name.
 pub(super) async fn bind(
+    shovel: &crate::definition::Definition,
     client: &mut Client,
     buffer: Option<String>,
     exchange: &str,
@@ -117,7 +118,13 @@ pub(super) async fn bind(
                     .map(|_| queue.name);
             }
             Err(closed) if closed.is(ReplyCode::AccessRefused) => {
-                tracing::warn!(exchange, %closed, "shovel reads through an exclusive queue, so reconnects lose messages");
+                tracing::warn!(
+                    vhost = shovel.vhost,
+                    name = shovel.name,
+                    exchange,
+                    %closed,
+                    "shovel reads through an exclusive queue, so reconnects lose messages"
+                );
                 client.open_again().await?;
             }
             Err(closed) => return Err(closed),

@@ -62,6 +62,8 @@ enum State {
 pub(super) struct Connection {
     handshake: Handshake,
     address: String,
+    /// The virtual host and the name of the shovel that owns the connection.
+    shovel: Option<(String, String)>,
     receives: bool,
     is_presettled: bool,
     state: State,
@@ -72,6 +74,13 @@ pub(super) struct Connection {
     next_incoming_id: u32,
     sender: Sender,
     receiver: Receiver,
+}
+
+/// Makes the warnings of an AMQP 1.0 client name its shovel.
+pub fn name_shovel(client: &mut super::Client, vhost: &str, name: &str) {
+    if let Some(connection) = &mut client.amqp10 {
+        connection.shovel = Some((vhost.to_owned(), name.to_owned()));
+    }
 }
 
 impl From<Malformed> for Closed {

@@ -182,6 +182,7 @@ impl Client {
         let connection = Connection {
             handshake: Handshake::new(uri, name)?,
             address: link.address.to_owned(),
+            shovel: None,
             receives: link.receives,
             is_presettled: link.is_presettled,
             state: State::Detached,

@@ -171,6 +171,8 @@ impl Connection {
             }
             // A stream's stored offset would pass the message, so only a queue can keep it.
             Some(Err(why)) if id.is_some() && !receiver.is_stream => tracing::warn!(
+                vhost = self.shovel.as_ref().map(|(vhost, _)| vhost.as_str()),
+                name = self.shovel.as_ref().map(|(_, name)| name.as_str()),
                 address = ?self.address,
                 reason = why.0,
                 "a shovel cannot convert an AMQP 1.0 message. The message stays unsettled at the \

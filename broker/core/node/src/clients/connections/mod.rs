@@ -433,6 +433,15 @@ impl Connections {
         self.all.lock().get(&id).map(|info| info.name.clone())
     }
 
+    /// The connection that has this outbox. It searches all connections.
+    #[cold]
+    pub(crate) fn owner_of(&self, outbox: &Arc<Outbox>) -> Option<Arc<ConnectionInfo>> {
+        let all = self.all.lock();
+        all.values()
+            .find(|info| Arc::ptr_eq(&info.outbox, outbox))
+            .cloned()
+    }
+
     /// Whether a connection is open and its client has not closed the socket.
     pub fn is_open(&self, id: OwnerId) -> bool {
         let all = self.all.lock();

@@ -13,6 +13,7 @@ use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
 use crate::Queues;
+use crate::clients::outbox::Outbox;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
 
@@ -167,6 +168,7 @@ impl Queues {
         mut entry: Option<EntryBuilder>,
         settles: &[SettleRange],
         sync: bool,
+        publisher: Option<&Arc<Outbox>>,
         now_ms: u64,
     ) -> Result<Submitted, AppendError> {
         let journal = self.base.store.journal();
@@ -177,7 +179,10 @@ impl Queues {
                 // A starved journal has already logged the cause.
                 let tenants = leveret_replication::internal::Tenants::of(&self.base.bodies);
                 let (vhost, queue) = refused.queues().find_map(|id| tenants.names(id)).unzip();
+                let client = publisher.and_then(|outbox| self.base.connections.owner_of(outbox));
                 tracing::warn!(
+                    connection = client.as_ref().map(|client| client.name.as_str()),
+                    user = client.as_ref().map(|client| client.user.as_str()),
                     vhost = vhost.as_deref(),
                     queue = queue.as_deref(),
                     bytes = refused.len(),

@@ -51,7 +51,7 @@ impl Backup {
             };
             let submitted =
                 self.queues
-                    .submit_local(group, Some(entry), &[], false, self.base.now_ms());
+                    .submit_local(group, Some(entry), &[], false, None, self.base.now_ms());
             if !submitted?.refused.is_empty() {
                 return Ok(false);
             }
