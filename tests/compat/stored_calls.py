@@ -12,4 +12,4 @@ def write(nodes: Nodes, key: str) -> None:
 def check(nodes: Nodes, keys: list[str]) -> None:
     """The view is on in these virtual hosts."""
     for key in keys:
-        assert nodes.apis[0].get(f"/calls/calls-{key}").json["enabled"], key
+        assert nodes.apis[0].get(f"/calls/calls-{key}/summary").json["enabled"], key

@@ -19,7 +19,8 @@ from playwright.sync_api import expect
 
 pytestmark = pytest.mark.leveret_only
 
-CALLS = "/calls/%2F"
+ROWS = "/calls/%2F"
+CALLS = f"{ROWS}/summary"
 DIRECT = "amq.rabbitmq.reply-to"
 # The timeout of calls that are meant to time out.
 TIMEOUT_S = 6
@@ -224,8 +225,8 @@ def test_command_needs_the_tag_monitoring_and_the_vhost(node):
         if has_access:
             node.api.put(f"/permissions/%2F/{user}", {"configure": "", "write": "", "read": ""})
         api = node.api.user(user)
-        assert api.get(CALLS).status == api.post("/ctl", {"v": 1, "verb": "calls"}).status == status
-        assert api.delete(CALLS).status == api.post("/ctl", {"v": 1, "verb": "calls_off"}).status == 401
+        assert api.get(ROWS).status == api.get(CALLS).status == api.post("/ctl", {"v": 1, "verb": "calls"}).status == status
+        assert api.delete(ROWS).status == api.post("/ctl", {"v": 1, "verb": "calls_off"}).status == 401
 
 
 def test_watch_shows_a_new_call_and_ends_with_its_reader(node):
@@ -262,14 +263,17 @@ def test_switch_belongs_to_one_vhost_and_survives_a_restart(node):
     def counts_after_a_call():
         channel.publish("", "nowhere", reply_to="r", correlation_id="1")
         channel.expect("basic.ack")
-        return counts(api.get(path).json)
+        return counts({"rows": api.get(path).json})
 
     for verb in ("calls_off", "calls_on") * 2:
         ctl(node.server, verb, "-p", "other")
         assert counts_after_a_call() == ({"nowhere": [1, 0, 0, 1]} if verb == "calls_on" else {})
     assert api.get(CALLS).json["rows"] == []
     node.server.restart()
-    api.eventually(path, lambda view: view["enabled"] and view["incomplete"])
+    api.eventually(f"{path}/summary", lambda view: view["enabled"] and view["incomplete"])
+    channel = connect(node.server, vhost="other")
+    counts_after_a_call()
+    assert [row["incomplete"] for row in api.get(path).json] == [True]
     api.delete("/vhosts/other")
     api.put("/vhosts/other")
     assert "is off" in ctl(node.server, "calls", "-p", "other")

@@ -77,6 +77,7 @@ def things(managed, api, vhost, name, tmp_path):
         api.put(f"/global-parameters/{q(name)}", {"value": [1]}),
         api.put(f"/vhost-limits/{vhost}/max-queues", {"value": 100}),
         api.put(f"/user-limits/{q(name)}/max-connections", {"value": 100}),
+        api.put(f"/calls/{vhost}"),
         api.put(f"/traces/{vhost}/t", {"format": "json", "pattern": "#", "max_payload_bytes": 10}),
     ]
     assert all(answer.status in (201, 204) for answer in made), [answer.body for answer in made]
@@ -87,7 +88,7 @@ def things(managed, api, vhost, name, tmp_path):
         channel.basic_consume(own, lambda *_: None, arguments={"x-priority": 1})
         for _ in range(3):
             channel.basic_publish("", own, b"x")
-        message = {"routing_key": "k", "properties": {"headers": {"a": 1}}, "payload": "x", "payload_encoding": "string"}
+        message = {"routing_key": "k", "properties": {"headers": {"a": 1}, "reply_to": "r", "correlation_id": "1"}, "payload": "x", "payload_encoding": "string"}
         assert api.post(f"/exchanges/{vhost}/amq.topic/publish", message).json == {"routed": True}
         consumers = api.eventually("/consumers", lambda found: own in [consumer["queue"]["name"] for consumer in found])
         of_own = next(consumer for consumer in consumers if consumer["queue"]["name"] == own)["channel_details"]

@@ -37,7 +37,7 @@ def test_page_names_a_frozen_a_failing_and_a_killed_compute_service(pytestconfig
         cloud.add_hosts(*HOSTS)
         ctl(node, "calls_on", "-p", "nova")
         servers = [cloud.boot(host) for host in (*HOSTS, "host")]
-        view = api.get("/calls/nova").json
+        view = api.get("/calls/nova/summary").json
         assert view["rows"] and not view["unreadable"] and not any(row["unanswered"] for row in view["rows"])
 
         cloud.processes[FROZEN].send_signal(signal.SIGSTOP)
@@ -56,7 +56,7 @@ def test_page_names_a_frozen_a_failing_and_a_killed_compute_service(pytestconfig
         with ThreadPoolExecutor(12) as pool:
             request_ids = list(pool.map(failed_request_id, servers * 3))
         assert [bool(found) for found in request_ids] == [True, True, True, False] * 3
-        api.eventually("/calls/nova", lambda view: round(sum(sample["unanswered_rate"] for sample in view["history"]) * 5) == 6)
+        api.eventually("/calls/nova/summary", lambda view: round(sum(sample["unanswered_rate"] for sample in view["history"]) * 5) == 6)
         findings = api.get("/doctor?window=600").json["findings"]
         assert [found["queue"] for found in findings if found["kind"] == "calls_unanswered"] == [f"compute.{FROZEN}"]
 

@@ -76,10 +76,11 @@ routes! {
     "/doctor" => [get(Any, doctor::get, "What is wrong right now, worst first, as far as the user may see it")],
     "/doctor/{vhost}" => [get(Vhost, doctor::get, "The same with the queues and clients of one virtual host only")],
     "/calls/{vhost}" => [
-        get(Monitor, calls::get, "RPC calls by queue and method, and what became of recent ones; needs access to the virtual host"),
+        get(Monitor, calls::list, "RPC calls by queue and method; needs access to the virtual host"),
         put(Admin, calls::switch, "Switches the view of calls on"),
         delete(Admin, calls::switch, "Switches the view of calls off, and discards its data"),
     ],
+    "/calls/{vhost}/summary" => [get(Monitor, calls::summary, "The same rows, with the state of the view and what became of recent calls")],
     "/events" => [get(Admin, crate::audit::list, "The cluster's audit trail of administrative requests, oldest first")],
     "/cluster-name" => [
         get(Any, cluster::cluster_name, "The cluster's name"),

@@ -104,7 +104,7 @@ const CALL_COLUMNS = [
  * @returns {Promise<?Summary>}
  */
 function load(vhost, query) {
-  return get(`calls/${path(vhost)}?${new URLSearchParams(query)}`).catch((error) => {
+  return get(`calls/${path(vhost)}/summary?${new URLSearchParams(query)}`).catch((error) => {
     if (error.status === 401) return null;
     throw error;
   });

@@ -1,13 +1,29 @@
 //! The view of calls.
 
+use leveret_calls::internal::Summary;
 use serde_json::json;
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 
-/// `GET /calls/{vhost}`. Methods and ids come from messages, so a monitoring user also needs access
-/// to the virtual host.
-pub(crate) fn get(call: &Call) -> Result {
+/// `GET /calls/{vhost}`.
+pub(crate) fn list(call: &Call) -> Result {
+    let summary = read(call)?;
+    let rows = summary.rows.iter().map(|row| {
+        let mut row = json!(row);
+        row["incomplete"] = summary.incomplete.into();
+        row
+    });
+    call.list(rows.collect(), &[])
+}
+
+/// `GET /calls/{vhost}/summary`.
+pub(crate) fn summary(call: &Call) -> Result {
+    call.one(json!(read(call)?))
+}
+
+/// Methods and ids come from messages, so a monitoring user also needs access to the virtual host.
+fn read(call: &Call) -> std::result::Result<Summary, Failure> {
     if !call.caller.is_admin() && !call.caller.enters(&call.topology(), call.vhost()) {
         return Err(Failure::not_authorised(
             "User not authorised to access virtual host",
@@ -15,7 +31,7 @@ pub(crate) fn get(call: &Call) -> Result {
     }
     call.parent_vhost()?;
     let source = call.api.call_source.get().ok_or_else(Failure::missing)?;
-    call.one(json!(source.summary(call.vhost(), call.query("id"))))
+    Ok(source.summary(call.vhost(), call.query("id")))
 }
 
 /// `PUT` switches the view on, and `DELETE` switches it off.

@@ -409,7 +409,7 @@ fn operation(path: &str, op: &Op) -> Value {
                 .push(json!({"name": name, "in": "query", "description": about, "schema": schema}));
         }
     }
-    if op.method == "GET" && path == "/calls/{vhost}" {
+    if op.method == "GET" && path == "/calls/{vhost}/summary" {
         let about = "Lists in `recent` the calls with this message id or request id.";
         let schema = json!({"type": "string"});
         parameters
