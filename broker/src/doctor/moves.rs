@@ -2,15 +2,24 @@
 
 use leveret_doctor::internal::LaterFacts;
 use leveret_topology::Topology;
-use leveret_topology::internal::{Moves, is_misplaced};
+use leveret_topology::internal::{MoveDestination, Moves, destination, is_misplaced};
 
 pub(super) fn gather(topology: &Topology, facts: &mut LaterFacts) {
     let wishes = &Moves::of(topology).wishes;
-    facts.misplaced_queues = topology
+    let nodes = topology.nodes().count();
+    for queue in topology
         .queues()
         .filter(|queue| !wishes.contains_key(&queue.id) && is_misplaced(topology, queue))
-        .map(|queue| queue.id.0)
-        .collect();
+    {
+        facts.misplaced_queues.insert(queue.id.0);
+        let replicas = topology
+            .placed_group(queue.group)
+            .map_or(nodes, |group| group.replicas_wanted().min(nodes));
+        if matches!(destination(topology, queue), MoveDestination::Class(class) if usize::from(class.count) < replicas)
+        {
+            facts.oversized_queues.insert(queue.id.0);
+        }
+    }
     facts.move_obstacles = wishes
         .iter()
         .filter_map(|(id, wish)| Some((id.0, wish.obstacle.as_ref()?.to_string())))

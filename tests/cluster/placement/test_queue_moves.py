@@ -131,6 +131,8 @@ def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(
     set_policy(first, "sized", {"target-group-size": 3})
     await_sizes(first, {"grown": 3, "sized": 3, "refused": 1})
     assert listed(first, "requested_replicas") == {"grown": 3, "sized": 3, "refused": [name_of(first)]}
+    set_policy(first, "sized", {"ha-mode": "exactly", "ha-params": 3, "target-group-size": 1})
+    assert listed(first, "requested_replicas")["sized"] == 3
     ctl(first, "clear_policy", "sized")
     ctl(first, "set_replicas", "grown", "policy")
     await_sizes(first, dict.fromkeys(queues, 1))
@@ -169,6 +171,7 @@ def test_a_queue_that_differs_from_its_request_waits_for_the_doctors_command(clu
     first.settings["cluster.default_replicas"] = 1
     first.start()
     until(lambda: "apply_replica_policies" in ctl(first, "doctor", code=None), "the doctor names the queue")
+    assert "removes replicas" in ctl(first, "doctor", code=None)
     assert sizes(first) == {"older": 3}
     ctl(first, "apply_replica_policies")
     await_sizes(first, {"older": 1})

@@ -29,6 +29,8 @@ pub struct LaterFacts {
     pub top_publishers: BTreeMap<u64, TopPublisher>,
     /// The queues that have other replicas than they ask for, and are not about to move.
     pub misplaced_queues: BTreeSet<u64>,
+    /// Those of them that a move would leave with fewer replicas.
+    pub oversized_queues: BTreeSet<u64>,
     /// The queues whose move was aborted, with the reason.
     pub move_obstacles: BTreeMap<u64, String>,
 }

@@ -250,6 +250,22 @@ impl VHost {
         })
     }
 
+    /// The policies that choose a queue's replicas. One with `ha-mode` counts even if the queue
+    /// ignores its other keys.
+    pub(crate) fn replica_policies(
+        &self,
+        name: &str,
+        kind: QueueType,
+        arguments: &Arguments,
+    ) -> Effective<'_> {
+        self.effective(name, |policy| {
+            match policy.definition.contains_key("ha-mode") {
+                true => policy.matches_queue(name, kind),
+                false => policy.applies_to_queue(name, kind, arguments),
+            }
+        })
+    }
+
     /// The settings of a queue under `policies`.
     ///
     /// A queue that a stored session names ends with that session. Its `x-expires` argument does not

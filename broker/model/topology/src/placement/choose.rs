@@ -30,12 +30,13 @@ impl Topology {
         let vhost = self
             .vhost(&declare.vhost)
             .filter(|_| self.has_placement())?;
-        // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
         let kind = vhost.declared_type(declare);
-        let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
-        if let Some(size) = self.target_size(policies) {
-            return self.class_for(Some(size));
+        if self.has_moves() {
+            let policies = vhost.replica_policies(&declare.name, kind, &declare.arguments);
+            return self.class_for(self.request_under(policies, &declare.arguments));
         }
+        // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
+        let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
         let settings = policies.queue_settings(&declare.arguments);
         self.replica_class(&declare.arguments, settings.ha_mode.as_ref())
     }

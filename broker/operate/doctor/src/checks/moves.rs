@@ -33,7 +33,17 @@ fn misplaced(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
     })?;
     let cause =
         "A policy changed under a release up to 0.4.0, or cluster.default_replicas has changed.";
-    Some(finding.because(cause.to_owned()).fix(
+    let oversized = facts
+        .queues
+        .iter()
+        .filter(|queue| later.oversized_queues.contains(&queue.id));
+    let oversized = some_of(oversized.map(name));
+    let loss = (!oversized.is_empty()).then(|| {
+        format!(
+            "The command removes replicas of {oversized}. To keep them, raise the policy first."
+        )
+    });
+    Some(finding.because(cause.to_owned()).because(loss).fix(
         "Finalize any upgrade, and then move the queues. They keep serving meanwhile.",
         ctl("apply_replica_policies", None, &[]),
     ))

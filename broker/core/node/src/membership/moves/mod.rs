@@ -18,8 +18,8 @@ use leveret_host::Age;
 use leveret_replication::internal::{is_fenced, required_metadata};
 use leveret_replication::leader::DeadLetterPause;
 use leveret_topology::internal::{
-    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves, OpenMove, RestoreHold,
-    can_start_move,
+    Command, MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, Moves, OpenMove,
+    RestoreHold, can_start_move, destination,
 };
 use leveret_topology::{QueueId, Topology};
 use parking_lot::Mutex;
@@ -250,7 +250,10 @@ impl QueueMover {
             queues.truncate(
                 (queues.len().min(MOVE_QUEUES_MAX) >> failures.saturating_sub(1).min(10)).max(1),
             );
-            let base = self.emptiest_base(&topology, source);
+            let base = match destination(&topology, queues[0]) {
+                MoveDestination::Everywhere => self.emptiest_base(&topology, source),
+                MoveDestination::Group(_) | MoveDestination::Class(_) => source,
+            };
             if !can_start_move(&topology, queues[0], base) || self.groups.is_shutting_down() {
                 continue;
             }

@@ -131,13 +131,17 @@ impl Majorities {
         let is_in_minority = !groups.is_empty() && !self.groups.are_majority(&up);
         groups
             .retain(|group| !is_in_minority && !is_majority(&self.holders.voters_of(*group), &up));
-        let waiting = BTreeSet::from_iter(groups);
+        let mut waiting = BTreeSet::from_iter(groups);
         let before = std::mem::replace(&mut *self.waiting.lock(), waiting.clone());
         let serves = self.groups.is_ready() && !is_in_minority;
         if before != waiting || !serves {
             log.changed_at = Some(leveret_host::now());
         }
         let has_lasted = log.changed_at.is_some_and(|at| at.age() >= LOG_DELAY);
+        waiting.retain(|group| {
+            let topology = self.base.topology();
+            topology.placed_group(*group).is_none() || topology.queues_in(*group) > 0
+        });
         if has_lasted && log.logged != waiting {
             self.log_waiting(&waiting, &up);
             log.logged = waiting;

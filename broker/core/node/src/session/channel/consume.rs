@@ -343,9 +343,13 @@ impl SessionChannel {
                 subscription::cancel(&parts.queues, &consumer.subscription, now_ms, reply)
             })?;
             // Deliveries in flight to the consumer precede cancel-ok.
-            let group = consumer.subscription.queue.group;
+            let (queue, known) = (
+                consumer.subscription.queue.id.0,
+                consumer.subscription.queue.group,
+            );
             self.drain_deliveries(client, out);
             while client.withheld.has(self.handle_of(index)) {
+                let group = client.parts.queues.group_of(queue, known);
                 client.await_lease(group)?;
                 client.recall_withheld();
                 self.drain_deliveries(client, out);

@@ -30,8 +30,8 @@ struct Table {
     queues: FxHashMap<QueueId, GroupId>,
     /// The group that each of them has left last.
     sources: FxHashMap<QueueId, GroupId>,
-    /// The consumers of those queues.
-    consumers: FxHashMap<ConsumerKey, QueueId>,
+    /// The consumers of those queues, with their present groups. They outlast a deleted queue.
+    consumers: FxHashMap<ConsumerKey, (QueueId, GroupId)>,
     sessions: FxHashMap<GroupId, Weak<Session>>,
 }
 
@@ -101,10 +101,13 @@ impl Forwarding {
         key: ConsumerKey,
         queue: QueueId,
     ) -> Option<Registration> {
-        self.has_moved(queue).then(|| {
-            self.table.write().consumers.insert(key, queue);
-            Registration(Arc::clone(self), key)
-        })
+        if !self.has_moved(queue) {
+            return None;
+        }
+        let mut table = self.table.write();
+        let group = *table.queues.get(&queue)?;
+        table.consumers.insert(key, (queue, group));
+        Some(Registration(Arc::clone(self), key))
     }
 
     /// `None` only while the node shuts down.
@@ -133,8 +136,11 @@ impl Session {
     ) -> R {
         let mut inner = self.inner.lock();
         if inner.has_departures && inner.consumer(key).is_none() {
-            let queue = self.forwarding.table.read().consumers.get(&key).copied();
-            if let Some(next) = queue.and_then(|queue| self.successor(&inner, queue)) {
+            let place = self.forwarding.table.read().consumers.get(&key).copied();
+            if let Some((_, group)) = place
+                && group != self.group
+                && let Some(next) = self.forwarding.session(group)
+            {
                 drop(inner);
                 return next.with_holder(key, operation);
             }

@@ -9,8 +9,8 @@ use leveret_cluster::GroupId;
 use leveret_queue::internal::select_queues;
 use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange};
 
-use super::Forwarding;
 use super::split::{Split, queues_of};
+use super::{Forwarding, Table};
 use crate::leader::uses_queue;
 use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
 use crate::session::Session;
@@ -90,6 +90,12 @@ impl Forwarding {
                 .iter()
                 .map(|(group, (session, _))| (*group, Arc::downgrade(session))),
         );
+        let Table {
+            queues, consumers, ..
+        } = &mut *table;
+        for (queue, group) in consumers.values_mut() {
+            *group = queues.get(queue).copied().unwrap_or(*group);
+        }
         drop(table);
         self.version.fetch_add(1, Ordering::AcqRel);
         for SwitchedSession {

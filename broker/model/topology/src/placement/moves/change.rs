@@ -26,7 +26,7 @@ pub enum MoveChange {
     Start {
         /// The group of the queues.
         source: u32,
-        /// The target if the queues are to be on every node.
+        /// The target if the queues are to be on every node. `source` stands for none.
         base: u32,
         /// See [`OpenMove::token`].
         token: u64,
@@ -57,6 +57,7 @@ pub fn can_start_move(topology: &Topology, queue: &QueueInfo, base: u32) -> bool
     is_free(queue.group)
         && match destination(topology, queue) {
             Destination::Group(group) => is_free(group),
+            Destination::Everywhere if base == queue.group => !is_misplaced(topology, queue),
             Destination::Everywhere => is_free(base),
             Destination::Class(class) => {
                 let groups = || topology.groups_of(&class, is_durable(queue.group));

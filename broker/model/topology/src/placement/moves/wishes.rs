@@ -82,33 +82,45 @@ impl Topology {
         }
     }
 
-    /// The request of `target-group-size`. As in RabbitMQ, the larger of two policies' values counts.
-    pub(crate) fn target_size(&self, policies: Effective<'_>) -> Option<ReplicaRequest> {
+    /// Raises `request` to the largest `target-group-size` of `policies`.
+    fn with_target_size(
+        &self,
+        policies: Effective<'_>,
+        request: Option<ReplicaRequest>,
+    ) -> Option<ReplicaRequest> {
         let both = policies.policy.into_iter().chain(policies.operator);
         let sizes = both.filter_map(|policy| policy.definition.get(TARGET_SIZE)?.as_u64());
-        sizes
-            .max()
-            .filter(|_| self.has_moves())
-            .map(ReplicaRequest::Count)
+        match (request, sizes.max().filter(|_| self.has_moves())) {
+            (None, size) => size.map(ReplicaRequest::Count),
+            (Some(ReplicaRequest::Count(count)), Some(size)) => {
+                Some(ReplicaRequest::Count(count.max(size)))
+            }
+            (request, _) => request,
+        }
+    }
+
+    /// The request of a queue with `arguments` under `policies`.
+    pub(crate) fn request_under(
+        &self,
+        policies: Effective<'_>,
+        arguments: &Arguments,
+    ) -> Option<ReplicaRequest> {
+        let ha_mode = policies.queue_settings(arguments).ha_mode;
+        self.with_target_size(policies, ReplicaRequest::of(arguments, ha_mode.as_ref()))
     }
 
     fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
         let vhost = self.vhost(&queue.vhost)?;
         if queue.arguments.marks().has_strict_policies {
-            // As at the declare, a policy chooses the replicas even if the queue ignores its other keys.
-            let policies = vhost.queue_policies(&queue.name, queue.kind, &Arguments::new());
-            let ha_mode = policies.queue_settings(&queue.arguments).ha_mode;
-            return self
-                .target_size(policies)
-                .or_else(|| ReplicaRequest::of(&queue.arguments, ha_mode.as_ref()));
+            let policies = vhost.replica_policies(&queue.name, queue.kind, &queue.arguments);
+            return self.request_under(policies, &queue.arguments);
         }
         let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
         let policies = Effective {
             policy: policy.and_then(|name| vhost.policies.get(name)),
             operator: operator.and_then(|name| vhost.operator_policies.get(name)),
         };
-        self.target_size(policies)
-            .or_else(|| queue.requested_replicas())
+        self.with_target_size(policies, queue.requested_replicas())
     }
 
     /// Runs `change` of the policy `name`, and moves the queues whose request it changes. `set` is
@@ -140,7 +152,10 @@ impl Topology {
         let outcome = change(self)?;
         for (queue, request) in before {
             if let Some(queue) = self.queue(vhost, &queue.name).cloned()
-                && self.policy_request(&queue) != request
+                && self
+                    .policy_request(&queue)
+                    .map(|new| self.class_for(Some(new)))
+                    != request.map(|old| self.class_for(Some(old)))
             {
                 self.choose_replicas(&queue, ReplicaChoice::Policy);
             }
