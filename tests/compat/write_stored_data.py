@@ -25,7 +25,9 @@ from typing import Any
 
 import methods
 import stored_amqp10
+import stored_calls
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_mqtt
 import stored_notes
@@ -384,7 +386,9 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_notes.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
@@ -422,8 +426,10 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "histories": KEYS,
             "paused_queues": KEYS,
             "queues_with_notes": KEYS,
+            "call_views": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -464,8 +470,10 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])
+        stored_calls.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")

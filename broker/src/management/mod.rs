@@ -4,15 +4,18 @@
 //! request delays an AMQP connection. `broker` gives the API access to the node.
 
 mod broker;
+mod calls;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::{set_command_sink, set_connection_source};
+use leveret_management::internal::{
+    set_activity_source, set_call_source, set_command_sink, set_connection_source,
+};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, calls_of};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
@@ -73,7 +76,9 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
+    set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
+    set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));
@@ -93,7 +98,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path),
+            service: leveret_management::internal::with_cors(
+                Http::api(&api, &config.management.path),
+                &config.cors,
+            ),
         },
         Endpoint {
             family: "prometheus",

@@ -11,7 +11,9 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::activity::ActivitySource;
 use crate::broker::{Broker, Reach};
+use crate::call_source::CallSource;
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
 use crate::trace_request::TraceRequest;
@@ -39,12 +41,22 @@ pub fn set_connection_source(api: &Api, source: ConnectionSource) {
     api.connection_source.get_or_init(|| source);
 }
 
+/// Gives an API the activity of queues, which it otherwise omits.
+pub fn set_activity_source(api: &Api, source: Box<dyn ActivitySource>) {
+    api.activity.get_or_init(|| source);
+}
+
 /// Applies a metadata command, and waits until it is durable.
 pub type CommandSink = Box<dyn Fn(&Command) -> Result<(), Refusal> + Send + Sync>;
 
 /// Makes an API give its commands to `sink`, and not to [`Broker::propose`].
 pub fn set_command_sink(api: &Api, sink: CommandSink) {
     api.command_sink.get_or_init(|| sink);
+}
+
+/// Gives an API the view of calls. Without one, its routes answer 404.
+pub fn set_call_source(api: &Api, source: Box<dyn CallSource>) {
+    api.call_source.get_or_init(|| source);
 }
 
 /// The state that all HTTP requests of a node share.
@@ -54,11 +66,15 @@ pub struct Api {
     traces: Arc<Traces>,
     connection_source: std::sync::OnceLock<ConnectionSource>,
     pub(crate) command_sink: std::sync::OnceLock<CommandSink>,
+    pub(crate) call_source: std::sync::OnceLock<Box<dyn CallSource>>,
     scrapes: Arc<Semaphore>,
     pub(crate) changes: Permits,
     pub(crate) searches: Permits,
     pub(crate) listings: Permits,
     pub(crate) seats: Seats,
+    pub(crate) activity: std::sync::OnceLock<Box<dyn ActivitySource>>,
+    /// The highest term that a scrape has seen of each group, including removed ones.
+    pub(crate) terms: Mutex<std::collections::BTreeMap<u32, u64>>,
     /// The node's start time in seconds since 1970, from its first scrape on.
     pub(crate) started_s: std::sync::OnceLock<u64>,
 }
@@ -78,11 +94,14 @@ impl Api {
             traces: Arc::default(),
             connection_source: Default::default(),
             command_sink: Default::default(),
+            call_source: Default::default(),
             changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
             searches: Permits::new(SEARCHES_MAX),
             listings: Permits::new(LISTINGS_MAX),
             seats: Seats::default(),
+            activity: Default::default(),
+            terms: Mutex::default(),
             started_s: Default::default(),
         })
     }

@@ -18,13 +18,16 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod activity;
 pub mod amqp;
 mod api;
 mod audit;
 mod broker;
 mod call;
+mod call_source;
 pub mod checks;
 mod compat;
+mod cors;
 mod external;
 mod handlers;
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
-use crate::handlers::{federation, memory, message_tools};
+use crate::handlers::{calls, federation, memory, message_tools};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -75,6 +75,11 @@ routes! {
     "/overview" => [get(Any, cluster::overview, "Totals of the cluster, rates, listeners")],
     "/doctor" => [get(Any, doctor::get, "What is wrong right now, worst first, as far as the user may see it")],
     "/doctor/{vhost}" => [get(Vhost, doctor::get, "The same with the queues and clients of one virtual host only")],
+    "/calls/{vhost}" => [
+        get(Monitor, calls::get, "RPC calls by queue and method, and what became of recent ones; needs access to the virtual host"),
+        put(Admin, calls::switch, "Switches the view of calls on"),
+        delete(Admin, calls::switch, "Switches the view of calls off, and discards its data"),
+    ],
     "/events" => [get(Admin, crate::audit::list, "The cluster's audit trail of administrative requests, oldest first")],
     "/cluster-name" => [
         get(Any, cluster::cluster_name, "The cluster's name"),
@@ -258,6 +263,7 @@ routes! {
     "/queues/{vhost}/{queue}/messages/export" => [post(Vhost, message_tools::export, "The next matching messages as JSON Lines")],
     "/queues/{vhost}/{queue}/messages/import" => [post(Vhost, message_tools::import, "Publishes JSON Lines to the queue")],
     "/queues/{vhost}/{queue}/messages/unacked" => [get(Vhost, message_tools::unacked, "Unacknowledged messages with their clients, oldest delivery first")],
+    "/queues/{vhost}/{queue}/activity" => [get(Vhost, queues::activity, "How long the messages of a queue waited, and its busiest publishers")],
     "/queues/{vhost}/{queue}/keys" => [get(Vhost, message_tools::keys, "The largest and the blocked message keys, with the clients that hold them")],
     "/queues/{vhost}/{queue}/messages/jobs" => [
         get(Vhost, message_tools::jobs, "Recent jobs on the messages of the queue"),

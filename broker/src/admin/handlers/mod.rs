@@ -5,8 +5,10 @@
 //! match on them.
 
 mod accounts;
+mod activity;
 mod backends;
 mod bindings;
+mod calls;
 mod check_mirrors;
 mod checks;
 mod cluster;

@@ -17,6 +17,7 @@ use parking_lot::RwLockReadGuard;
 use tokio::sync::Notify;
 
 use crate::base::alarms::Blocker;
+use crate::base::call_views::CallViews;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
 use crate::base::scheduler::Scheduler;
@@ -29,7 +30,8 @@ use crate::{
 pub(crate) const DISK_FULL: &str = "no room on the disk";
 
 /// The maximum size of a message body in a cluster.
-pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
+pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 =
+    leveret_config::internal::CLUSTER_MESSAGE_BYTES_MAX;
 
 /// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
 /// and no peer, and each field guards its own state.
@@ -53,6 +55,7 @@ pub struct Base {
     pub(crate) serving_state: ServingState,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) tracing: Arc<Tracing>,
+    pub(crate) call_views: CallViews,
     pub(crate) scheduler: Arc<Scheduler>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,

@@ -148,7 +148,8 @@ impl ClientSession {
         let timed_out = |channel: &SessionChannel| {
             let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;
             let number = channel.number();
-            Some((number, self.timeout_fault(number, tag, timeout_ms)))
+            let holder = channel.holder_names(self, tag, None);
+            Some((number, self.timeout_fault(&holder, number, tag, timeout_ms)))
         };
         each(channels).filter_map(timed_out).collect()
     }
@@ -204,6 +205,9 @@ impl ClientSession {
         );
         self.flush(|_| 0);
         self.release_stored();
+        if let Some(mut calls) = self.calls.take() {
+            calls.closed();
+        }
         let info = self.info.take();
         if let Some(info) = &info {
             self.base.connections().remove(info.id);

@@ -20,6 +20,7 @@ mod audit;
 mod batch;
 mod bulk;
 mod bulk_window;
+mod calls;
 pub(crate) mod channel;
 mod channels;
 mod connection;
@@ -32,12 +33,15 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+mod history;
 mod holds;
 pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
+pub(crate) mod originals;
 mod output;
+pub(crate) mod own_entries;
 mod owned_body;
 mod parts;
 mod pauses;
@@ -179,10 +183,16 @@ pub struct ClientSession {
     is_migration: bool,
     /// See [`ClientSession::carries_originals`].
     carries_originals: bool,
+    /// Deliveries keep their originals.
+    gets_originals: bool,
     /// Submits the batch to the node.
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
     tap_epoch: u64,
+    /// Set while the view of calls is on for the connection's virtual host.
+    calls: Option<Box<calls::CallTap>>,
+    /// The epoch of the node's views when `calls` was built.
+    calls_epoch: u64,
     /// Events taken from the outbox but not yet handled.
     events: Vec<Event>,
     /// The generation of the channel that was opened last.
@@ -289,7 +299,10 @@ impl ClientSession {
             is_mover: false,
             is_migration: false,
             carries_originals: false,
+            gets_originals: false,
             tap_epoch: 0,
+            calls: None,
+            calls_epoch: 0,
             events: Vec::new(),
             generation: 0,
             opening: None,
@@ -315,6 +328,9 @@ impl ClientSession {
         self.uptime_s = self.base.uptime_s_at(self.now_ms);
         if self.base.tracing().epoch() != self.tap_epoch {
             self.refresh_tap();
+        }
+        if self.base.call_views.epoch() != self.calls_epoch {
+            self.refresh_call_tap();
         }
     }
 
@@ -494,6 +510,15 @@ impl ClientSession {
     /// Whether the node is connected to a majority of its cluster, or is standalone.
     pub fn has_quorum(&self) -> bool {
         self.parts.peers.has_quorum()
+    }
+
+    /// The name that the client gave to itself.
+    fn client_name(&self) -> Option<&str> {
+        self.info
+            .as_ref()?
+            .client_name
+            .as_deref()
+            .or(self.session.client_id.as_deref())
     }
 
     /// The connection's name in log lines.
