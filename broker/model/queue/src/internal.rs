@@ -8,6 +8,7 @@ pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;
+pub use crate::moves::{CopyEntry, MoveMark, select_queues};
 pub use crate::queue::with_budgets;
 pub use crate::replica::whole::{WholeQueue, install_piece};
 pub use crate::settled::{SettleCause, SettledRange};

@@ -38,6 +38,7 @@ mod link;
 pub mod listing;
 mod machine;
 pub mod memory;
+mod moves;
 mod queue;
 mod ready;
 mod replica;

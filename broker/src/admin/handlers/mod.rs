@@ -26,6 +26,7 @@ mod federation;
 mod listing;
 mod message_keys;
 mod messages;
+mod moves;
 pub(crate) mod node;
 pub(crate) mod node_details;
 mod operations;

@@ -2,6 +2,7 @@
 
 mod admission;
 mod large;
+mod moved;
 mod notes;
 mod omitted;
 

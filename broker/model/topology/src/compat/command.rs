@@ -103,6 +103,7 @@ macro_rules! conversions {
                     | Working::SetCallView { .. }
                     | Working::SetClusterVersion(_)
                     | Working::ChangePlacement(_)
+                    | Working::ChangeMoves(_)
                     | Working::PauseQueue(_)
                     | Working::ResumeQueue(_)
                     | Working::ChangeSession(_)
