@@ -89,9 +89,10 @@ def test_queues_keep_what_their_declares_gave_them(trio, cluster_of, tmp_path): 
     assert_same(two, queues, replicas)
     until(lambda: members(two)["named"] == {name_of(three)}, "the named node holds its queue")
 
-    # The policy now asks for fewer replicas, and the target's default for more.
+    # The policy now asks for fewer replicas than the operator keeps, and the target's default for more.
     ctl(one, "set_policy", "by-policy", "^(by-policy|all)$", '{"ha-mode": "exactly", "ha-params": 1}')
-    for queue in ("by-policy", "all"):
+    for queue, count in (("by-policy", "3"), ("all", "all")):
+        ctl(one, "set_replicas", queue, count)
         queues[queue] |= {column: described(one)[queue][column] for column in ("policy", "effective_policy_definition")}
     for end in (one.kill, one.stop):
         end()
