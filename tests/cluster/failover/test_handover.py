@@ -2,10 +2,14 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 
 from harness.cluster import balance_leaders, ctl, rows
 from harness.confirms import terms
 from harness.federation import until
+from harness.management import Api
+from harness.servers import free_port
+from test_kept_state import channel_of
 from test_nodes import connect
 from test_redelivery import fill
 
@@ -83,3 +87,31 @@ def test_restarted_node_keeps_the_leaderships_that_it_is_given(cluster_of):
     balance_leaders(nodes)
     elections = {group: term - before[group] for group, term in terms(nodes[0]).items() if group != METADATA_GROUP}
     assert max(elections.values()) == 1, elections
+
+
+def test_busy_consumer_sees_no_flag_and_counters_stay_exact_while_leaders_move(cluster_of):
+    nodes, total = start(cluster_of), 0
+    api = Api(free_port())
+    nodes[0].settings.update({"management.tcp.ip": "127.0.0.1", "management.tcp.port": api.port})
+    nodes[0].restart()
+    balance_leaders(nodes)
+    publisher, consumer = channel_of(nodes[0]), channel_of(nodes[0])
+    queues = [f"urgent{n}" for n in range(8)]
+    consumer.qos(5)
+    for queue in queues:
+        publisher.declare(queue, durable=True, arguments={"x-max-priority": 5})
+        consumer.consume(queue)
+    with ThreadPoolExecutor() as pool:
+        moves = pool.submit(move_leaders, nodes)
+        while not moves.done():
+            for queue, priority in product(queues, range(2)):
+                publisher.put(queue, *[b"job"] * 10, priority=priority)
+            for _ in range(20 * len(queues)):
+                (message,) = consumer.deliveries(1)
+                assert not message.redelivered
+                consumer.ack(message.delivery_tag)
+            total += 20
+        moves.result()
+    for queue in queues:
+        stats = api.eventually(f"/queues/%2F/{queue}", lambda report: report.get("messages") == 0)["message_stats"]
+        assert [stats[key] for key in ("publish", "deliver", "ack")] == [total] * 3
