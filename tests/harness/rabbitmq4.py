@@ -1,7 +1,8 @@
-"""RabbitMQ 4.2 from conda-forge, as the reference of the compatibility tests."""
+"""RabbitMQ 4.2 from conda-forge and 4.3 from Debian sid, as the references of the compatibility tests."""
 
 import os
 
+from harness import sid
 from harness.programs import RABBITMQ_4 as PREFIX
 from harness.programs import install_rabbitmq_4
 from harness.servers import RabbitMQ, have
@@ -24,3 +25,17 @@ class RabbitMQ4(RabbitMQ):
             "PATH": f"{self.home}:{os.environ['PATH']}",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none",
         }
+
+
+def install_43() -> None:
+    """Installs RabbitMQ 4.3. No test of the gate may need it, because sid changes daily."""
+    if not sid.KEYRING.exists():
+        missing_tool("RabbitMQ 4.3 needs apt and Debian's archive keyring")
+    sid.install()
+
+
+class RabbitMQ43(RabbitMQ4):
+    home = sid.PREFIX / "usr/lib/rabbitmq/bin"
+
+    def environment(self) -> dict[str, str]:
+        return {**super().environment(), "PATH": f"{sid.ERLANG}/bin:{os.environ['PATH']}"}

@@ -1,4 +1,4 @@
-"""Starts RabbitMQ 4.2 and Leveret with the same protocols, and gives a test one virtual host on each."""
+"""Starts RabbitMQ and Leveret with the same protocols, and gives a test one virtual host on each."""
 
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,6 +26,7 @@ PLUGINS = (
 # RabbitMQ's HTTP API shows a change only after this interval.
 RABBITMQ_SETTINGS = {"collect_statistics_interval": 500, "management.rates_mode": "detailed"}
 LEVERET_SETTINGS = {"leveret.compatibility": "rabbitmq-4"}
+LEVERET_43_SETTINGS = {"leveret.compatibility": "rabbitmq-4.3"}
 
 
 class Node:
@@ -60,9 +61,10 @@ class Node:
 
 
 @contextmanager
-def rabbitmq(folder: Path, settings: Mapping[str, Any] | None = None) -> Iterator[list[Node]]:
-    rabbitmq4.install()
-    with rabbitmq4.RabbitMQ4(folder / "rabbitmq", settings={**RABBITMQ_SETTINGS, **(settings or {})}) as server:
+def rabbitmq(folder: Path, settings: Mapping[str, Any] | None = None, version: str = "4.2") -> Iterator[list[Node]]:
+    install, server_type = {"4.2": (rabbitmq4.install, rabbitmq4.RabbitMQ4), "4.3": (rabbitmq4.install_43, rabbitmq4.RabbitMQ43)}[version]
+    install()
+    with server_type(folder / "rabbitmq", settings={**RABBITMQ_SETTINGS, **(settings or {})}) as server:
         server.plugins = tuple(f"rabbitmq_{plugin}" for plugin in PLUGINS)
         node = Node(server)
         server.start(wait=False)

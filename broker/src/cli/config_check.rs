@@ -14,6 +14,7 @@ use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
 use leveret_shovel::registry::check_import;
+use leveret_topology::internal::Compatibility;
 
 use crate::server::discovery;
 
@@ -25,10 +26,14 @@ const SERVICES: &str = "channel_interceptor. definitions.https.url \
 
 /// Prefixes of settings that RabbitMQ 3 does not have.
 const RABBITMQ_4_KEYS: &str = "anonymous_login_ cluster_exchange_limit cluster_tags. \
-    consumer_disconnected_timeout link_max_per_session node_tags. session_max_per_connection";
+    link_max_per_session node_tags. session_max_per_connection";
+
+/// Prefixes of settings that RabbitMQ 4.2 does not have.
+const RABBITMQ_43_KEYS: &str = "consumer_disconnected_timeout";
 
 const RABBITMQ_4_ADVICE: &str = "set `leveret.compatibility = rabbitmq-4` before queues are \
-    declared or imported. Otherwise quorum queues lack RabbitMQ 4's priorities and delivery limit";
+    declared or imported, or `rabbitmq-4.3` for 4.3 and later. \
+    Otherwise quorum queues lack RabbitMQ 4's priorities and delivery limit";
 
 /// The definition of `leveret config`.
 pub(crate) fn command() -> Command {
@@ -91,7 +96,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(error) = trial.errors.first() {
         return Err(one_line(error));
     }
-    if !config.behaviour.rabbitmq_4 {
+    if config.compatibility() == Compatibility::V3 {
         let _ = writeln!(out, "If you come from RabbitMQ 4, {RABBITMQ_4_ADVICE}.\n");
     }
     let _ = writeln!(out, "The configuration is valid.");
@@ -138,15 +143,15 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
             .chain(&trial.warnings)
             .map(|line| one_line(line)),
     );
-    let has_new_key = config
-        .given
-        .iter()
-        .any(|(key, _)| is_in(RABBITMQ_4_KEYS, key));
-    if (has_new_key || trial.is_from_rabbitmq_4) && !config.explicit.compatibility {
-        lines.push(format!(
-            "these files are from RabbitMQ 4: {RABBITMQ_4_ADVICE}"
-        ));
-    }
+    let has_key = |prefixes| config.given.iter().any(|(key, _)| is_in(prefixes, key));
+    let source = match leveret_node::internal::source_mode(trial) {
+        _ if has_key(RABBITMQ_43_KEYS) => Compatibility::V43,
+        Some(mode) => mode,
+        // These keys fit both modes.
+        None if has_key(RABBITMQ_4_KEYS) && !config.explicit.compatibility => Compatibility::V42,
+        None => Compatibility::V3,
+    };
+    lines.extend(config.compatibility_advice(source));
     lines
 }
 

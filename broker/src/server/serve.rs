@@ -73,7 +73,7 @@ pub(super) async fn serve(
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
     let mut signals = super::signal::armed(signals).await;
-    leveret_topology::wording::choose(node.configuration().behaviour.rabbitmq_4);
+    leveret_topology::wording::choose(node.configuration().compatibility().has_reworded_texts);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));

@@ -218,12 +218,17 @@ pub(crate) fn peek_local(
         .topology()
         .queue_by_id(leveret_topology::QueueId(queue))
         .cloned();
-    let is_delay_queue = info.is_some_and(|info| info.delayed_exchange().is_some());
+    let is_delay_queue = info
+        .as_ref()
+        .is_some_and(|info| info.delayed_exchange().is_some());
     let value = |got: &GetResult| {
         let mut properties = BasicProperties::decode(got.message.properties()).unwrap_or_default();
-        if let Some(count) = got.delivery_count {
+        let counts = info.iter().flat_map(|info| {
+            leveret_node::internal::count_headers(info, &got.message, got.delivery_count)
+        });
+        for (name, count) in counts {
             let headers = properties.headers.get_or_insert_default();
-            headers.insert("x-delivery-count", FieldValue::Long(i64::from(count)));
+            headers.insert(name, FieldValue::Long(count));
         }
         let shown = Shown {
             exchange: got.message.exchange(),

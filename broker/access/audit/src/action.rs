@@ -19,7 +19,7 @@ const OMITTED_SWITCHES: &str = "after data data-dir definitions formatter longna
     quiet seconds silent socket step timeout vhost";
 /// The commands that act in the virtual host `/` unless they are given another.
 const IN_VHOST: &str = "_permissions _policy set_parameter clear_parameter _queue _shovel \
-    _vhost_limits _member _replica trace trace_on trace_off restart_vhost";
+    _vhost_limits _member _replica _leadership trace trace_on trace_off restart_vhost";
 /// The commands whose entries are [routine](crate::Entry::routine).
 const ROUTINE_COMMANDS: &str =
     "purge_queue delete_queue close_connection export_definitions backup";

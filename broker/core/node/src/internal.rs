@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
+pub use crate::admin::leaders::{hand_over_leadership, keep_leadership};
 pub use crate::admin::peers::PeerCalls;
 pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
 pub use crate::base::Configured;
@@ -11,13 +12,15 @@ pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
 pub use crate::metadata::submit::SubmitCommands;
+pub use crate::queues::amended::count_headers;
 pub use crate::queues::reports::contents::{QueueCensus, QueueCounts};
 pub use crate::replicas::group_majorities::risk::name_queues;
 pub use crate::replicas::rpc::{AdminRequest, NodeQuery};
+pub use crate::session::access::name_dynamic_queue;
 pub use crate::session::channel::late::LateResponses;
 pub use crate::session::driver::vhost_block::MaxBytesBlock;
 pub use crate::session::returns::OrderedReturns;
-pub use crate::startup::config_check::{check_config, try_definitions};
+pub use crate::startup::config_check::{check_config, source_mode, try_definitions};
 pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};
 pub use crate::startup::member::open_member;

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use leveret_topology::internal::Compatibility;
+
+use crate::configuration::Configuration;
+
 /// The variable that gives `leveret.compatibility` to the programs with RabbitMQ's names, for an
 /// image that is asked for its version before it has a configuration.
 pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
@@ -10,8 +14,10 @@ pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Behaviour {
-    /// `leveret.compatibility = rabbitmq-4`.
+    /// `leveret.compatibility = rabbitmq-4` or `rabbitmq-4.3`.
     pub rabbitmq_4: bool,
+    /// It is `rabbitmq-4.3`.
+    pub(crate) rabbitmq_43: bool,
     /// `default_queue_type = quorum`.
     pub defaults_to_quorum: bool,
     /// `leveret.redeclare_ignores_durability`.
@@ -22,4 +28,37 @@ pub struct Behaviour {
     pub routing_node: Option<bool>,
     /// The Erlang term of each static shovel, by name.
     pub static_shovels: BTreeMap<String, String>,
+}
+
+impl Configuration {
+    /// The configured mode. A node follows it once its upgrade is finalized.
+    #[inline]
+    pub fn compatibility(&self) -> &'static Compatibility {
+        match (self.behaviour.rabbitmq_4, self.behaviour.rabbitmq_43) {
+            (false, _) => Compatibility::V3,
+            (true, false) => Compatibility::V42,
+            (true, true) => Compatibility::V43,
+        }
+    }
+
+    pub(crate) fn set_compatibility(&mut self, mode: &Compatibility) {
+        self.explicit.compatibility = true;
+        self.behaviour.rabbitmq_4 = mode != Compatibility::V3;
+        self.behaviour.rabbitmq_43 = mode == Compatibility::V43;
+    }
+
+    /// Names the setting for files that come from the RabbitMQ of `source`, unless it is set. An
+    /// explicit `rabbitmq-3` counts as a decision against it.
+    pub fn compatibility_advice(&self, source: &Compatibility) -> Option<String> {
+        let own = self.compatibility();
+        let is_declined = own == Compatibility::V3 && self.explicit.compatibility;
+        (source != own && source != Compatibility::V3 && !is_declined).then(|| {
+            format!(
+                "these files are from RabbitMQ {}: set `leveret.compatibility = {}` before queues \
+                 are declared or imported. Otherwise quorum queues have the priorities and the \
+                 delivery limit of RabbitMQ {}",
+                source.series, source.name, own.version
+            )
+        })
+    }
 }

@@ -50,6 +50,8 @@ settings! {
         pub protocols: Protocols,
         /// The behaviour of new queues and published messages.
         pub behaviour: Behaviour,
+        /// The most uncommitted publishes of one channel.
+        pub transaction_messages_max: Option<u64>,
         /// The bounds on dead letters in flight.
         pub dead_letters: DeadLetterSettings,
         /// The event exchange.

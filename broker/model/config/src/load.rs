@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use leveret_topology::internal::Compatibility;
+
 use crate::config::IgnoredSetting;
 use crate::configuration::Configuration;
 use crate::draft::Draft;
@@ -114,8 +116,9 @@ pub(crate) fn apply(
         .map(|(.., setting)| (setting.key.to_string(), setting.value.clone()))
         .collect();
     // The meaning of other values depends on this one.
-    let is_rabbitmq_4 = known.iter().any(|(.., setting)| {
-        setting.key.to_string() == "leveret.compatibility" && setting.value == "rabbitmq-4"
+    let has_decimal_units = known.iter().any(|(.., setting)| {
+        setting.key.to_string() == "leveret.compatibility"
+            && Compatibility::named(&setting.value).has_decimal_units
     });
     let mut last_place = None;
     for (place, spec, setting) in &known {
@@ -124,7 +127,7 @@ pub(crate) fn apply(
         }
         last_place = Some(*place);
         let is_binary = |prefix: &&str| spec.name.starts_with(prefix);
-        let is_decimal = is_rabbitmq_4
+        let is_decimal = has_decimal_units
             && matches!(spec.kind, crate::kind::Kind::Bytes(..))
             && !BINARY_UNIT_FAMILIES.iter().any(is_binary);
         let decimal = crate::kind::with_decimal_unit(&setting.value).filter(|_| is_decimal);

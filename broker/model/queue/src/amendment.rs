@@ -5,10 +5,12 @@
 //! letter is a copy of the message that [carries](crate::Message::amendment) the amendment.
 //!
 //! ```text
-//! amendment   := failures u32, length u32, annotations
+//! amendment   := failures u32, length u32, annotations, [requeues u32]
 //! annotations := { name length u8, name, value length u32, value }*      names are distinct
 //! section     := { queue id u64, sequence number u64, amendment }*       ascending
 //! ```
+//!
+//! From cluster version 8, bit 31 of `length` says that `requeues` follows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,6 +28,8 @@ pub const MESSAGE_BYTES_MAX: usize = 32 << 10;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The sequence numbers that one [`Chunk`] covers.
 const CHUNK_SEQS: u64 = 1024;
+/// Set in the length of the annotations if a number of requeues follows them.
+const HAS_REQUEUES: u32 = 1 << 31;
 
 /// Set in the first number of a dropped range: the deliveries did not fail, although their messages
 /// are dead-lettered.
@@ -36,6 +40,8 @@ pub const NOT_FAILED: u64 = crate::FAILED;
 pub struct Amendment<'a> {
     /// The deliveries from this queue that have failed.
     pub failures: u32,
+    /// The requeues that the delivery count omits, in a queue with the rules of RabbitMQ 4.3.
+    pub(crate) requeues: u32,
     annotations: &'a [u8],
 }
 
@@ -47,17 +53,26 @@ impl<'a> Amendment<'a> {
 
     pub(crate) fn read(input: &mut ByteReader<'a>) -> Option<Amendment<'a>> {
         let (failures, length) = (input.u32().ok()?, input.u32().ok()?);
-        let annotations = input.bytes(length as usize).ok()?;
+        let annotations = input.bytes((length & !HAS_REQUEUES) as usize).ok()?;
+        let requeues = match length & HAS_REQUEUES {
+            0 => 0,
+            _ => input.u32().ok().filter(|count| *count > 0)?,
+        };
         Some(Amendment {
             failures,
+            requeues,
             annotations,
         })
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.failures.to_le_bytes());
-        out.extend_from_slice(&(self.annotations.len() as u32).to_le_bytes());
+        let flag = if self.requeues > 0 { HAS_REQUEUES } else { 0 };
+        out.extend_from_slice(&(self.annotations.len() as u32 | flag).to_le_bytes());
         out.extend_from_slice(self.annotations);
+        if self.requeues > 0 {
+            out.extend_from_slice(&self.requeues.to_le_bytes());
+        }
     }
 }
 
@@ -81,8 +96,8 @@ fn pairs(annotations: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// The failures and the annotations of neighbouring messages.
-type Chunk = BTreeMap<Seq, (u32, Bytes)>;
+/// The failures, the requeues and the annotations of neighbouring messages.
+type Chunk = BTreeMap<Seq, (u32, u32, Bytes)>;
 
 /// The amendments of one queue. Backups and checkpoints clone them under the group's lock, so a
 /// clone shares the chunks, and a later change copies only its own chunk.
@@ -96,9 +111,10 @@ pub(crate) struct QueueAmendments {
 
 impl QueueAmendments {
     pub fn get(&self, seq: Seq) -> Option<Amendment<'_>> {
-        let (failures, annotations) = self.chunks.get(&(seq / CHUNK_SEQS))?.get(&seq)?;
+        let (failures, requeues, annotations) = self.chunks.get(&(seq / CHUNK_SEQS))?.get(&seq)?;
         Some(Amendment {
             failures: *failures,
+            requeues: *requeues,
             annotations,
         })
     }
@@ -108,11 +124,12 @@ impl QueueAmendments {
         let annotations = self.get(seq)?.annotations;
         (!annotations.is_empty()).then_some(Amendment {
             failures: 0,
+            requeues: 0,
             annotations,
         })
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&Seq, &(u32, Bytes))> {
+    fn iter(&self) -> impl Iterator<Item = (&Seq, &(u32, u32, Bytes))> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 
@@ -125,13 +142,18 @@ impl QueueAmendments {
         self.bytes += annotations.len();
         let replaced = self
             .chunk_mut(seq)
-            .insert(seq, (amendment.failures, annotations));
-        self.bytes -= replaced.map_or(0, |(_, annotations)| annotations.len());
+            .insert(seq, (amendment.failures, amendment.requeues, annotations));
+        self.bytes -= replaced.map_or(0, |(.., annotations)| annotations.len());
     }
 
     pub fn count_failure(&mut self, seq: Seq) {
-        let (failures, _) = self.chunk_mut(seq).entry(seq).or_default();
+        let (failures, ..) = self.chunk_mut(seq).entry(seq).or_default();
         *failures = failures.saturating_add(1);
+    }
+
+    pub fn count_requeue(&mut self, seq: Seq) {
+        let (_, requeues, _) = self.chunk_mut(seq).entry(seq).or_default();
+        *requeues = requeues.saturating_add(1);
     }
 
     /// Adds annotations, which replace those of the same names. Beyond a limit it changes nothing,
@@ -148,6 +170,7 @@ impl QueueAmendments {
         if fits {
             let amendment = Amendment {
                 failures: before.failures,
+                requeues: before.requeues,
                 annotations: &annotations,
             };
             self.set(seq, amendment);
@@ -159,7 +182,7 @@ impl QueueAmendments {
     pub fn remove(&mut self, seqs: Range<Seq>) -> bool {
         let mut keys = seqs.start / CHUNK_SEQS..seqs.end.div_ceil(CHUNK_SEQS);
         while let Some((&key, chunk)) = self.chunks.range_mut(keys.clone()).next() {
-            while let Some((&seq, (_, annotations))) = chunk.range(seqs.clone()).next() {
+            while let Some((&seq, (.., annotations))) = chunk.range(seqs.clone()).next() {
                 self.bytes -= annotations.len();
                 Arc::make_mut(chunk).remove(&seq);
             }
@@ -204,11 +227,12 @@ impl Amendments {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for (queue, all) in &self.0 {
-            for (seq, (failures, annotations)) in all.iter() {
+            for (seq, (failures, requeues, annotations)) in all.iter() {
                 out.extend_from_slice(&queue.to_le_bytes());
                 out.extend_from_slice(&seq.to_le_bytes());
                 let amendment = Amendment {
                     failures: *failures,
+                    requeues: *requeues,
                     annotations,
                 };
                 amendment.encode(out);

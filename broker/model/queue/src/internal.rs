@@ -3,6 +3,9 @@
 
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
+pub use crate::queue::amend::uncounted_requeues;
+pub use crate::queue::usage::ready_by_priority;
 pub use crate::queue::with_budgets;
+pub use crate::settings::as_rabbitmq_43;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::tenant::{Budgets, Tenant};

@@ -84,8 +84,10 @@ impl Ready {
         self.messages == 0
     }
 
-    pub fn level_of(&self, priority: u8) -> u8 {
-        priority.min(self.max_level)
+    pub fn level_of(&self, message: &crate::Message) -> u8 {
+        message
+            .priority_in(self.has_default_priority())
+            .min(self.max_level)
     }
 
     fn level_mut(&mut self, level: u8) -> &mut Level {

@@ -88,6 +88,12 @@ const TWO_PRIORITIES: u32 = 1 << 29;
 /// The remaining bits hold the limit. With all of them set, there is none.
 const NO_LIMIT: u32 = TWO_PRIORITIES - 1;
 
+/// The top bits of a `delivery_limit` that mark [`as_rabbitmq_43`], and their mask.
+const RABBITMQ_43: u32 = 0b110 << 29;
+const RABBITMQ_43_MASK: u32 = 0b111 << 29;
+/// The bit of such a limit that selects [`Priorities::Strict`]. The lower bits hold the limit.
+const STRICT_PRIORITIES: u32 = 1 << 28;
+
 /// The top bits of a `max_length` that mark [`Settings::with_pause`].
 const PAUSE: u64 = 0b10 << 62;
 /// The remaining bits hold the limit. With all of them set, there is none.
@@ -95,6 +101,10 @@ const NO_LENGTH: u64 = (1 << 62) - 1;
 
 /// The lowest priority that [`Priorities::Two`] counts as high.
 pub(crate) const HIGH_PRIORITY: u8 = 5;
+/// The highest priority of [`Priorities::Strict`].
+const STRICT_PRIORITY_MAX: u8 = 31;
+/// The priority that [`Priorities::Strict`] gives to a message without one.
+pub(crate) const DEFAULT_PRIORITY: u8 = 4;
 
 /// The priorities of a queue that behaves as in RabbitMQ 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +113,24 @@ pub(crate) enum Priorities {
     Two,
     /// The strict levels of `x-max-priority`.
     Declared,
+    /// 32 strict levels, with a [`DEFAULT_PRIORITY`].
+    Strict,
+}
+
+/// The settings of a queue as a quorum queue of RabbitMQ 4.3. They differ from those of
+/// [`Settings::rabbitmq_4`] in the priorities, and in that only failed deliveries count.
+#[must_use]
+pub fn as_rabbitmq_43(settings: Settings) -> Settings {
+    let limit = settings.delivery_limit.unwrap_or(u32::MAX);
+    let (max_priority, priorities) = match settings.max_priority {
+        0 => (STRICT_PRIORITY_MAX, STRICT_PRIORITIES),
+        declared => (declared, 0),
+    };
+    Settings {
+        max_priority,
+        delivery_limit: Some(RABBITMQ_43 | priorities | limit.min(STRICT_PRIORITIES - 1)),
+        ..settings
+    }
 }
 
 impl Settings {
@@ -126,19 +154,26 @@ impl Settings {
         }
     }
 
-    /// Splits the mark of [`Settings::rabbitmq_4`] from the delivery limit.
+    /// Whether the settings have the mark of [`as_rabbitmq_43`].
+    pub(crate) fn is_rabbitmq_43(&self) -> bool {
+        self.delivery_limit
+            .is_some_and(|n| n & RABBITMQ_43_MASK == RABBITMQ_43)
+    }
+
+    /// Splits the mark of [`Settings::rabbitmq_4`] or [`as_rabbitmq_43`] from the delivery limit.
     pub(crate) fn unmarked(self) -> (Settings, Option<Priorities>) {
-        let Some(marked) = self
-            .delivery_limit
-            .filter(|n| n & RABBITMQ_4_MASK == RABBITMQ_4)
-        else {
-            return (self, None);
+        let marked = self.delivery_limit.unwrap_or(0);
+        let (bit, built_in) = match marked & RABBITMQ_4_MASK {
+            RABBITMQ_4 => (TWO_PRIORITIES, Priorities::Two),
+            _ if self.is_rabbitmq_43() => (STRICT_PRIORITIES, Priorities::Strict),
+            _ => return (self, None),
         };
-        let priorities = match marked & TWO_PRIORITIES {
+        let priorities = match marked & bit {
             0 => Priorities::Declared,
-            _ => Priorities::Two,
+            _ => built_in,
         };
-        let delivery_limit = Some(marked & NO_LIMIT).filter(|n| *n != NO_LIMIT);
+        let no_limit = bit - 1;
+        let delivery_limit = Some(marked & no_limit).filter(|n| *n != no_limit);
         (
             Settings {
                 delivery_limit,

@@ -171,6 +171,7 @@ pub(crate) fn apply(
     barrier: Location,
     queues: &mut impl Targets,
 ) -> Result<(), EntryError> {
+    let with_default = reader.queues_with_default_priority();
     let mut table: Vec<(QueueId, Seq)> = reader.queues().collect();
     for op in reader.ops() {
         let op = op?;
@@ -183,7 +184,11 @@ pub(crate) fn apply(
                 let kept = target.keeps == Keeps::All
                     || target.keeps == Keeps::Persistent && op.is_persistent();
                 if target.state.use_up(seq) && kept {
-                    let level = op.priority().min(target.max_priority);
+                    let priority = match with_default.binary_search(&id) {
+                        Ok(_) => reader.message(&op).priority_in(true),
+                        Err(_) => op.priority(),
+                    };
+                    let level = priority.min(target.max_priority);
                     target
                         .state
                         .keep(seq, level, op.body_len(), location, barrier);

@@ -35,7 +35,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Defines a report whose JSON omits the fields that have their default value.
 macro_rules! details {
-    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $field:ident: $kind:ty,)* }) => {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $field:ident: $kind:ty,)* }
+     $(private { $($(#[$private_doc:meta])* $private:ident: $private_kind:ty,)* })?) => {
         $(#[$meta])*
         #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
         #[serde(default)]
@@ -46,6 +47,11 @@ macro_rules! details {
                 #[serde(skip_serializing_if = "is_default")]
                 pub $field: $kind,
             )*
+            $($(
+                $(#[$private_doc])*
+                #[serde(skip_serializing_if = "is_default")]
+                pub(crate) $private: $private_kind,
+            )*)?
         }
     };
 }
@@ -79,6 +85,10 @@ details! {
         idle_since_ms: Option<u64>,
         /// The queue has an exclusive consumer or a single active one.
         has_sole_consumer: bool,
+    }
+    private {
+        /// The ready messages of each priority that were never requeued.
+        by_priority: Option<Vec<u64>>,
     }
 }
 

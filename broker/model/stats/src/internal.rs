@@ -2,3 +2,4 @@
 //! release.
 
 pub use crate::connection::{ConnectionProfile, ConnectionStatus};
+pub use crate::priorities::{priority_figures, set_ready_by_priority};

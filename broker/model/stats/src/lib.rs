@@ -21,6 +21,7 @@ pub mod internal;
 mod login_throttle;
 mod logins;
 mod message_keys;
+mod priorities;
 mod protocol;
 mod reports;
 mod retries;

@@ -107,6 +107,8 @@ pub struct Dispatch {
     pub key_delivery_rate: Option<f64>,
     /// `consumer-timeout-action`.
     pub timeout_action: TimeoutAction,
+    /// An argument or a policy sets `timeout_action`.
+    pub(crate) has_timeout_action: bool,
     /// `delayed-retry-backoff` is `exponential`.
     pub is_backoff_exponential: bool,
 }
@@ -289,6 +291,7 @@ impl Topology {
                 Some("requeue") => TimeoutAction::Requeue,
                 _ => TimeoutAction::Close,
             },
+            has_timeout_action: word(TIMEOUT_ACTION).is_some(),
             is_backoff_exponential: word(BACKOFF) == Some("exponential"),
         }
     }

@@ -9,6 +9,7 @@ pub use crate::codec::restore_hold::RestoreHold;
 pub use crate::command::{
     ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices,
 };
+pub use crate::compatibility::{Compatibility, QuorumRules, policy_fits};
 pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};

@@ -24,6 +24,7 @@ mod access;
 mod codec;
 mod command;
 mod compat;
+mod compatibility;
 mod dedup;
 mod defaults;
 mod definitions;

@@ -120,6 +120,9 @@ struct QueueRecord {
     /// See [`QueueInfo::is_rabbitmq_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     rabbitmq_4: bool,
+    /// The queue has the rules of RabbitMQ 4.3. It needs cluster version 8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    rabbitmq_43: bool,
     /// See [`Marks::has_strict_policies`]. It needs cluster version 7.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     strict_policies: bool,
@@ -351,6 +354,7 @@ impl QueueRecord {
             group: info.group,
             max_priority,
             rabbitmq_4: info.is_rabbitmq_4(),
+            rabbitmq_43: info.arguments.marks().is_rabbitmq_43,
             strict_policies: info.arguments.marks().has_strict_policies,
             paused: info.is_paused(),
             arguments: info.arguments.clone(),
@@ -459,6 +463,7 @@ impl QueueRecord {
             group: self.group,
             arguments: self.arguments.with_marks(Marks {
                 is_rabbitmq_4: self.rabbitmq_4,
+                is_rabbitmq_43: self.rabbitmq_43,
                 is_paused: self.paused,
                 has_strict_policies: self.strict_policies,
             }),

@@ -60,6 +60,9 @@ impl Switch {
     }
 }
 
+/// The only flag that may have the value `false`, which differs from its absence.
+pub(crate) const PROTECTION: Switch = flag("protected-from-deletion");
+
 /// Switches that every command accepts.
 pub(crate) const GLOBAL: &[Switch] = &[
     text("node").short('n'),
@@ -127,7 +130,9 @@ impl Invocation {
     fn take(&mut self, switch: &Switch, shown: &str, value: Option<String>) {
         let fits = match (switch.takes, &value) {
             (Takes::Nothing, None) | (Takes::Text, Some(_)) => true,
-            (Takes::Nothing, Some(value)) => value == "true",
+            (Takes::Nothing, Some(value)) => {
+                value == "true" || value == "false" && switch.name == PROTECTION.name
+            }
             (Takes::Integer, Some(value)) => value.parse::<i64>().is_ok(),
             (_, None) => false,
         };

@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 
 use leveret_config::internal::Configuration;
+use leveret_topology::internal::Compatibility;
 
-use leveret_topology::{HashingAlgorithm, PasswordHash, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
+use leveret_topology::{HashingAlgorithm, PasswordHash};
 use serde_json::json;
 
 use crate::args::{Invocation, parse};
@@ -206,13 +207,12 @@ fn execute(
 fn version(tool: Tool) -> &'static str {
     match tool {
         Tool::Leveret => env!("CARGO_PKG_VERSION"),
-        _ if is_rabbitmq_4() => RABBITMQ_4_VERSION,
-        _ => RABBITMQ_VERSION,
+        _ => configured_mode().version,
     }
 }
 
-/// Whether `rabbitmq-server` would start with `leveret.compatibility = rabbitmq-4`.
-fn is_rabbitmq_4() -> bool {
+/// The mode with which `rabbitmq-server` would start.
+fn configured_mode() -> &'static Compatibility {
     let configured = crate::environment::Environment::read()
         .ok()
         .and_then(|environment| {
@@ -222,10 +222,11 @@ fn is_rabbitmq_4() -> bool {
             config
                 .explicit
                 .compatibility
-                .then_some(config.behaviour.rabbitmq_4)
+                .then_some(config.compatibility())
         });
     configured.unwrap_or_else(|| {
-        std::env::var(leveret_config::COMPATIBILITY_VARIABLE).is_ok_and(|mode| mode == "rabbitmq-4")
+        let name = std::env::var(leveret_config::COMPATIBILITY_VARIABLE);
+        Compatibility::named(&name.unwrap_or_default())
     })
 }
 
@@ -238,7 +239,19 @@ fn hash_password(request: &Request, console: &mut Console<'_>) -> Result<(), Fai
             "password cannot be an empty string",
         ));
     }
-    let hash = PasswordHash::new(password, salt, HashingAlgorithm::Sha256);
+    let name = request.option("hashing-algorithm").unwrap_or("sha256");
+    let algorithm = match name.to_lowercase().as_str() {
+        "sha256" | "sha-256" => HashingAlgorithm::Sha256,
+        "sha512" | "sha-512" => HashingAlgorithm::Sha512,
+        "md5" => HashingAlgorithm::Md5,
+        _ => {
+            return Err(Failure::new(
+                exit::DATA_ERROR,
+                "--hashing-algorithm must be sha256, sha512 or md5",
+            ));
+        }
+    };
+    let hash = PasswordHash::new(password, salt, algorithm);
     print(console, &format!("{}\n", hash.to_base64()))
 }
 

@@ -243,6 +243,11 @@ pub fn selected_columns(request: &Request) -> Result<Vec<String>, Vec<String>> {
         .map(str::to_owned)
         .collect();
     if given.is_empty() {
+        let default = if request.flag("verbose") {
+            all
+        } else {
+            default
+        };
         return Ok(default.iter().map(|name| (*name).to_owned()).collect());
     }
     let is_column = |name: &String| all.contains(&name.as_str());

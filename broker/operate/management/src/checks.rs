@@ -35,22 +35,25 @@ pub fn protocols(listeners: &[ListenerReport]) -> Vec<&str> {
 /// Resolves a protocol alias to RabbitMQ's canonical name.
 pub fn protocol_meant(name: &str) -> String {
     let lower = name.to_lowercase();
-    let meant = match lower.as_str() {
-        "amqp091" | "amqp09" | "amqp0.9.1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
-        "amqps" | "amqp+tls" | "amqp+ssl" | "amqp/tls" | "amqp091/ssl" => "amqp/ssl",
-        "http1" | "http1.1" | "http_api" | "management" | "management_ui" | "ui" => "http",
-        "amqp10" | "amqp1.0" | "amqp1_0" => "amqp",
-        "mqtts" | "mqtt+tls" | "mqtt+ssl" | "mqtt/tls" => "mqtt/ssl",
-        "stomps" | "stomp+tls" | "stomp+ssl" | "stomp/tls" => "stomp/ssl",
-        "webmqtt" | "web-mqtt" | "web_mqtt" => "http/web-mqtt",
-        "webstomp" | "web-stomp" | "web_stomp" => "http/web-stomp",
-        "web-mqtt/ssl" | "web-mqtt/tls" | "web-mqtt+tls" => "https/web-mqtt",
-        "web-stomp/ssl" | "web-stomp/tls" | "web-stomp+tls" => "https/web-stomp",
-        "cli" | "distribution" => "clustering",
-        "prometheus" => "http/prometheus",
-        other => other,
+    let mut suffixes = ["/ssl", "/tls", "+ssl", "+tls"].into_iter();
+    let secured = match lower.as_str() {
+        "amqps" | "mqtts" | "stomps" => lower.strip_suffix('s'),
+        _ => suffixes.find_map(|suffix| lower.strip_suffix(suffix)),
     };
-    meant.to_owned()
+    let bare = secured.unwrap_or(&lower).replace(['.', '-', '_'], "");
+    let (plain, secure) = match bare.as_str() {
+        "amqp" | "amqp09" | "amqp091" | "amqp10" => ("amqp", "amqp/ssl"),
+        "mqtt" | "mqtt31" | "mqtt311" | "mqtt5" | "mqtt50" => ("mqtt", "mqtt/ssl"),
+        "stomp" | "stomp10" | "stomp11" | "stomp12" => ("stomp", "stomp/ssl"),
+        "http1" | "http11" | "httpapi" | "management" | "managementui" | "ui" => ("http", "https"),
+        "webamqp" => ("http/web-amqp", "https/web-amqp"),
+        "webmqtt" => ("http/web-mqtt", "https/web-mqtt"),
+        "webstomp" => ("http/web-stomp", "https/web-stomp"),
+        "cli" | "distribution" => ("clustering", "clustering/ssl"),
+        "prometheus" => ("http/prometheus", "https/prometheus"),
+        _ => return lower,
+    };
+    secured.map_or(plain, |_| secure).to_owned()
 }
 
 /// Converts a period to milliseconds; `None` for an unknown unit.

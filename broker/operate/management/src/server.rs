@@ -573,7 +573,13 @@ async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body>
         Scope::PerObject | Scope::Detailed => api.scrape_permit().await,
         Scope::Aggregated | Scope::Memory => None,
     };
-    let work = move || Ok(metrics::pieces(&api, scope, &query).into_body(permit));
+    let work = move || {
+        let mut pieces = metrics::pieces(&api, scope, &query);
+        if scope == Scope::Detailed {
+            pieces = metrics::queue_filter::apply(&api, &query, pieces)?;
+        }
+        Ok(pieces.into_body(permit))
+    };
     match blocking(work).await {
         Ok(text) => typed(200, "text/plain; version=0.0.4", text),
         Err(failure) => failure.into_response(),

@@ -119,8 +119,8 @@ impl Destination {
     pub fn queue(&self, frame: &Frame) -> Result<(Name, QueueSpec)> {
         let given = frame.get("x-queue-name");
         let durable = match self.is_bound() {
-            true => is_durable(frame)?,
-            false => frame.flag("durable")?.unwrap_or(true),
+            true => is_durable(frame),
+            false => frame.flag("durable").unwrap_or(true),
         };
         let name = Name::from(match given {
             _ if !self.is_bound() => self.key.clone(),
@@ -135,9 +135,9 @@ impl Destination {
         let spec = QueueSpec {
             name: Some(name.clone()),
             durable,
-            exclusive: frame.flag("exclusive")?.unwrap_or(!is_shared),
+            exclusive: frame.flag("exclusive").unwrap_or(!is_shared),
             auto_delete: frame
-                .flag("auto-delete")?
+                .flag("auto-delete")
                 .unwrap_or(self.is_bound() || !durable),
             arguments: queue_arguments(frame)?,
         };
@@ -146,8 +146,8 @@ impl Destination {
 }
 
 /// Whether SUBSCRIBE or UNSUBSCRIBE concerns a durable subscription.
-pub(crate) fn is_durable(frame: &Frame) -> Result<bool> {
-    Ok(frame.flag("durable")? == Some(true) || frame.flag("persistent")? == Some(true))
+pub(crate) fn is_durable(frame: &Frame) -> bool {
+    frame.flag("durable") == Some(true) || frame.flag("persistent") == Some(true)
 }
 
 /// RabbitMQ's name for the queue of a durable subscription, so that a client finds its queue after

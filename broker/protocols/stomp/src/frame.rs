@@ -227,11 +227,9 @@ impl Frame {
         self.get(name).map(parsed).transpose()
     }
 
-    pub fn flag(&self, name: &str) -> Result<Option<bool>> {
-        let parsed = |value: &[u8]| {
-            parse(&value.to_ascii_lowercase()).ok_or_else(|| invalid_header(name, "true or false"))
-        };
-        self.get(name).map(parsed).transpose()
+    /// A header that is neither `true` nor `false` counts as absent, as in RabbitMQ.
+    pub fn flag(&self, name: &str) -> Option<bool> {
+        parse(&self.get(name)?.to_ascii_lowercase())
     }
 
     /// The memory that the frame takes.

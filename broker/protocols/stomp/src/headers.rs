@@ -70,7 +70,7 @@ fn text_property(name: &[u8]) -> Option<Property> {
 pub(crate) fn properties(
     frame: &Frame,
     reply_to: Option<&[u8]>,
-    is_rabbitmq_4: bool,
+    has_raw_delivery_mode: bool,
 ) -> Result<Vec<u8>> {
     let (mut edit, mut own) = (PropertiesEdit::new(&NO_PROPERTIES), Vec::new());
     for (name, value) in frame.headers() {
@@ -96,9 +96,9 @@ pub(crate) fn properties(
             own.push((name, FieldValue::LongStr(value.to_vec())));
         }
     }
-    if frame.flag("persistent")? == Some(true) {
+    if frame.flag("persistent") == Some(true) {
         edit = edit.delivery_mode(DELIVERY_MODE_PERSISTENT);
-    } else if !is_rabbitmq_4 && frame.get("persistent").is_some() {
+    } else if !has_raw_delivery_mode && frame.get("persistent").is_some() {
         edit = edit.delivery_mode(1);
     }
     if !own.is_empty() {
@@ -110,7 +110,7 @@ pub(crate) fn properties(
 /// Calls `put` with each header of a delivered message. Tables and arrays are left out.
 pub(crate) fn of_properties(
     properties: &[u8],
-    is_rabbitmq_4: bool,
+    has_raw_delivery_mode: bool,
     mut put: impl FnMut(&[u8], &[u8]),
 ) {
     let properties = PropertiesRef::new(properties);
@@ -123,7 +123,7 @@ pub(crate) fn of_properties(
     }
     if properties.is_persistent() {
         put(b"persistent", b"true");
-    } else if is_rabbitmq_4 && let Some(mode) = properties.delivery_mode() {
+    } else if has_raw_delivery_mode && let Some(mode) = properties.delivery_mode() {
         put(b"persistent", mode.to_string().as_bytes());
     }
     if let Some(priority) = properties.priority() {
@@ -186,7 +186,7 @@ pub(crate) fn consumer_arguments(frame: &Frame) -> Result<FieldTable> {
             .map(|it| FieldValue::LongStr(it.to_vec()));
         arguments.insert("x-stream-filter", Vec::from_iter(values));
     }
-    if let Some(flag) = frame.flag("x-stream-match-unfiltered")? {
+    if let Some(flag) = frame.flag("x-stream-match-unfiltered") {
         arguments.insert("x-stream-match-unfiltered", flag);
     }
     if let Some(priority) = frame.number::<i32>("x-priority")? {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use leveret_config::Protocols;
 use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, random_name};
 use leveret_topology::Name;
+use leveret_topology::internal::Compatibility;
 
 use crate::error::{Result, fatal, shown};
 use crate::frame::{Version, parse, put_header};
@@ -47,8 +48,8 @@ pub(crate) struct Subscription {
 pub(crate) struct Writer {
     pub output: Output,
     pub version: Version,
-    /// `leveret.compatibility` is `rabbitmq-4`.
-    pub is_rabbitmq_4: bool,
+    /// The mode of `leveret.compatibility`.
+    pub mode: &'static Compatibility,
     pub session_id: String,
     pub settings: Arc<Protocols>,
     /// By consumer tag.
@@ -70,7 +71,7 @@ impl Writer {
         Writer {
             output: Output::default(),
             version: Version::default(),
-            is_rabbitmq_4: false,
+            mode: Compatibility::V3,
             session_id: random_name("session-"),
             settings,
             subscriptions: BTreeMap::new(),
@@ -187,7 +188,7 @@ impl Writer {
     /// the message is already settled.
     pub fn take_unacked(&mut self, command: &str, id: &[u8]) -> Result<Vec<u64>> {
         let Some((tag, last)) = self.split_message_id(id) else {
-            if self.is_rabbitmq_4 && id.split(|it| *it == b'@').count() == 5 {
+            if self.mode.stomp_parses_unknown_ids && id.split(|it| *it == b'@').count() == 5 {
                 let detail = format!("Message with id {:?} has no subscription", shown(id));
                 return Err(fatal("Subscription not found", detail));
             }
@@ -275,7 +276,7 @@ impl Encoder for Writer {
             }
         }
         put(b"content-length", body.len().to_string().as_bytes());
-        headers::of_properties(properties, self.is_rabbitmq_4, put);
+        headers::of_properties(properties, self.mode.stomp_has_raw_delivery_mode, put);
         out.push(b'\n');
         self.output.put_body(outgoing.message, body);
         self.end_frame(before, b"\0\n");

@@ -34,6 +34,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "clear_vhost_limits" => vhosts::clear_limits,
         "list_vhost_limits" => vhosts::list_limits,
         "set_permissions" => permissions::set,
+        "set_permissions_globally" => permissions::set_globally,
         "clear_permissions" => permissions::clear,
         "list_permissions" => |node, request| permissions::list(node, request, Resource),
         "list_user_permissions" => {
@@ -50,6 +51,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "clear_policy" => |node, request| policies::clear(node, request, false),
         "clear_operator_policy" => |node, request| policies::clear(node, request, true),
         "list_policies" => |node, request| policies::list(node, request, false),
+        "list_policies_that_match" => policies::list_matching,
         "list_operator_policies" => |node, request| policies::list(node, request, true),
         "set_parameter" => parameters::set,
         "clear_parameter" => parameters::clear,
@@ -109,11 +111,20 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
             checks::critical
         }
+        "check_for_quorum_queues_without_an_elected_leader" => leaders::check_elected,
+        "check_if_new_quorum_queue_replicas_have_finished_initial_sync" => {
+            |node, _| leaders::check_initial_sync(node)
+        }
+        "check_if_metadata_store_is_initialized" => |node, _| leaders::check_metadata(node, false),
+        "check_if_metadata_store_is_initialized_with_data" => {
+            |node, _| leaders::check_metadata(node, true)
+        }
+        "has_reached_target_cluster_size" => |node, _| leaders::check_target_size(node),
         "check_local_alarms" => |node, _| checks::local_alarms(node),
         "check_alarms" => |node, _| checks::all_alarms(node),
         "alarms" => |node, _| checks::alarms(node),
         "listeners" => |node, _| checks::listeners(node),
-        "check_port_connectivity" => |node, _| checks::connectivity(node),
+        "check_port_connectivity" => checks::connectivity,
         "check_port_listener" => checks::port,
         "check_protocol_listener" => checks::protocol,
         "doctor" => doctor::run,
@@ -171,11 +182,14 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "trace_off" => |node, request| tracing::switch(node, request, false),
         "trace" => tracing::poll,
         "set_log_level" => |_, request| node::set_log_level(request),
+        "reconcile_vhosts" => |_, _| Ok(Output::Done.into()),
         "restart_vhost" => node::restart_vhost,
         "rotate_logs" | "force_gc" => |_, _| Ok(Output::Done.into()),
         "sync_queue" => replicas::sync,
         "cancel_sync_queue" | "reclaim_quorum_memory" => replicas::expect_queue,
         "quorum_status" => replicas::status,
+        "transfer_leadership" => leaders::transfer,
+        "metadata_store_status" => |node, _| leaders::metadata_status(node),
         "stream_status" => replicas::stream_status,
         verb if leveret_backup::VERBS.contains(&verb) => {
             |node, request| leveret_backup::handle(node, request).map(Handled::from)

@@ -209,13 +209,24 @@ fn local_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// `check_port_connectivity`: the node connects to each of its own ports.
+/// `check_port_connectivity`: the node connects to each of its own ports. `--address` must be one
+/// of this host's, so that a monitoring user cannot make the node connect elsewhere.
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
-pub fn connectivity(node: &Node) -> Result {
+pub fn connectivity(node: &Node, request: &Request) -> Result {
+    let own_address = |text: &str| {
+        let ip = text.parse::<IpAddr>().ok();
+        let ip = ip.filter(|ip| std::net::UdpSocket::bind((*ip, 0)).is_ok());
+        ip.ok_or_else(|| Failure::new(exit::DATA_ERROR, "--address is no IP address of the node"))
+    };
+    let given = request.option("address").map(own_address).transpose()?;
     let name = node.name();
     let all = crate::status::report::listeners(node);
     let refuses = |listener: &&ListenerReport| {
-        TcpStream::connect_timeout(&local_address(listener.address), CONNECT_TIMEOUT).is_err()
+        let address = SocketAddr::new(
+            given.unwrap_or(listener.address.ip()),
+            listener.address.port(),
+        );
+        TcpStream::connect_timeout(&local_address(address), CONNECT_TIMEOUT).is_err()
     };
     let refusing: Vec<u16> = all
         .iter()

@@ -21,6 +21,7 @@ mod dry_run;
 mod environment;
 mod events;
 mod federation;
+mod leaders;
 mod listing;
 mod message_keys;
 mod messages;

@@ -1,6 +1,6 @@
 //! Permissions and topic permissions.
 
-use leveret_ctl::protocol::{Failure, Request, exit};
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{OperationError, PermissionKind, PermissionsHandle};
 use leveret_node::Node;
 use serde_json::Value;
@@ -21,6 +21,21 @@ fn find<'a>(node: &'a Node, request: &Request) -> Result<PermissionsHandle<CliBa
 
 pub fn set(node: &Node, request: &Request) -> Result {
     changed(find(node, request)?.set(arg(request, 1)?, arg(request, 2)?, arg(request, 3)?))
+}
+
+/// `set_permissions_globally`: sets the same permissions in each virtual host that exists now.
+pub fn set_globally(node: &Node, request: &Request) -> Result {
+    let vhosts = Vec::from_iter(
+        node.topology()
+            .vhosts()
+            .map(|vhost| vhost.name().to_string()),
+    );
+    let mut in_vhost = request.clone();
+    for vhost in vhosts {
+        in_vhost.options.insert("vhost".to_owned(), vhost);
+        set(node, &in_vhost)?;
+    }
+    Ok(Output::Done.into())
 }
 
 pub fn clear(node: &Node, request: &Request) -> Result {

@@ -67,6 +67,38 @@ pub fn list(node: &Node, request: &Request, operator: bool) -> Result {
     rows(&COLUMNS, all.map(|policy| row(vhost, policy)).collect())
 }
 
+/// `list_policies_that_match`. The first policy is the one that applies.
+pub fn list_matching(node: &Node, request: &Request) -> Result {
+    let (topology, name) = (node.topology(), arg(request, 0)?);
+    let vhost = expect_vhost(&topology, request.vhost())?;
+    let mut all = Vec::from_iter(policies_of(vhost, false));
+    match request.option("object-type").unwrap_or("queue") {
+        "queue" => {
+            let queue = topology
+                .expect_queue(request.vhost(), name)
+                .map_err(super::refused)?;
+            all.retain(|policy| leveret_topology::internal::policy_fits(policy, queue));
+        }
+        "exchange" => {
+            topology
+                .expect_exchange(request.vhost(), name)
+                .map_err(super::refused)?;
+            all.retain(|policy| policy.matches_exchange(name));
+        }
+        _ => {
+            return Err(Failure::new(
+                exit::DATA_ERROR,
+                "--object-type must be queue or exchange",
+            ));
+        }
+    }
+    all.sort_by(|a, b| (b.priority, &a.name).cmp(&(a.priority, &b.name)));
+    rows(
+        &COLUMNS,
+        all.into_iter().map(|policy| row(vhost, policy)).collect(),
+    )
+}
+
 /// The policies of all virtual hosts that set `ha-mode`.
 fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
     let all = topology.vhosts().flat_map(|vhost| {

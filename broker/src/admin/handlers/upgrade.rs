@@ -3,6 +3,7 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_stats::VersionReport;
+use leveret_topology::internal::Compatibility;
 use serde_json::{Value, json};
 
 use super::listing::pick;
@@ -57,14 +58,36 @@ const FLAGS_OF_4: &[(&str, &str)] = &[
     ),
 ];
 
+/// The further flags of RabbitMQ 4.3.
+const FLAGS_OF_43: &[(&str, &str)] = &[
+    ("rabbitmq_4.3.0", "Behaviour of RabbitMQ 4.3"),
+    (
+        "tie_binding_to_dest_with_keep_while_cond",
+        "A binding is deleted with its destination",
+    ),
+    (
+        "topic_binding_projection_v4",
+        "Topic exchanges route by a trie",
+    ),
+    (
+        "topic_binding_projection_v5",
+        "Each topic exchange has its own trie",
+    ),
+    (
+        "track_qq_members_uids",
+        "A replica that has lost its data rejoins as a new member",
+    ),
+];
+
+const FLAG_SETS: [&[(&str, &str)]; 3] = [FEATURE_FLAGS, FLAGS_OF_4, FLAGS_OF_43];
+
 /// The feature flags of the RabbitMQ version that tools see. They are always enabled.
 pub fn fixed_flags(node: &Node) -> &'static [(&'static str, &'static str)] {
     static ALL: std::sync::LazyLock<Vec<(&str, &str)>> =
-        std::sync::LazyLock::new(|| [FEATURE_FLAGS, FLAGS_OF_4].concat());
-    match node.base().rabbitmq_version() {
-        leveret_topology::RABBITMQ_4_VERSION => &ALL,
-        _ => FEATURE_FLAGS,
-    }
+        std::sync::LazyLock::new(|| FLAG_SETS.concat());
+    let mode = Compatibility::of_version(node.base().rabbitmq_version());
+    let sets = FLAG_SETS.iter().take(mode.feature_flag_sets);
+    &ALL[..sets.map(|set| set.len()).sum::<usize>()]
 }
 
 /// RabbitMQ's feature flags, and those of the cluster versions.

@@ -2,7 +2,7 @@
 
 use leveret_ctl::format::table;
 use leveret_ctl::offline::try_salt;
-use leveret_ctl::protocol::{Failure, Output, Request};
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::LoginReport;
 use leveret_management::internal::{OperationError, named_limits};
 use leveret_node::Node;
@@ -13,6 +13,12 @@ use super::operations::{as_term, changed, operations, worded};
 use super::{Result, arg, json_object, rows};
 
 pub fn add(node: &Node, request: &Request) -> Result {
+    if request.flag("pre-hashed-password") {
+        let hash = PasswordHash::from_base64(arg(request, 1)?, node.rules().password_hashing());
+        let invalid = || Failure::new(exit::DATA_ERROR, "the password hash is not valid Base64");
+        let hash = hash.ok_or_else(invalid)?;
+        return changed(operations(node).add_user_with(arg(request, 0)?, || Ok(hash)));
+    }
     changed(operations(node).add_user(arg(request, 0)?, arg(request, 1)?, try_salt()?))
 }
 

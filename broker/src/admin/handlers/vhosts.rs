@@ -23,12 +23,21 @@ pub fn add(node: &Node, request: &Request) -> Result {
 
 /// `update_vhost_metadata`: like `add_vhost`, but the virtual host must exist.
 pub fn update(node: &Node, request: &Request) -> Result {
-    let options = ["description", "tags", "default-queue-type"];
+    let options = [
+        "description",
+        "tags",
+        "default-queue-type",
+        "protected-from-deletion",
+    ];
     if !options.into_iter().any(|name| request.flag(name)) {
         return Err(Failure::plain(exit::USAGE, "not enough arguments."));
     }
     expect_vhost(&node.topology(), arg(request, 0)?)?;
-    add(node, request)
+    let updated = add(node, request)?;
+    match request.option("protected-from-deletion") {
+        Some(value) => protect(node, request, value == "true"),
+        None => Ok(updated),
+    }
 }
 
 pub fn delete(node: &Node, request: &Request) -> Result {

@@ -98,6 +98,7 @@ pub(crate) struct Message {
     pub(crate) body_bytes: usize,
     pub(crate) has_large_header: bool,
     pub(crate) is_transient: bool,
+    /// With 0, the message lacks the property.
     pub(crate) priority: u8,
     /// The value of each of [`KEY_HEADERS`].
     pub(crate) keys: [Option<u8>; KEY_HEADERS.len()],

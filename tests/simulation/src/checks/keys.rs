@@ -197,7 +197,10 @@ impl Checker<'_> {
             let id = self.ledger.copies[it.copy]
                 .message
                 .filter(|_| queue.has_priorities);
-            id.map_or(0, |id| self.history.messages[id].priority)
+            match id.map_or(0, |id| self.history.messages[id].priority) {
+                0 if queue.has_built_in_priorities => 4,
+                priority => priority,
+            }
         };
         let is_older = priority(other) == priority(delivery) && other.seq < delivery.seq;
         let is_requeued = |it: &Transition| it.action == Action::Returned;

@@ -168,9 +168,10 @@ impl Checker<'_> {
         let rules = self.rules(id, from_ms, until_ms);
         let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
         if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)
-            && rules
-                .iter()
-                .all(|it| it.retry_ms.is_none() || it.is_exponential)
+            && rules.iter().all(|it| match it.retry_ms {
+                Some(_) => it.is_exponential,
+                None => !queue.may_spare_nacks,
+            })
             && !circulates
             && self.faults.is_planned(from_ms, until_ms)
         {

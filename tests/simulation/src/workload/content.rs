@@ -37,7 +37,7 @@ fn properties(id: MessageId, message: &Message) -> BasicProperties {
     let mut properties = BasicProperties {
         headers: Some(headers),
         delivery_mode: Some(if message.is_transient { 1 } else { 2 }),
-        priority: Some(message.priority),
+        priority: (message.priority > 0).then_some(message.priority),
         expiration: message.expiration_ms.map(|ms| short(&ms.to_string())),
         message_id: Some(short(&id.to_string())),
         ..Default::default()

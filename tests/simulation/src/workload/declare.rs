@@ -230,7 +230,7 @@ fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
         };
         arguments.insert(key, count as i64);
     }
-    if queue.has_priorities {
+    if queue.has_priorities && !queue.has_built_in_priorities {
         arguments.insert("x-max-priority", 3);
     }
     if queue.has_single_active_consumer {

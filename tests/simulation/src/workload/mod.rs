@@ -82,6 +82,10 @@ impl Workload {
         crate::trace::note(format_args!("{features:?}"));
         let (mut topology, mut topology_features) =
             draw::topology(random, &features, rules::Precedence::of(plan));
+        if plan.get("leveret.compatibility") == Some("rabbitmq-4.3") {
+            let since = leveret_cluster::internal::ClusterFeature::RabbitMq43Queues.since();
+            draw::follow_rabbitmq_43(&mut topology, plan.starts_with(since));
+        }
         let has_mqtt_settings = features.uses(Feature::MqttSettings, random, 3);
         topology_features.extend(has_mqtt_settings.then_some(Feature::MqttSettings));
         if plan.standalone {

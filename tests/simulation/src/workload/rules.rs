@@ -103,8 +103,8 @@ pub(crate) enum Precedence {
 impl Precedence {
     pub(super) fn of(plan: &Plan) -> Precedence {
         match plan.get("leveret.compatibility") {
-            Some("rabbitmq-4") if plan.starts_with(V7) => Precedence::Policy,
-            Some("rabbitmq-4") => Precedence::Either,
+            Some("rabbitmq-4" | "rabbitmq-4.3") if plan.starts_with(V7) => Precedence::Policy,
+            Some("rabbitmq-4" | "rabbitmq-4.3") => Precedence::Either,
             _ => Precedence::Arguments,
         }
     }

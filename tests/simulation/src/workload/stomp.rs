@@ -172,7 +172,9 @@ impl Dialect for Stomp {
             "persistent",
             (properties.delivery_mode == Some(2)).to_string(),
         );
-        headers.insert("priority", i64::from(properties.priority.unwrap_or(0)));
+        if let Some(priority) = properties.priority {
+            headers.insert("priority", i64::from(priority));
+        }
         for (name, text) in [
             ("amqp-message-id", properties.message_id),
             ("expiration", properties.expiration),

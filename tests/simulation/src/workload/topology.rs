@@ -104,6 +104,10 @@ pub(crate) struct Queue {
     /// A client deletes the queue from time to time.
     pub(crate) is_deleted: bool,
     pub(crate) has_priorities: bool,
+    /// The priorities are those of RabbitMQ 4.3, and the queue has no `x-max-priority`.
+    pub(crate) has_built_in_priorities: bool,
+    /// The queue may have the rules of RabbitMQ 4.3, by which a nack uses up no delivery limit.
+    pub(crate) may_spare_nacks: bool,
     pub(crate) has_single_active_consumer: bool,
     pub(crate) has_window: bool,
     pub(crate) has_unique_headers: bool,

@@ -67,7 +67,7 @@ impl Plan {
         draw("cluster_partition_handling", &["", "", "", "ignore"]);
         draw("leveret.memory_budget", &["", "", "", "0"]);
         draw("leveret.clock_settle_ms", &["0", "3000"]);
-        draw("leveret.compatibility", &["", "rabbitmq-4"]);
+        draw("leveret.compatibility", &["", "rabbitmq-4", "rabbitmq-4.3"]);
         plan.draw_bounds(random);
         plan
     }

@@ -12,6 +12,7 @@ pub(crate) mod audit;
 pub(crate) mod dry_run;
 mod error;
 mod groups;
+pub(crate) mod leaders;
 mod listeners;
 mod membership;
 mod overview;

@@ -11,6 +11,7 @@ use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
 use leveret_topology::internal::kept_cluster_name;
+use leveret_topology::internal::{Compatibility, QuorumRules};
 use leveret_topology::{Refusal, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
@@ -93,14 +94,28 @@ impl Base {
 
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
-        self.config.behaviour.rabbitmq_4 && ClusterFeature::RabbitMq4Queues.is_on(self)
+        self.config.compatibility().quorum_rules != QuorumRules::V3
+            && ClusterFeature::RabbitMq4Queues.is_on(self)
     }
 
     /// The RabbitMQ version that clients and tools see. It does not lock the topology.
     pub fn rabbitmq_version(&self) -> &'static str {
-        match self.config.behaviour.rabbitmq_4 && DataFeature::RabbitMq4Version.is_on(self) {
-            true => leveret_topology::RABBITMQ_4_VERSION,
-            false => leveret_topology::RABBITMQ_VERSION,
+        match DataFeature::RabbitMq4Version.is_on(self) {
+            true => self.compatibility().version,
+            false => Compatibility::V3.version,
+        }
+    }
+
+    /// The mode that this node follows. `rabbitmq-4.3` means `rabbitmq-4` until the upgrade is
+    /// finalized. It does not lock the topology.
+    pub(crate) fn compatibility(&self) -> &'static Compatibility {
+        let configured = self.config.compatibility();
+        let waits = configured.quorum_rules == QuorumRules::V43
+            && !ClusterFeature::RabbitMq43Queues.is_in(self.store.data_version());
+        if waits {
+            Compatibility::V42
+        } else {
+            configured
         }
     }
 

@@ -142,7 +142,11 @@ impl MetadataLog {
             let (before, after) = (&change.before, &change.after);
             let concurrency = self.base.topology().dispatch(after).key_concurrency;
             let check = |check| self.base.connections.check_consumers_of(after.id.0, check);
-            if before.settings.consumer_timeout_ms != after.settings.consumer_timeout_ms {
+            // A new action gives a timeout to a queue that has none by default.
+            let may_gain_timeout = self.base.compatibility().classic_timeout.is_none();
+            if may_gain_timeout
+                || before.settings.consumer_timeout_ms != after.settings.consumer_timeout_ms
+            {
                 check(ConsumerCheck::All);
             } else if concurrency.is_some() {
                 check(ConsumerCheck::AutomaticAcks);

@@ -37,6 +37,11 @@ impl MetadataLog {
     /// Checks the exchange types, policy keys and queue arguments that earlier releases lack.
     pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
+        if matches!(command, Command::DeclareQueue(declare) if declare.restores_rabbitmq_43()) {
+            let since = ClusterFeature::RabbitMq43Queues.since();
+            self.base
+                .require_version(since, "a queue that behaves as in RabbitMQ 4.3")?;
+        }
         command.check_plugin_version(version)?;
         command.check_dispatch(&self.base.topology(), version)
     }
@@ -70,7 +75,9 @@ impl MetadataLog {
         }
         let behaviour = &self.base.config.behaviour;
         if let Command::DeclareQueue(declare) = command
-            && (behaviour.rabbitmq_4 || behaviour.defaults_to_quorum)
+            && (behaviour.rabbitmq_4
+                || behaviour.defaults_to_quorum
+                || declare.restores_rabbitmq_43())
         {
             return Cow::Owned(Command::DeclareQueue(self.with_defaults(declare.clone())));
         }
@@ -94,7 +101,7 @@ impl MetadataLog {
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
     fn with_defaults(&self, mut declare: NewQueue) -> NewQueue {
-        if self.base.config.behaviour.rabbitmq_4 {
+        if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
         let of_vhost = self
@@ -112,6 +119,9 @@ impl MetadataLog {
             if ClusterFeature::StrictPolicies.is_on(&self.base) {
                 declare.choose_strict_policies();
             }
+        }
+        if ClusterFeature::RabbitMq43Queues.is_on(&self.base) {
+            declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
         }
         declare
     }

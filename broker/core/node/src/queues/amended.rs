@@ -3,7 +3,12 @@
 use std::borrow::Cow;
 
 use leveret_amqp10_codec::message::added;
+use leveret_protocol::PropertiesRef;
+use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
+use leveret_queue::internal::uncounted_requeues;
+use leveret_topology::QueueInfo;
+use leveret_topology::internal::QuorumRules;
 
 /// A message's stored properties, with the failed deliveries and the annotations that consumers of
 /// its queue have added.
@@ -14,4 +19,42 @@ pub fn amended_properties(message: &Message) -> Cow<'_, [u8]> {
     };
     let annotations = Vec::from_iter(amendment.annotations());
     added::amend(message.properties(), amendment.failures, &annotations).into()
+}
+
+/// The headers that count the earlier deliveries of a message from `queue`.
+pub fn count_headers(
+    queue: &QueueInfo,
+    message: &Message,
+    delivery_count: Option<u32>,
+) -> impl Iterator<Item = (&'static str, i64)> + use<> {
+    let counted = i64::from(delivery_count.unwrap_or(0));
+    let acquired = match QuorumRules::of(queue).counts_only_failures() {
+        true => counted + i64::from(uncounted_requeues(message)),
+        false => 0,
+    };
+    let headers = [
+        ("x-acquired-count", acquired),
+        ("x-delivery-count", counted),
+    ];
+    headers.into_iter().filter(|(_, count)| *count > 0)
+}
+
+/// Returns `properties` with the [`count_headers`], if the message has any.
+#[inline]
+pub(crate) fn with_counts(
+    properties: &[u8],
+    queue: &QueueInfo,
+    message: &Message,
+    delivery_count: Option<u32>,
+) -> Option<Vec<u8>> {
+    if delivery_count.is_none() && uncounted_requeues(message) == 0 {
+        return None;
+    }
+    let mut headers = PropertiesRef::new(properties)
+        .decode_headers()
+        .unwrap_or_default();
+    for (name, count) in count_headers(queue, message, delivery_count) {
+        headers.insert(name, leveret_protocol::FieldValue::Long(count));
+    }
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
 }

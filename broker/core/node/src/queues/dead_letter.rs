@@ -227,8 +227,8 @@ impl DeadLetters {
             Some(key) => vec![key.as_bytes().to_vec()],
             None => original_keys(&dead.message, &headers),
         };
-        let is_rabbitmq_4 = self.base.config.behaviour.rabbitmq_4;
-        if is_rabbitmq_4
+        let mode = self.base.compatibility();
+        if mode.replaces_invalid_x_death
             && headers
                 .get("x-death")
                 .is_some_and(|header| header.as_array().is_none())
@@ -240,7 +240,7 @@ impl DeadLetters {
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
         // `original_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
-            && (!is_rabbitmq_4
+            && (!mode.keeps_cc_of_dead_letters
                 || key.as_bytes() == routing_key
                 || !ClusterFeature::DeadLetterCcHeader.is_on(&self.base))
         {

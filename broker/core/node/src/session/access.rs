@@ -112,6 +112,20 @@ impl ClientSession {
         })
     }
 
+    /// Checks that the user has some permission on `resource`, if the mode requires that. As in
+    /// RabbitMQ, the refusal names the configure permission.
+    pub(super) fn check_passive_declare(&mut self, resource: Resource<'_>) -> Result<(), Fault> {
+        if !self.base.compatibility().checks_passive_declares {
+            return Ok(());
+        }
+        self.check(|topology, actor| {
+            let check = |permission| topology.check_permission(actor, resource, permission);
+            check(Permission::Read)
+                .or_else(|_| check(Permission::Write))
+                .or_else(|_| check(Permission::Configure))
+        })
+    }
+
     /// The name that the next declare of a server-named queue will use.
     pub fn next_queue_name(&mut self) -> Name {
         let random = || crate::base::random::name("amq.gen-").into();
@@ -173,6 +187,44 @@ impl ClientSession {
             topology.expect_exchange(&vhost, &binding.source).map(drop)
         })
     }
+}
+
+/// Names the next server-named queue, which is that of an AMQP 1.0 dynamic source or target.
+///
+/// The mode chooses between `prefix` and `amq.gen-`. A user who has the `needed` permissions only
+/// for the other name gets that one, so permissions that were written for either work.
+///
+/// # Errors
+/// The user has the permissions for neither name, or an external backend has yet to decide.
+pub fn name_dynamic_queue(
+    client: &mut ClientSession,
+    prefix: &str,
+    needed: &[Permission],
+) -> Result<(), Fault> {
+    /// The length of the random end of a generated name. A repeated request keeps it.
+    const RANDOM_BYTES: usize = 22;
+    client.await_metadata()?;
+    let (drawn, vhost) = (client.next_queue_name(), client.session.vhost.clone());
+    let random = drawn
+        .get(drawn.len().saturating_sub(RANDOM_BYTES)..)
+        .unwrap_or_default();
+    let (preferred, other) = match client.base.compatibility().names_dynamic_queues {
+        true => (prefix, "amq.gen-"),
+        false => ("amq.gen-", prefix),
+    };
+    // One check covers both names, because a failed check forgets a backend's refusals.
+    let chosen = client.check(|topology, actor| {
+        let try_prefix = |prefix: &str| -> Result<Name, leveret_topology::Refusal> {
+            let name = Name::from(format!("{prefix}{random}"));
+            for permission in needed {
+                topology.check_permission(actor, Resource::queue(&vhost, &name), *permission)?;
+            }
+            Ok(name)
+        };
+        try_prefix(preferred).or_else(|refusal| try_prefix(other).map_err(|_| refusal))
+    });
+    client.declaring = Some(chosen?);
+    Ok(())
 }
 
 #[cfg(test)]

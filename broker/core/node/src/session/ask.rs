@@ -22,7 +22,7 @@ impl ClientSession {
     /// Ends a request that has succeeded or failed, or that the protocol gives up.
     #[inline]
     pub fn end_request(&mut self) {
-        if !self.asked.is_empty() {
+        if !self.asked.is_empty() || self.declaring.is_some() {
             self.asked.clear();
             self.declaring = None;
             self.discarding = None;

@@ -81,6 +81,7 @@ impl ClientSession {
     pub fn find_exchange(&mut self, name: &str) -> Result<(), Fault> {
         self.await_metadata()?;
         leveret_topology::check_not_default(name)?;
+        self.check_passive_declare(Resource::exchange(&self.session.vhost.clone(), name))?;
         self.base
             .topology()
             .expect_exchange(&self.session.vhost, name)?;
@@ -202,6 +203,7 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(name)? {
             return Ok(address);
         }
+        self.check_passive_declare(Resource::queue(&self.session.vhost.clone(), name))?;
         let topology = self.base.topology();
         let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
         leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
@@ -285,7 +287,7 @@ impl ClientSession {
             user: Some(self.session.user.clone()),
             ..DeclareQueue::new(vhost, name)
         };
-        if self.base.config.behaviour.rabbitmq_4 {
+        if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
         queues.prefer_local_group(&mut declare, is_for_replies);

@@ -14,7 +14,7 @@
 //!
 //! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
-mod access;
+pub(crate) mod access;
 mod ask;
 mod audit;
 mod batch;

@@ -1,6 +1,7 @@
 //! The checks of a configuration that a node makes while it starts, without starting one.
 
 use leveret_cluster::name::NodeName;
+use leveret_topology::internal::Compatibility;
 use std::path::Path;
 
 use leveret_config::internal::Configuration;
@@ -61,6 +62,13 @@ pub struct DefinitionsTrial {
     pub warnings: Vec<String>,
     /// RabbitMQ 4 exported one of the files.
     pub is_from_rabbitmq_4: bool,
+    /// The mode that fits the last such file.
+    source: Option<&'static Compatibility>,
+}
+
+/// The mode that fits the tried files, if RabbitMQ 4 exported one of them.
+pub fn source_mode(trial: &DefinitionsTrial) -> Option<&'static Compatibility> {
+    trial.source
 }
 
 /// Imports the definitions as a starting node does, but continues after a refused object.
@@ -152,11 +160,10 @@ impl DefinitionsTrial {
         if !plan.steps.is_empty() {
             rules.check_imported_passwords(text.as_bytes())?;
         }
-        let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-        let mut versions = ["rabbit_version", "rabbitmq_version"]
-            .into_iter()
-            .filter_map(|key| json.get(key)?.as_str());
-        self.is_from_rabbitmq_4 |= versions.any(|version| version.starts_with("4."));
+        let source = Compatibility::of_version(&plan.version);
+        if source != Compatibility::V3 {
+            (self.is_from_rabbitmq_4, self.source) = (true, Some(source));
+        }
         Ok(plan)
     }
 

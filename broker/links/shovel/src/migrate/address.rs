@@ -8,6 +8,8 @@ use super::http::quote;
 const HTTP_PORT: u16 = 15672;
 /// The port of RabbitMQ's HTTP API over TLS.
 const HTTPS_PORT: u16 = 15671;
+/// The default of `connection_timeout`. It is shorter than a shovel's, because an operator waits.
+const CONNECTION_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 /// A broker's address. `amqp+https` selects TLS for both HTTP and AMQP. The query parameters are
 /// those of [`Uri`].
@@ -38,6 +40,9 @@ impl Address {
         let host = uri.host.clone().ok_or("a host is missing")?;
         if !uri.port_named {
             uri.port = port;
+        }
+        if !rest.contains("connection_timeout=") {
+            uri.timeout = CONNECTION_TIMEOUT;
         }
         // A bare trailing slash names no virtual host.
         uri.vhost = uri.vhost.filter(|vhost| !vhost.is_empty());

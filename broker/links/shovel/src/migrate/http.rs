@@ -18,6 +18,23 @@ const LIMITS: Limits = Limits {
     body_bytes_max: 1 << 30,
 };
 
+/// The interval of the probes that tell a busy broker from one that does not answer.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// Timeout for one probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns when the broker leaves a trivial request unanswered. Any other result of a probe says
+/// nothing about the request that is in progress.
+async fn await_silence(server: &Server) {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let probe = server.send(Method::GET, "/api/whoami", Bytes::new(), LIMITS);
+        if tokio::time::timeout(PROBE_TIMEOUT, probe).await.is_err() {
+            return;
+        }
+    }
+}
+
 /// The API of a broker.
 #[derive(Debug)]
 pub struct Http {
@@ -107,8 +124,13 @@ impl Http {
             password: password.to_owned(),
         };
         let path = format!("/api{path}");
-        let response = server.send(method, &path, body, LIMITS).await;
-        response.map_err(|error| error.to_string())
+        tokio::select! {
+            biased;
+            response = server.send(method, &path, body, LIMITS) => {
+                response.map_err(|error| error.to_string())
+            }
+            () = Box::pin(await_silence(&server)) => Err("the broker does not answer".to_owned()),
+        }
     }
 
     /// The AMQP URI of the same node. Prefers a TLS listener if the HTTP API uses TLS.

@@ -26,6 +26,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 
+use leveret_topology::internal::Compatibility;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
@@ -130,23 +131,31 @@ fn open(
     Ok((vhost, state))
 }
 
-/// Recommends the compatibility setting if only the source behaves like RabbitMQ 4.
+/// Names the compatibility setting that fits the source, unless the destination has it.
 async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) {
-    let is_4 = async |broker: &Http| {
-        let overview = broker.get("/overview").await.unwrap_or_default();
-        text(&overview, "rabbitmq_version").starts_with("4.")
+    /// A later step reports a broker that does not answer.
+    const VERSION_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+    let mode_of = async |broker: &Http| {
+        let overview = broker.get("/overview").await.ok()?;
+        Some(Compatibility::of_version(text(
+            &overview,
+            "rabbitmq_version",
+        )))
     };
-    if !is_4(source).await {
+    let Some(wanted) = mode_of(source).await else {
         return;
-    }
-    if !is_4(destination).await {
+    };
+    let found = tokio::time::timeout(VERSION_TIMEOUT, mode_of(destination)).await;
+    let found = found.ok().flatten().unwrap_or(Compatibility::V3);
+    let Compatibility { series, name, .. } = wanted;
+    if found != wanted {
         println!(
-            "The source is RabbitMQ 4. Set `leveret.compatibility = rabbitmq-4` on every Leveret node: \
-             quorum queues that are created without it behave as in RabbitMQ 3."
+            "The source is RabbitMQ {series}. Set `leveret.compatibility = {name}` on every Leveret node: \
+             quorum queues that are created without it have other priorities and delivery limits."
         );
-    } else if dry_run {
+    } else if dry_run && wanted != Compatibility::V3 {
         println!(
-            "The source is RabbitMQ 4, and the destination has `leveret.compatibility = rabbitmq-4`."
+            "The source is RabbitMQ {series}, and the destination has `leveret.compatibility = {name}`."
         );
     }
 }
@@ -198,7 +207,14 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         );
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
-    let mover = Mover::new(amqp_from, amqp_to, may_say_who, progress, &mut state);
+    let mover = Mover::new(
+        &source,
+        amqp_from,
+        amqp_to,
+        may_say_who,
+        progress,
+        &mut state,
+    );
     let survey = Survey {
         source: &source,
         vhost: vhost.as_deref(),

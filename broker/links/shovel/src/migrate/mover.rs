@@ -10,6 +10,7 @@ use leveret_protocol::{FieldTable, Method};
 use tokio::time::{Instant, timeout};
 
 use super::headers::properties;
+use super::http::Http;
 use super::leftovers::Leftover;
 use super::pair::{NAME, Pair, counts, refused_login};
 use super::progress::Progress;
@@ -25,6 +26,8 @@ pub const WINDOW: u16 = 500;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit on connection attempts per queue.
 const ATTEMPTS_MAX: u32 = 6;
+/// No further attempt starts once the repeated attempts have moved no message for this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time that the source may take to remove the consumer of an earlier attempt.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -59,6 +62,7 @@ impl Outcome {
 
 /// Moves queues, one after the other.
 pub struct Mover<'a> {
+    source_api: &'a Http,
     from: Uri,
     to: Uri,
     may_say_who: bool,
@@ -120,6 +124,7 @@ impl Watch for Watching<'_> {
 impl<'a> Mover<'a> {
     /// Creates a mover between two brokers.
     pub fn new(
+        source_api: &'a Http,
         from: Uri,
         to: Uri,
         may_say_who: bool,
@@ -127,6 +132,7 @@ impl<'a> Mover<'a> {
         state: &'a mut State,
     ) -> Mover<'a> {
         Mover {
+            source_api,
             from,
             to,
             may_say_who,
@@ -155,6 +161,7 @@ impl<'a> Mover<'a> {
         self.progress.at(&shown);
         let before = self.state.moved(&queue.vhost, &queue.name);
         let mut attempt = 0;
+        let (mut progress, mut progress_at) = (before, Instant::now());
         loop {
             let trouble = match self.once(queue).await {
                 Ok(()) => break,
@@ -172,7 +179,11 @@ impl<'a> Mover<'a> {
                 Trouble::Connection(why) => {
                     attempt += 1;
                     self.progress.line(&format!("{shown}: {why}"));
-                    if attempt >= ATTEMPTS_MAX {
+                    let moved = self.state.moved(&queue.vhost, &queue.name);
+                    if attempt == 1 || moved > progress {
+                        (progress, progress_at) = (moved, Instant::now());
+                    }
+                    if attempt >= ATTEMPTS_MAX || progress_at.elapsed() >= STALL_TIMEOUT {
                         return Err(why);
                     }
                     tokio::time::sleep(Duration::from_secs(attempt.into())).await;
@@ -217,7 +228,7 @@ impl<'a> Mover<'a> {
             source,
             destination,
         };
-        if pair.is_one().await? {
+        if pair.is_one(self.source_api).await? {
             let why = "--from and --to lead to the same broker, or to nodes of one cluster";
             return Err(Trouble::All(why.to_owned()));
         }
@@ -238,12 +249,12 @@ impl<'a> Mover<'a> {
         let mut again = None;
         let was_served = self.outcome.served.remove(&queue.to_string()).is_some();
         loop {
-            let (mut waiting, mut consumers) = counts(source, name).await?;
+            let (mut waiting, mut consumers) = counts(source, name, queue.messages == 0).await?;
             let deadline = Instant::now() + CANCEL_TIMEOUT;
             let may_be_own = !was_served && self.state.has_begun(vhost, name);
             while consumers > 0 && may_be_own && Instant::now() < deadline {
                 tokio::time::sleep(CANCEL_TIMEOUT / 40).await;
-                (waiting, consumers) = counts(source, name).await?;
+                (waiting, consumers) = counts(source, name, queue.messages == 0).await?;
             }
             if consumers > 0 {
                 self.outcome.served.insert(queue.to_string(), waiting);

@@ -4,6 +4,7 @@ use leveret_client::amqp::{Client, CloseCause, Closed, short};
 use leveret_protocol::method::{QueueDeclare, QueueDelete};
 use leveret_protocol::{Method, ReplyCode};
 
+use super::http::{Http, quote};
 use super::trouble::{Trouble, closed};
 
 /// The client-provided connection name.
@@ -17,8 +18,9 @@ pub struct Pair {
 
 impl Pair {
     /// Detects that both connections reach the same broker, by declaring a queue at the destination
-    /// and looking it up at the source.
-    pub async fn is_one(&mut self) -> Result<bool, Trouble> {
+    /// and looking it up at the source. RabbitMQ 4.3 refuses that to a user without a permission on
+    /// the queue, and `source_api` is asked instead.
+    pub async fn is_one(&mut self, source_api: &Http) -> Result<bool, Trouble> {
         let to_us = |why: Closed| closed("source", why);
         let from_us = |why: Closed| closed("destination", why);
         let mine = QueueDeclare {
@@ -52,6 +54,13 @@ impl Pair {
                 self.source.open_again().await.map_err(to_us)?;
                 false
             }
+            Err(why) if why.is(ReplyCode::AccessRefused) => {
+                self.source.open_again().await.map_err(to_us)?;
+                let (vhost, name) = (quote(&self.vhost), quote(&queue.to_string_lossy()));
+                let path = format!("/queues/{vhost}/{name}?disable_stats=true");
+                let status = source_api.status(&path).await;
+                status.map_err(|why| Trouble::Connection(format!("source: {why}")))? == 200
+            }
             Err(why) => return Err(to_us(why)),
         };
         let delete = QueueDelete {
@@ -63,8 +72,13 @@ impl Pair {
     }
 }
 
-/// The ready messages and the consumers of a source queue; 0 if it no longer exists.
-pub async fn counts(source: &mut Client, name: &str) -> Result<(u64, u32), Trouble> {
+/// The ready messages and the consumers of a source queue; 0 if it no longer exists. A queue that
+/// `was_empty` needs no permission, because the final survey reports any message in it.
+pub async fn counts(
+    source: &mut Client,
+    name: &str,
+    was_empty: bool,
+) -> Result<(u64, u32), Trouble> {
     let to_us = |why: Closed| closed("source", why);
     let declare = QueueDeclare {
         queue: short(name).map_err(to_us)?,
@@ -74,8 +88,10 @@ pub async fn counts(source: &mut Client, name: &str) -> Result<(u64, u32), Troub
     match source.call(declare).await {
         Ok(Method::QueueDeclareOk(ok)) => Ok((ok.message_count.into(), ok.consumer_count)),
         Ok(other) => Err(Trouble::Connection(format!("source: {}", other.name()))),
-        Err(why) if why.cause() == Some(CloseCause::NoQueue) => {
-            // The queue was deleted meanwhile, probably by auto-delete.
+        Err(why)
+            if why.cause() == Some(CloseCause::NoQueue)
+                || was_empty && why.is(ReplyCode::AccessRefused) =>
+        {
             source.open_again().await.map_err(to_us)?;
             Ok((0, 0))
         }
@@ -110,7 +126,7 @@ mod tests {
         put_method(&mut answers, 1, &close.into());
         put_method(&mut answers, 1, &ChannelOpenOk::default().into());
         peer.write_all(&answers).await.unwrap();
-        counts(&mut Client::over(Box::new(stream)), "q").await
+        counts(&mut Client::over(Box::new(stream)), "q", false).await
     }
 
     #[tokio::test]

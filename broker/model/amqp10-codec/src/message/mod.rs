@@ -152,6 +152,10 @@ impl<'a> Original<'a> {
 fn is_per_delivery(name: &[u8]) -> bool {
     matches!(
         name,
-        b"x-exchange" | b"x-routing-key" | b"x-delivery-count" | b"x-stream-offset"
+        b"x-exchange"
+            | b"x-routing-key"
+            | b"x-delivery-count"
+            | b"x-acquired-count"
+            | b"x-stream-offset"
     )
 }

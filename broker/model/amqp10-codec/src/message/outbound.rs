@@ -23,7 +23,7 @@ pub type Content<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 pub const FALSE: u8 = 0x42;
 
 /// The headers that the broker may add to or change in a stored message.
-pub(super) const BROKER_HEADERS: [&[u8]; 14] = [
+pub(super) const BROKER_HEADERS: [&[u8]; 15] = [
     b"x-death",
     b"x-first-death-reason",
     b"x-first-death-queue",
@@ -32,6 +32,7 @@ pub(super) const BROKER_HEADERS: [&[u8]; 14] = [
     b"x-last-death-queue",
     b"x-last-death-exchange",
     b"x-delivery-count",
+    b"x-acquired-count",
     b"x-stream-offset",
     b"x-delay",
     b"x-routed-by",

@@ -26,6 +26,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Connections are accepted by one task per listener." => {
         "" ["num_acceptors.ssl" "num_acceptors.tcp"]
     }
+    "A node serves clients only once it has started completely." => {
+        "" ["listeners.startup_delay"]
+    }
+    "Leveret writes no Erlang crash reports, from which this hides passwords." => {
+        "credentials_obfuscation." ["cipher" "enabled" "hash" "iterations"]
+    }
     "Peers are shown by address." => {
         "" ["reverse_dns_lookups"]
     }

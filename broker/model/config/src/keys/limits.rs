@@ -125,6 +125,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The same as a multiple of the machine's memory. A node ignores it, with a warning, if `absolute` is set too, unless only this key is given with `--set`.",
     ),
     KeySpec::used(
+        "channel_tx_message_max",
+        "infinity",
+        Kind::IntOrInfinity(1, u64::MAX, "messages", |c, count| {
+            c.transaction_messages_max = count;
+        }),
+        "The most publishes in one open transaction. A further one closes the channel with 406.",
+    ),
+    KeySpec::used(
         "consumer_timeout",
         "1800000",
         Kind::IntOrInfinity(1, u64::MAX, "milliseconds", |c, ms| {

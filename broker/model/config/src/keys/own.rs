@@ -1,5 +1,7 @@
 //! Keys that RabbitMQ does not have.
 
+use leveret_topology::internal::Compatibility;
+
 use super::KeySpec;
 use super::net::TIME_MS_MAX;
 use crate::kind::Kind;
@@ -63,11 +65,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "leveret.compatibility",
         "rabbitmq-3",
-        Kind::OneOf(&["rabbitmq-3", "rabbitmq-4"], |c, mode| {
-            c.explicit.compatibility = true;
-            c.behaviour.rabbitmq_4 = mode == "rabbitmq-4";
+        Kind::OneOf(Compatibility::NAMES, |c, name| {
+            c.set_compatibility(Compatibility::named(name));
         }),
-        "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version.",
+        "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version. `rabbitmq-4.3` follows [RabbitMQ 4.3](rabbitmq-4.3.md).",
     ),
     KeySpec::used(
         "leveret.redeclare_ignores_durability",

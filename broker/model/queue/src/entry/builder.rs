@@ -48,6 +48,8 @@ pub(crate) struct Slot {
     /// Enqueues to it in this entry.
     pub enqueues: u32,
     pub seq_first: Seq,
+    /// The queue has a default priority. Replicas know no settings, so the entry tells them.
+    pub has_default_priority: bool,
 }
 
 /// An entry being filled.
@@ -188,6 +190,7 @@ impl EntryBuilder {
             queue,
             enqueues: 0,
             seq_first: 0,
+            has_default_priority: false,
         });
         if !self.index.is_empty() {
             self.index.insert(queue, at);
@@ -535,7 +538,12 @@ impl EntryBuilder {
         assert!(u32::try_from(table + tail).is_ok(), "entry is too large");
         self.buf.reserve_exact(tail);
         for slot in &self.slots {
-            self.buf.extend_from_slice(&slot.queue.to_le_bytes());
+            let mut queue = slot.queue;
+            if slot.has_default_priority {
+                self.buf[1] |= super::HAS_MARKS;
+                queue |= super::DEFAULT_PRIORITY_MARK;
+            }
+            self.buf.extend_from_slice(&queue.to_le_bytes());
             self.buf.extend_from_slice(&slot.seq_first.to_le_bytes());
         }
         for key in &self.keys {

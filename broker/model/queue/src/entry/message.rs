@@ -309,6 +309,22 @@ impl Message {
         self.op().get(18).copied().unwrap_or(0)
     }
 
+    /// The priority in a queue that may have a default for messages without the property.
+    #[inline]
+    pub(crate) fn priority_in(&self, has_default: bool) -> u8 {
+        /// The flag of `priority` in the first byte of the properties.
+        const HAS_PRIORITY: u8 = 0x08;
+        let is_absent = || {
+            self.properties()
+                .first()
+                .is_none_or(|flags| flags & HAS_PRIORITY == 0)
+        };
+        match self.priority() {
+            0 if has_default && is_absent() => crate::settings::DEFAULT_PRIORITY,
+            priority => priority,
+        }
+    }
+
     /// How many of the first `x-death` entries the broker has written since a client published the
     /// message. 255 stands for all.
     pub fn deaths(&self) -> u8 {

@@ -8,6 +8,8 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
+//!                                     128, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
+//!                                     that the queue gives priority 4 to a message without that property
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -124,6 +126,10 @@ impl HandOn {
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;
+/// Flag of an entry whose queue ids may have [`DEFAULT_PRIORITY_MARK`].
+pub(crate) const HAS_MARKS: u8 = 128;
+/// Marks a queue that has a default priority. No metadata index reaches this bit.
+pub(crate) const DEFAULT_PRIORITY_MARK: u64 = 1 << 63;
 
 /// Flags and value of an expiration.
 pub(crate) fn expiration_field(expiration_ms: Option<u64>) -> (u8, u32) {

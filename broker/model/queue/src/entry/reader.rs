@@ -273,17 +273,48 @@ impl<'a> EntryReader<'a> {
 
     /// The queue table: (queue, first number), in slot order.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, Seq)> + use<'a> {
+        let mark = self.mark();
         self.entry
             .get(self.table..self.keys_at())
             .unwrap_or_default()
             .chunks_exact(TABLE_ITEM)
-            .map(|c| (u64_at(c, 0).unwrap_or(0), u64_at(c, 8).unwrap_or(0)))
+            .map(move |c| (u64_at(c, 0).unwrap_or(0) & !mark, u64_at(c, 8).unwrap_or(0)))
+    }
+
+    /// The bit of the table's queue ids that is a mark, or 0.
+    #[inline]
+    fn mark(&self) -> u64 {
+        match self
+            .entry
+            .get(1)
+            .map_or(0, |flags| flags & super::HAS_MARKS)
+        {
+            0 => 0,
+            _ => super::DEFAULT_PRIORITY_MARK,
+        }
+    }
+
+    /// The queues that have a default priority, sorted.
+    pub(crate) fn queues_with_default_priority(&self) -> Vec<QueueId> {
+        let mark @ 1.. = self.mark() else {
+            return Vec::new();
+        };
+        let table = self
+            .entry
+            .get(self.table..self.keys_at())
+            .unwrap_or_default();
+        let ids = table
+            .chunks_exact(TABLE_ITEM)
+            .filter_map(|item| u64_at(item, 0));
+        let mut marked = Vec::from_iter(ids.filter_map(|id| id.checked_sub(mark)));
+        marked.sort_unstable();
+        marked
     }
 
     /// The queue of a slot.
     pub fn queue(&self, slot: u16) -> Option<QueueId> {
         let table = self.entry.get(self.table..self.keys_at())?;
-        u64_at(table, usize::from(slot) * TABLE_ITEM)
+        Some(u64_at(table, usize::from(slot) * TABLE_ITEM)? & !self.mark())
     }
 
     /// The slot of a queue.

@@ -54,6 +54,7 @@ impl Machine {
         for slot in &mut entry.slots {
             if let Some(queue) = self.queues.get_mut(&slot.queue) {
                 slot.seq_first = queue.next_seq;
+                slot.has_default_priority = queue.ready.has_default_priority();
                 queue.next_seq += u64::from(slot.enqueues);
                 // The confirm of a duplicate waits for the journal too, and so for its original.
                 has_stream |= queue.stream.is_some() && (slot.enqueues > 0 || has_keys);
@@ -328,7 +329,7 @@ impl Machine {
                 queue.has_expiration |= message.expiration_ms().is_some();
                 let again = message.may_be_again();
                 let level = if queue.settings.max_priority > 0 {
-                    queue.ready.level_of(message.priority())
+                    queue.ready.level_of(&message)
                 } else {
                     0
                 };

@@ -56,6 +56,7 @@ impl Machine {
         append: Append<'_>,
     ) -> Result<BTreeMap<QueueId, QueueState>, StoreError> {
         let mut copier = Copier {
+            machine: self,
             append,
             entry: EntryBuilder::default(),
             pending: Vec::new(),
@@ -187,6 +188,7 @@ fn read_run(
 
 /// Copies messages into journal entries. Each priority level of a queue comes in ascending order.
 struct Copier<'a> {
+    machine: &'a Machine,
     append: Append<'a>,
     entry: EntryBuilder,
     /// The messages in `entry`, with their priorities.
@@ -202,7 +204,9 @@ impl Copier<'_> {
         }
         self.entry.relocated(references, message);
         for (id, seq) in references {
-            self.pending.push((*id, *seq, message.priority()));
+            let queue = self.machine.queues.get(id);
+            let level = queue.map_or(0, |queue| queue.ready.level_of(message));
+            self.pending.push((*id, *seq, level));
             if let Some((state, _)) = self.queues.get_mut(id) {
                 state.bytes += u64::from(message.body_len());
             }

@@ -54,7 +54,7 @@ impl Machine {
                 returns: 0,
                 redelivered: message.may_be_again(),
                 claimable: false,
-                level: queue.ready.level_of(message.priority()),
+                level: queue.ready.level_of(message),
             };
             queue.counters.published += 1;
             queue.ready.append(*id, hot, store);

@@ -1,8 +1,18 @@
 //! Records the [amendments](crate::amendment) of a queue's messages, and logs them.
 
 use super::{Ctx, Queue};
+use crate::amendment::QueueAmendments;
 use crate::ready::Hot;
 use crate::{ConsumerSlot, Message, Seq, Settle};
+
+/// The requeues of a delivered message that its delivery count omits. Only a queue with the rules
+/// of RabbitMQ 4.3 records them.
+#[inline]
+pub fn uncounted_requeues(message: &Message) -> u32 {
+    message
+        .amendment()
+        .map_or(0, |amendment| amendment.requeues)
+}
 
 impl Queue {
     fn keeps_amendments(&self, ctx: &Ctx<'_>) -> bool {
@@ -17,12 +27,32 @@ impl Queue {
 
     /// Counts a failed delivery of each message.
     pub fn count_failures(&mut self, failed: &[Hot], ctx: &mut Ctx<'_>) {
-        if failed.is_empty() || !self.keeps_amendments(ctx) {
+        self.count_each(failed, QueueAmendments::count_failure, ctx);
+    }
+
+    /// Records a requeue of each message that does not raise its delivery count.
+    pub(super) fn note_uncounted_requeues(&mut self, requeued: &[Hot], ctx: &mut Ctx<'_>) {
+        self.count_each(requeued, QueueAmendments::count_requeue, ctx);
+    }
+
+    /// Whether the deliveries of a consumer that is released have failed. In RabbitMQ 4.3, those
+    /// of a link that detaches in order have not.
+    pub(super) fn fails_on_release(&self, slot: ConsumerSlot) -> bool {
+        let consumer = self.consumers.peek(slot);
+        !(self.counts_only_failures && consumer.is_some_and(|consumer| consumer.is_detached))
+    }
+
+    fn count_each(
+        &mut self,
+        messages: &[Hot],
+        count: fn(&mut QueueAmendments, Seq),
+        ctx: &mut Ctx<'_>,
+    ) {
+        if messages.is_empty() || !self.keeps_amendments(ctx) {
             return;
         }
-        for hot in failed {
-            let all = self.amendments.get_or_insert_default();
-            all.count_failure(hot.seq);
+        for hot in messages {
+            count(self.amendments.get_or_insert_default(), hot.seq);
             if hot.location.is_journaled() {
                 self.log_amendment(hot.seq, ctx);
             }

@@ -119,9 +119,10 @@ impl Queue {
             ctx.effects.wakes.extend(limiter.settled(held.len() as u32));
         }
         let is_mover = self.is_mover(slot);
+        let has_failed = claimable || self.fails_on_release(slot);
         self.count_lost(slot, &held, ctx);
         self.detach(slot, ctx);
-        self.come_back_from(held, true, is_mover, ctx);
+        self.come_back_from(held, has_failed, is_mover, ctx);
         if !unsent.is_empty() {
             self.come_back_from(unsent, true, true, ctx);
         }
@@ -180,8 +181,12 @@ impl Queue {
             Some(retry) if retry.applies(has_failed) && is_exponential() => true,
             // As in RabbitMQ 4.3, only failed deliveries count.
             Some(_) => has_failed,
+            None if self.counts_only_failures => has_failed,
             None => self.settings.count_deliveries || limit.is_some(),
         };
+        if self.counts_only_failures && !counts && !is_uncounted {
+            self.note_uncounted_requeues(&held, ctx);
+        }
         let retry = retry.filter(|retry| retry.applies(has_failed));
         if retry.is_none() {
             self.ready.note_requeued(&held);

@@ -10,7 +10,7 @@
 //! and rates.
 
 mod ahead;
-mod amend;
+pub(crate) mod amend;
 mod consumers;
 mod dead;
 mod delay_queue;
@@ -27,7 +27,7 @@ mod reserved;
 mod retry;
 mod rules;
 mod stream;
-mod usage;
+pub(crate) mod usage;
 mod waiting;
 
 use rustc_hash::FxHashMap;
@@ -163,6 +163,8 @@ pub(crate) struct Queue {
     pub keys: Option<Box<QueueKeys>>,
     /// What consumers have added to its messages, while any message has an amendment.
     pub amendments: Option<Box<QueueAmendments>>,
+    /// Only a failed delivery raises a message's count, as in RabbitMQ 4.3.
+    counts_only_failures: bool,
     /// Set while its backlog is read from the disk.
     reading: Option<Box<Reading>>,
     /// Messages that wait for a time.
@@ -218,6 +220,7 @@ pub(crate) struct Ctx<'a> {
 
 impl Queue {
     pub fn new(id: QueueId, settings: Settings, now_ms: u64) -> Self {
+        let counts_only_failures = settings.is_rabbitmq_43();
         let (settings, priorities) = settings.unmarked();
         let (settings, is_paused) = settings.split_pause();
         report(id, || Event::Began);
@@ -229,6 +232,7 @@ impl Queue {
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
             keys: None,
             amendments: None,
+            counts_only_failures,
             reading: None,
             parked: None,
             reserved: None,

@@ -158,12 +158,14 @@ impl Queue {
         let taken = held.len() as u32;
         ctx.effects.requeues.spend(taken.max(1), ctx.now_ms);
         let is_mover = range.is_released && self.is_mover(range.slot);
+        let has_failed =
+            range.is_released && (range.claimable || self.fails_on_release(range.slot));
         if range.is_released {
             self.count_lost(range.slot, &held, ctx);
         }
         self.gave_up(range.slot, taken, ctx);
         let earlier = self.ready.requeues();
-        self.come_back_from(held, range.is_released, is_mover, ctx);
+        self.come_back_from(held, has_failed, is_mover, ctx);
         self.ready.prefer_requeues(earlier);
         if from > range.first {
             (range.end, range.count) = (from, range.count.saturating_sub(taken));

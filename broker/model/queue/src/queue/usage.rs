@@ -53,6 +53,8 @@ pub struct Measurements {
     /// The ready messages that have a priority above 4, and those that were requeued. Only a queue
     /// with the order of RabbitMQ 4 counts them, and no message counts as both.
     pub high_and_returned: Option<(u64, u64)>,
+    /// The ready messages of each priority that were never requeued.
+    by_priority: Option<Vec<u64>>,
     /// The next ready message and the oldest unacknowledged one, if they are in memory.
     pub heads: [Option<Message>; 2],
     /// The numbers of those two messages, if they are only on disk.
@@ -63,6 +65,12 @@ pub struct Measurements {
     pub active_ms: u64,
     /// The number of messages that the measurement looked at.
     pub cost: u64,
+}
+
+/// The ready messages of each priority that were never requeued, in a queue with the rules of
+/// RabbitMQ 4.3.
+pub fn ready_by_priority(measured: &Measurements) -> Option<Vec<u64>> {
+    measured.by_priority.clone()
 }
 
 /// The number of these messages whose bodies are in memory, and the bytes of those.
@@ -158,7 +166,9 @@ impl Queue {
             unacked_in_memory,
             journaled_bytes: self.journaled_bytes,
             dead_letter_bytes: self.dead.as_ref().map_or(0, |dead| dead.body_bytes()),
-            high_and_returned: self.ready.is_rabbitmq_4().then(|| self.high_and_returned()),
+            high_and_returned: (self.ready.is_rabbitmq_4() && !self.counts_only_failures)
+                .then(|| self.high_and_returned()),
+            by_priority: self.counts_only_failures.then(|| self.by_priority()),
             cold_heads: heads.each_ref().map(|head| match head {
                 Some((seq, None)) => Some(*seq),
                 _ => None,
@@ -168,6 +178,15 @@ impl Queue {
             active_ms: self.active_ms.max(self.last_used_ms),
             cost: ready_in_memory.0 + self.unacked,
         }
+    }
+
+    fn by_priority(&self) -> Vec<u64> {
+        let amendment = |seq| self.amendments.as_ref()?.get(seq);
+        let is_new = |hot: &&Hot| hot.returns == 0 && amendment(hot.seq).is_none();
+        let levels = self.ready.parts();
+        levels
+            .map(|(_, hot, tail)| hot.filter(is_new).count() as u64 + tail.len())
+            .collect()
     }
 
     fn high_and_returned(&self) -> (u64, u64) {

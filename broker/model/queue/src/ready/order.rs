@@ -115,6 +115,13 @@ impl Ready {
         self.order.is_some()
     }
 
+    /// Whether a message without a priority ranks above one with priority 0.
+    #[inline]
+    pub fn has_default_priority(&self) -> bool {
+        let order = self.order.as_ref();
+        order.is_some_and(|order| order.priorities == Priorities::Strict)
+    }
+
     /// The number of levels, from the lowest, whose messages all have the same priority.
     pub fn normal_levels(&self) -> u8 {
         match self.order.as_ref().map(|it| it.priorities) {
@@ -157,8 +164,9 @@ impl Ready {
             return Some(*requeued);
         }
         let first = |level| Some((self.next_seq_of(level)?, level));
-        if order.priorities == Priorities::Declared {
-            return (0..=self.max_level).rev().find_map(first);
+        if order.priorities != Priorities::Two {
+            let highest = self.levels.len().checked_sub(1)? as u8;
+            return (0..=highest).rev().find_map(first);
         }
         match (
             first(HIGH_PRIORITY),

@@ -20,6 +20,8 @@ const GIVEN: &str = "x-internal-given";
 /// A boolean.
 const RABBITMQ_4: &str = "x-internal-rabbitmq-4";
 /// Any value means yes.
+const RABBITMQ_43: &str = "x-internal-rabbitmq-4.3";
+/// Any value means yes.
 const STRICT_POLICIES: &str = "x-internal-strict-policies";
 /// An integer.
 const DELAY_GROUP: &str = "x-internal-delay-group";
@@ -46,6 +48,7 @@ impl NewQueue {
         let QueueChoices {
             given,
             rabbitmq_4,
+            rabbitmq_43,
             strict_policies,
         } = &self.choices;
         let mut declare = Cow::Borrowed(&self.declare);
@@ -54,6 +57,9 @@ impl NewQueue {
         }
         if let Some(is_on) = rabbitmq_4.filter(|_| !self.arguments.contains(RABBITMQ_4)) {
             declare.to_mut().arguments.insert(RABBITMQ_4, is_on);
+        }
+        if *rabbitmq_43 {
+            declare.to_mut().arguments.insert(RABBITMQ_43, true);
         }
         if *strict_policies {
             declare.to_mut().arguments.insert(STRICT_POLICIES, true);
@@ -100,7 +106,7 @@ impl NewExchange {
 }
 
 /// The arguments without `names`, or `None` if they have none of them.
-fn without(arguments: &Arguments, names: [&str; 3]) -> Option<Arguments> {
+fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Arguments> {
     let has_any = names.iter().any(|name| arguments.contains(name));
     has_any.then(|| {
         names
@@ -116,7 +122,7 @@ fn read_given(arguments: &Arguments) -> Option<Given> {
 /// Splits the choices from a declare, if writing them again gives the same arguments.
 pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
     let all = &written.arguments;
-    let arguments = without(all, [GIVEN, RABBITMQ_4, STRICT_POLICIES])?;
+    let arguments = without(all, [GIVEN, RABBITMQ_4, RABBITMQ_43, STRICT_POLICIES])?;
     let new = NewQueue {
         declare: DeclareQueue {
             arguments,
@@ -125,6 +131,7 @@ pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
         choices: QueueChoices {
             given: read_given(all),
             rabbitmq_4: all.get(RABBITMQ_4).and_then(FieldValue::as_bool),
+            rabbitmq_43: all.contains(RABBITMQ_43),
             strict_policies: all.contains(STRICT_POLICIES),
         },
     };
@@ -177,6 +184,11 @@ pub(crate) fn take_queue_choices(
         topology.nodes.is_empty() || ClusterFeature::StrictPolicies.is_on(topology);
     if choices.rabbitmq_4.is_some() || choices.strict_policies {
         written.to_mut().arguments = written.arguments.without(RABBITMQ_4);
+    }
+    choices.rabbitmq_43 = written.arguments.contains(RABBITMQ_43)
+        && (topology.nodes.is_empty() || ClusterFeature::RabbitMq43Queues.is_on(topology));
+    if choices.rabbitmq_43 {
+        written.to_mut().arguments = written.arguments.without(RABBITMQ_43);
     }
     if choices.strict_policies {
         written.to_mut().arguments = written.arguments.without(STRICT_POLICIES);

@@ -8,6 +8,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, DeclareExchange, DeclareQueue};
+use crate::compatibility::QuorumRules;
 use crate::model::{ExchangePlugin, Name};
 use crate::placement::Given;
 
@@ -29,6 +30,8 @@ pub struct QueueChoices {
     pub given: Option<Given>,
     /// Whether a quorum queue behaves as in RabbitMQ 4. `None` leaves that to the proposing node.
     pub rabbitmq_4: Option<bool>,
+    /// Such a queue has the rules of RabbitMQ 4.3 in place of those of 4.2.
+    pub rabbitmq_43: bool,
     /// Policies apply to the queue by RabbitMQ 4's rule for its type.
     pub strict_policies: bool,
 }
@@ -60,6 +63,20 @@ impl NewQueue {
     /// that its [`Given`] names.
     pub fn choose_strict_policies(&mut self) {
         self.choices.strict_policies |= !self.is_restored() && self.asks_for_rabbitmq_4();
+    }
+
+    /// Whether the queue comes from a backup, in which it has the rules of RabbitMQ 4.3.
+    pub fn restores_rabbitmq_43(&self) -> bool {
+        let given = self.choices.given.as_ref();
+        self.keep_existing && given.is_some_and(|given| given.rabbitmq_43)
+    }
+
+    /// Chooses the rules of RabbitMQ 4.3 if they are the `default`. A restored queue keeps its own.
+    pub fn choose_rabbitmq_43(&mut self, default: QuorumRules) {
+        self.choices.rabbitmq_43 = match self.is_restored() {
+            true => self.restores_rabbitmq_43(),
+            false => default == QuorumRules::V43,
+        };
     }
 }
 

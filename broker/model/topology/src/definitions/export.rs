@@ -57,7 +57,7 @@ impl Exported {
                 *value = version.into();
             }
         }
-        self.has_types = version == RABBITMQ_4_VERSION;
+        self.has_types = crate::compatibility::Compatibility::of_version(version).shows_queue_types;
         if let Some(further) = self.of_rabbitmq_4.as_object_mut()
             && let Some(rest) = self.rest.as_object_mut()
             && self.has_types

@@ -98,6 +98,8 @@ pub struct ImportPlan {
     pub steps: Vec<ImportStep>,
     /// One line for each object or field that will not take effect as written.
     pub warnings: Vec<String>,
+    /// The version of RabbitMQ that the file states; empty if it states none.
+    pub version: String,
 }
 
 /// Definitions that cannot be imported.
@@ -144,6 +146,9 @@ impl ImportPlan {
             sections: &sections.by_name,
             done: ImportPlan::default(),
         };
+        let mut keys = ["rabbitmq_version", "rabbit_version"].into_iter();
+        let version = keys.find_map(|key| sections.by_name.get(key)?.as_str());
+        plan.done.version = version.map(str::to_owned).unwrap_or_default();
         if sections.by_name.is_empty() {
             plan.warn("definitions", "the file is empty");
         }

@@ -36,6 +36,8 @@ enum Hidden {
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Marks {
     pub is_rabbitmq_4: bool,
+    /// Set only together with `is_rabbitmq_4`.
+    pub is_rabbitmq_43: bool,
     pub is_paused: bool,
     /// No policy applies that has a key which the queue's type lacks in RabbitMQ 4.
     pub has_strict_policies: bool,

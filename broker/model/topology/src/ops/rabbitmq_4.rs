@@ -44,9 +44,11 @@ impl Topology {
         let kind = self
             .vhost(&declare.vhost)
             .map(|vhost| vhost.declared_type(declare));
+        let is_rabbitmq_4 = choices.rabbitmq_4 == Some(true) && kind == Some(QueueType::Quorum);
         let arguments = &mut declare.to_mut().arguments;
         *arguments = std::mem::take(arguments).with_marks(Marks {
-            is_rabbitmq_4: choices.rabbitmq_4 == Some(true) && kind == Some(QueueType::Quorum),
+            is_rabbitmq_4,
+            is_rabbitmq_43: is_rabbitmq_4 && choices.rabbitmq_43,
             is_paused: false,
             has_strict_policies: choices.strict_policies,
         });

@@ -22,6 +22,9 @@ pub struct Given {
     /// See [`QueueInfo::is_rabbitmq_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) rabbitmq_4: bool,
+    /// The queue has the rules of RabbitMQ 4.3. Only the proposer of a declare reads this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rabbitmq_43: bool,
     /// Policies apply to the queue by RabbitMQ 4's rule for its type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) strict_policies: bool,
@@ -53,6 +56,7 @@ impl Topology {
             replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
             max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
             rabbitmq_4: queue.is_rabbitmq_4(),
+            rabbitmq_43: queue.arguments.marks().is_rabbitmq_43,
             strict_policies: queue.arguments.marks().has_strict_policies,
         };
         (given != Given::default()).then_some(given)

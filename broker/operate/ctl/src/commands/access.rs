@@ -2,7 +2,7 @@
 
 use super::Property::*;
 use super::description::{ANY, Command, command};
-use crate::args::{Switch, flag, text};
+use crate::args::{PROTECTION, Switch, flag, text};
 use crate::columns;
 use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics};
@@ -23,8 +23,9 @@ pub(super) const USERS: &[Command] = &[
         .examples(&["--formatter json"]),
     command("add_user")
         .about("Creates a new user, without permissions for any virtual host")
-        .usage("<username> <password>")
+        .usage("<username> <password> [--pre-hashed-password]")
         .args(1, 2)
+        .switches(&[flag("pre-hashed-password")])
         .properties(&[Password, JsonErrors])
         .banner("Adding user \"{0}\" ...")
         .examples(&["nova secret"]),
@@ -56,8 +57,9 @@ pub(super) const USERS: &[Command] = &[
         .examples(&["nova secret"]),
     command("hash_password")
         .about("Hashes a password for use in a definitions file")
-        .usage("<cleartext_password>")
+        .usage("<cleartext_password> [--hashing-algorithm <sha256|sha512|md5>]")
         .args(0, 1)
+        .switches(&[text("hashing-algorithm")])
         .properties(&[ClientOnly, Password]),
     command("set_user_tags")
         .about("Sets the tags of a user")
@@ -138,6 +140,12 @@ pub(super) const PERMISSIONS: &[Command] = &[
         .properties(&[JsonErrors])
         .banner("Setting permissions for user \"{0}\" in vhost \"{vhost}\" ...")
         .examples(&["-p / nova '.*' '.*' '.*'"]),
+    command("set_permissions_globally")
+        .about("Sets the permissions of a user in all virtual hosts")
+        .usage("<username> <conf> <write> <read>")
+        .args(4, 4)
+        .properties(&[JsonErrors])
+        .banner("Setting permissions for user \"{0}\" in all virtual hosts ..."),
     command("clear_permissions")
         .about("Revokes the permissions of a user in a virtual host")
         .usage("[--vhost <vhost>] <username>")
@@ -209,10 +217,10 @@ pub(super) const VHOSTS: &[Command] = &[
         .about("Updates the description, tags or default queue type of a virtual host")
         .usage(
             "<vhost> [--description <description>] [--tags \"<tag1>,<tag2>,<...>\"] \
-             [--default-queue-type <quorum|classic|stream>]",
+             [--default-queue-type <quorum|classic|stream>] [--protected-from-deletion=<true|false>]",
         )
         .args(1, 1)
-        .switches(VHOST_SWITCHES)
+        .switches(&[text("description"), text("tags"), text("default-queue-type"), PROTECTION])
         .banner("Updating metadata of vhost \"{0}\" ..."),
     command("set_vhost_tags")
         .about("Sets the tags of a virtual host")

@@ -5,7 +5,7 @@ use super::description::{ANY, Command, command};
 use super::other::REPLICA_SWITCHES;
 use crate::args::{flag, integer};
 use crate::dry_run::DRY_RUN;
-use crate::tools::Tool::{Ctl, Diagnostics, Queues, Upgrade};
+use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams, Upgrade};
 use crate::{columns, validate};
 
 pub(super) const NODE: &[Command] = &[
@@ -116,6 +116,18 @@ pub(super) const CLUSTER: &[Command] = &[
         .tools(&[Queues])
         .banner("Re-balancing leaders of {0} queues...")
         .examples(&["all"]),
+    command("transfer_leadership")
+        .about("Makes a node the leader of a queue, and of the other queues of its group")
+        .usage("[--vhost <vhost>] <queue> <node>")
+        .args(2, 2)
+        .tools(&[Queues, Streams])
+        .banner("Transferring leadership of queue {0} to node {1}...")
+        .examples(&["jobs leveret@node2"]),
+    command("metadata_store_status")
+        .about("Displays the members of the metadata's Raft group")
+        .tools(&[Diagnostics])
+        .properties(&[Monitoring, PrettyTable])
+        .banner("Status of the metadata store on node {node} ..."),
     command("set_cluster_name")
         .about("Sets the name of the cluster")
         .usage("<name>")
@@ -199,6 +211,8 @@ pub(super) const MAINTENANCE: &[Command] = &[
         .about("Enables one feature flag, or all of them")
         .usage("<all | feature_flag>")
         .args(1, 1)
+        // Accepted and ignored: no flag is experimental.
+        .switches(&[flag("experimental"), flag("opt-in")])
         .properties(&[WhileStarting])
         .banner_by(|request| match request.arg(0) == Some("all") {
             true => "Enabling all feature flags ...",

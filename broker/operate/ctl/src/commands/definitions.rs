@@ -16,6 +16,14 @@ pub(super) const POLICIES: &[Command] = &[
         .properties(&[Monitoring, OfVhost])
         .banner("Listing policies for vhost \"{vhost}\" ...")
         .examples(&["-p nova"]),
+    command("list_policies_that_match")
+        .about("Lists the policies that match a queue or an exchange, by descending priority")
+        .usage("[--vhost <vhost>] [--object-type <queue|exchange>] <name>")
+        .args(1, 1)
+        .switches(&[text("object-type")])
+        .tools(&[Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Listing policies that match '{0}' in vhost '{vhost}' ..."),
     command("set_policy")
         .about("Sets a policy")
         .usage(
@@ -157,6 +165,8 @@ pub(super) const PARAMETERS: &[Command] = &[
         .about("Deletes a shovel")
         .usage("[--vhost <vhost>] <name>")
         .args(1, 1)
+        // Accepted and ignored: no shovel is protected.
+        .switches(&[flag("force")])
         .banner("Deleting shovel {0} in vhost {vhost}"),
     command("federation_status")
         .about("Displays the state of every federation link in the cluster")

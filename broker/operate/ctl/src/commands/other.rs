@@ -63,6 +63,7 @@ pub(super) const PLUGINS: &[Command] = &[
         .banner("Enabling plugins on node {node}:\n{lines}"),
     command("directories")
         .about("Reports that Leveret has no plugin directories")
+        .switches(PLUGIN_SWITCHES)
         .tools(&[Plugins])
         .properties(&[ReadOnly])
         .banner("Listing plugin directories used by node {node}"),
@@ -73,6 +74,9 @@ pub(super) const OTHER: &[Command] = &[
         .about("Checks that a virtual host exists; it never needs a restart")
         .usage("[--vhost <vhost>] [--timeout <timeout>]")
         .banner("Trying to restart vhost '{vhost}' on node '{node}' ..."),
+    command("reconcile_vhosts")
+        .about("Does nothing: every node has every virtual host")
+        .banner("Will try to initiate virtual host reconciliation ..."),
     command("force_gc")
         .about("Does nothing: Leveret has no garbage collector")
         .banner("Will ask all processes on node {node} to schedule a full sweep GC"),
@@ -80,6 +84,7 @@ pub(super) const OTHER: &[Command] = &[
         .about("Lists the commands that start with a prefix")
         .usage("[<prefix>]")
         .args(0, 1)
+        .tools(&[Ctl, Diagnostics, Plugins, Queues])
         .properties(&[ClientOnly]),
     command("force_boot")
         .about("Does nothing: a node never waits for the node that stopped last")
@@ -110,7 +115,7 @@ pub(super) const OTHER: &[Command] = &[
         .about("Does nothing: memory is reclaimed automatically")
         .usage("[--vhost <vhost>] <queue>")
         .args(1, 1)
-        .tools(&[Queues])
+        .tools(&[Diagnostics, Queues])
         .properties(&[JsonErrors]),
     command("grow")
         .about("Gives the node a replica of the groups of matching queues")
@@ -118,14 +123,14 @@ pub(super) const OTHER: &[Command] = &[
         .args(2, 2)
         .switches(REPLICA_SWITCHES)
         .validate(validate::strategy)
-        .tools(&[Queues])
+        .tools(&[Queues, Streams])
         .banner("Growing {1} quorum queues on {0}..."),
     command("shrink")
         .about("Moves the replicas of queues with a replica count off the node")
         .usage("<node> [--errors-only]")
         .args(1, 1)
         .switches(REPLICA_SWITCHES)
-        .tools(&[Queues])
+        .tools(&[Queues, Streams])
         .banner("Shrinking quorum queues on {0}..."),
     command("add_member")
         .about("Gives the node a replica of the queue's group")

@@ -83,6 +83,8 @@ pub(super) const QUEUES: &[Command] = &[
         .switches(&[
             flag("if-empty").short('e'),
             flag("if-unused").short('u'),
+            // Accepted and ignored: no queue is protected.
+            flag("force"),
             DRY_RUN,
         ])
         .banner_by(
@@ -124,16 +126,20 @@ pub(super) const QUEUES: &[Command] = &[
         .about("Displays the members of a stream's Raft group")
         .usage("[--vhost <vhost>] <queue>")
         .args(1, 1)
-        .tools(&[Streams])
+        .tools(&[Diagnostics, Queues, Streams])
         .properties(&[Monitoring, OfVhost, PrettyTable])
         .banner("Status of stream {0} on node {node} ..."),
 ];
 
+/// Selects all columns.
+const VERBOSE: &[crate::args::Switch] = &[flag("verbose").short('V')];
+
 /// `list_connections` for one protocol.
 const fn of_protocol(name: &'static str) -> Command {
     command(name)
-        .usage("[--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .usage("[--no-table-headers] [--verbose] [<column> ...] [--timeout <timeout>]")
         .args(0, ANY)
+        .switches(VERBOSE)
         .columns((columns::CONNECTIONS.0, &["client_id", "name", "protocol"]))
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, ClusterWide, NoBlankLine])

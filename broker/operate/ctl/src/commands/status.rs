@@ -2,7 +2,7 @@
 
 use super::Property::*;
 use super::description::{Command, command};
-use crate::args::{integer, text};
+use crate::args::{flag, integer, text};
 use crate::tools::Tool::{Ctl, Diagnostics, Plugins, Queues, Streams, Upgrade};
 use crate::validate;
 
@@ -84,6 +84,8 @@ pub(super) const STATUS: &[Command] = &[
         .about("Displays usage information for a command")
         .usage("[<command>]")
         .args(0, 1)
+        // Accepted and ignored: the help always lists the commands.
+        .switches(&[flag("list-commands")])
         .tools(&[Ctl, Diagnostics, Queues, Upgrade, Plugins, Streams])
         .properties(&[ClientOnly]),
 ];
@@ -150,7 +152,8 @@ pub(super) const CHECKS: &[Command] = &[
         .banner("Asking node {node} to report any local resource alarms ..."),
     command("check_port_connectivity")
         .about("Fails if one of the node's listeners does not accept a connection")
-        .usage("[--timeout <timeout>]")
+        .usage("[--timeout <timeout>] [--address <ip>]")
+        .switches(&[text("address")])
         .tools(&[Diagnostics])
         .properties(&[Monitoring])
         .timeout_s(STATUS_TIMEOUT_S)
@@ -180,6 +183,39 @@ pub(super) const CHECKS: &[Command] = &[
         .properties(&[Monitoring, SilentOnSuccess])
         .timeout_s(STATUS_TIMEOUT_S)
         .banner("Checking if all vhosts are running on node {node} ..."),
+    command("check_for_quorum_queues_without_an_elected_leader")
+        .about("Fails if a queue whose name matches has no leader")
+        .usage("[--vhost <vhost>] [--across-all-vhosts] <pattern>")
+        .args(1, 1)
+        .switches(&[flag("across-all-vhosts")])
+        .tools(&[Diagnostics])
+        .properties(&[ReadOnly, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking leader replicas of quorum queues matching '{0}' ..."),
+    command("check_if_new_quorum_queue_replicas_have_finished_initial_sync")
+        .about("Fails while a new replica on the node is catching up")
+        .tools(&[Diagnostics, Queues])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if node {node} has any promotable replicas ..."),
+    command("check_if_metadata_store_is_initialized")
+        .about("Fails until the node has loaded its metadata")
+        .tools(&[Diagnostics])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if metadata store on node {node} has finished initializing ..."),
+    command("check_if_metadata_store_is_initialized_with_data")
+        .about("Fails until the node has loaded its metadata and has a virtual host")
+        .tools(&[Diagnostics])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if metadata store on node {node} has finished initializing ..."),
+    command("has_reached_target_cluster_size")
+        .about("Fails if fewer nodes run than the configured target size")
+        .tools(&[Ctl, Diagnostics, Upgrade])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if target cluster size has been reached on node {node} ..."),
     command("check_mirrors")
         .about("Fails if the replicas of the queues or of the metadata differ or are missing")
         .usage("[--timeout <timeout>]")

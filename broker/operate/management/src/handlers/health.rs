@@ -5,6 +5,7 @@ use std::time::Duration;
 use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
+use leveret_topology::internal::Compatibility;
 use leveret_topology::{Actor, Permission, Resource};
 use serde_json::{Map, Value, json};
 
@@ -95,19 +96,32 @@ pub fn port(call: &Call) -> Result {
     }
 }
 
+/// Checks that the node listens for each protocol of a comma-separated list.
 pub fn protocol(call: &Call) -> Result {
-    let wanted = checks::protocol_meant(call.param("protocol"));
+    let wanted = Vec::from_iter(
+        call.param("protocol")
+            .split(',')
+            .map(checks::protocol_meant),
+    );
     let listeners = this(call).listeners;
     let protocols = checks::protocols(&listeners);
-    match protocols.contains(&wanted.as_str()) {
-        true => Ok(Reply::Json(
-            json!({"status": "ok", "protocol": wanted, "protocols": protocols}),
-        )),
-        false => failed(
-            "No active listener",
-            json!({"missing": wanted, "protocols": protocols}),
-        ),
+    let missing = wanted
+        .iter()
+        .filter(|name| !protocols.contains(&name.as_str()));
+    let missing: std::collections::BTreeSet<&String> = missing.collect();
+    if missing.is_empty() {
+        let body = json!({"status": "ok", "protocol": wanted.join(","), "protocols": protocols});
+        return Ok(Reply::Json(body));
     }
+    let mode = Compatibility::of_version(call.broker().rabbitmq_version());
+    let missing = match &wanted[..] {
+        [only] if !mode.lists_missing_protocols => json!(only),
+        _ => json!(missing),
+    };
+    failed(
+        "No active listener",
+        json!({"missing": missing, "protocols": protocols}),
+    )
 }
 
 pub fn certificates(call: &Call) -> Result {

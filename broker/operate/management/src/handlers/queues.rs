@@ -7,6 +7,7 @@ use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
 use leveret_stats::{
     MessageStats, Place, QueueDetails, QueueReport, Ranges, RetryReport, SoleConsumer, StuckReport,
 };
+use leveret_topology::internal::Compatibility;
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -42,7 +43,8 @@ fn set(out: &mut Map<String, Value>, name: &str, value: impl Into<Value>) {
 /// The argument that listings add to those of a queue: RabbitMQ 4 shows the type of every queue.
 pub fn implied_arguments(queue: &QueueInfo, version: &str) -> FieldTable {
     let mut implied = FieldTable::new();
-    if version == leveret_topology::RABBITMQ_4_VERSION && !queue.arguments.contains("x-queue-type")
+    if Compatibility::of_version(version).shows_queue_types
+        && !queue.arguments.contains("x-queue-type")
     {
         implied.insert("x-queue-type", queue.kind.as_str());
     }
@@ -142,6 +144,9 @@ impl Details {
         if has_dead_letters(queue) && !details.is_estimated {
             set(out, "message_bytes_dlx", details.dead_letter_bytes);
         }
+        for (name, figure) in leveret_stats::internal::priority_figures(&details, report.ready) {
+            set(out, name, figure);
+        }
         if let Some((high, returned)) = details.high_and_returned {
             let normal = report.ready.saturating_sub(high + returned);
             set(out, "messages_ready_high", high);
@@ -198,7 +203,7 @@ fn put_figures(
 /// version 3 has it.
 fn put_delivery_limit(out: &mut Map<String, Value>, queue: &QueueInfo, version: &str) {
     if queue.kind == leveret_topology::QueueType::Quorum
-        && version == leveret_topology::RABBITMQ_4_VERSION
+        && Compatibility::of_version(version).shows_delivery_limit
     {
         let limit = queue.settings.delivery_limit;
         set(

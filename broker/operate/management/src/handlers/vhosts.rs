@@ -1,6 +1,7 @@
 //! Virtual hosts.
 
 use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
+use leveret_topology::internal::Compatibility;
 use leveret_topology::{NodeInfo, Topology, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -31,7 +32,7 @@ fn states(call: &Call, topology: &Topology) -> Map<String, Value> {
 pub fn shown_queue_type(vhost: &VHost, version: &str, defaults_to_quorum: bool) -> &'static str {
     match vhost.default_queue_type() {
         Some(kind) => kind.as_str(),
-        None if version != leveret_topology::RABBITMQ_4_VERSION => "undefined",
+        None if !Compatibility::of_version(version).shows_queue_types => "undefined",
         None if defaults_to_quorum => "quorum",
         None => "classic",
     }

@@ -17,6 +17,7 @@ mod logs;
 mod message_keys;
 mod node;
 mod objects;
+pub(crate) mod queue_filter;
 mod queues;
 mod rates;
 mod slices;

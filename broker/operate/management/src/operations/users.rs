@@ -57,13 +57,22 @@ impl<B: Backend> Operations<B> {
 
     /// Creates a user without tags. Fails if the user exists.
     pub fn add_user(&self, name: &str, password: &str, salt: [u8; 4]) -> Result {
+        self.add_user_with(name, || self.new_password(password, salt, None))
+    }
+
+    /// Like [`Self::add_user`], with the hash that `password` returns.
+    pub fn add_user_with(
+        &self,
+        name: &str,
+        password: impl FnOnce() -> Result<PasswordHash>,
+    ) -> Result {
         if name.is_empty() {
             return Err(OperationError::EmptyUserName);
         }
         if let Ok(user) = self.user(name) {
             return Err(OperationError::UserExists(user.name));
         }
-        let password = self.new_password(password, salt, None)?;
+        let password = password()?;
         self.0.commit(Command::PutUser(PutUser {
             must_be_new: true,
             ..put(name, Some(password), Some(&[]))

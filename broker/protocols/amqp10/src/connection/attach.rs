@@ -3,9 +3,10 @@
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint, Ulong};
 use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
 use leveret_amqp10_codec::encode::{self, SYMBOL};
+use leveret_node::internal::name_dynamic_queue;
 use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
 use leveret_protocol::FieldTable;
-use leveret_topology::{Destination, Name, QueueType};
+use leveret_topology::{Destination, Name, Permission, QueueType};
 
 use super::{Connection, channel_of};
 use crate::address::{self, Address, MANAGEMENT};
@@ -30,6 +31,8 @@ const OUTCOMES: [&str; 4] = [
 const FILTER_CAPABILITIES: [&str; 2] = ["AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0"];
 /// The limit on a link's name.
 const NAME_BYTES_MAX: usize = 4096;
+/// The limit on the container id and the link name together in the name of a dynamic queue.
+pub(super) const LABEL_BYTES_MAX: usize = 150;
 
 /// The sender's settle modes.
 const SETTLED: u8 = 1;
@@ -294,6 +297,30 @@ impl Connection {
         )
     }
 
+    /// Declares the queue of a dynamic source or target. As in RabbitMQ, its name has the container
+    /// id and the link's name if they are short (part 3.5.4).
+    fn dynamic_queue(&mut self, attach: &Attach<'_>, usage: Usage<'_>) -> Result<Name> {
+        if !self.steps().is_declaring {
+            let names = self
+                .container
+                .as_deref()
+                .zip(str::from_utf8(attach.name).ok());
+            let label = names.map(|(container, link)| format!("{container}-{link}"));
+            let prefix = match label {
+                Some(label) if label.len() <= LABEL_BYTES_MAX && !label.contains(['\r', '\n']) => {
+                    format!("amq.dyn-{label}-")
+                }
+                _ => "amq.dyn.gen-".to_owned(),
+            };
+            let needed: &[Permission] = match usage {
+                Usage::Target => &[Permission::Configure],
+                Usage::Source(..) => &[Permission::Configure, Permission::Read],
+            };
+            name_dynamic_queue(&mut self.client, &prefix, needed)?;
+        }
+        self.ensure_queue(None, false, usage)
+    }
+
     /// Declares the queue of an address unless it exists, or without a name a temporary queue.
     /// The rest of the link is checked first, so that a refused link leaves no queue.
     fn ensure_queue(
@@ -353,7 +380,7 @@ impl Connection {
         let [given, durable, _, _, dynamic] = terminus(target, TARGET)?;
         let created = dynamic
             .flag()?
-            .then(|| self.ensure_queue(None, false, Usage::Target))
+            .then(|| self.dynamic_queue(attach, Usage::Target))
             .transpose()?;
         let created = created.map(|queue| address::of_queue(queue.as_bytes()));
         let mut size_max = self.client.body_bytes_max();
@@ -433,7 +460,7 @@ impl Connection {
                 browses,
             };
             let queue = match is_dynamic {
-                true => self.ensure_queue(None, false, Usage::Source(consumer, None))?,
+                true => self.dynamic_queue(attach, Usage::Source(consumer, None))?,
                 false => self.source_queue(consumer, given, durable.number_or(0_u32)? > 0)?,
             };
             created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));

@@ -163,6 +163,8 @@ impl Connection {
         };
         let id = container.text().map(|id| ("container_id", id.to_owned()));
         self.client.add_facts(id);
+        let is_short = |id: &&str| id.len() <= super::attach::LABEL_BYTES_MAX;
+        self.container = container.text().filter(is_short).map(Box::from);
         self.client.open(vhost, &negotiated)?;
         self.frame_max = negotiated.frame_max.max(FRAME_BYTES_MIN) as usize;
         self.remote_frame_max = self.frame_max.min(remote_frame_max as usize);
@@ -183,7 +185,11 @@ impl Connection {
         // RabbitMQ's clients refuse any other product, and choose their features by the version.
         let properties = [
             ("product", "RabbitMQ"),
-            ("version", RABBITMQ_4_VERSION),
+            // RabbitMQ 3 has no native AMQP 1.0, so clients see at least version 4.
+            (
+                "version",
+                self.client.rabbitmq_version().max(RABBITMQ_4_VERSION),
+            ),
             ("platform", concat!("Leveret ", env!("CARGO_PKG_VERSION"))),
             ("node", node),
             ("cluster_name", &cluster),

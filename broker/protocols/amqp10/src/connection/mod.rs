@@ -68,6 +68,8 @@ pub struct Connection {
     /// The same for the broker.
     remote_frame_max: usize,
     heartbeats: Heartbeats,
+    /// The client's container id, if it is short enough for the names of dynamic queues.
+    container: Option<Box<str>>,
     /// The first unconsumed frame has been handled in part.
     is_suspended: bool,
     steps: Option<Box<Steps>>,
@@ -102,6 +104,7 @@ impl Connection {
             channels: Vec::new(),
             wire: Wire::default(),
             heartbeats: Heartbeats::default(),
+            container: None,
             is_suspended: false,
             steps: None,
             hold: None,

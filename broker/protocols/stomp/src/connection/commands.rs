@@ -42,7 +42,7 @@ fn consumer_tag(frame: &Frame) -> Result<Vec<u8>> {
         )),
         Some(id) if id.len() > ID_BYTES_MAX => Err(invalid_header("id", "at most 1024 bytes long")),
         Some(id) => Ok([ID_TAG, id].concat()),
-        None if is_durable(frame)? => Err(fatal(
+        None if is_durable(frame) => Err(fatal(
             "Missing Header",
             "Header 'id' is required for durable subscriptions",
         )),
@@ -130,7 +130,7 @@ impl Connection {
     fn acknowledge(&mut self, frame: &Frame) -> Result {
         let name = self.writer.ack_header();
         let requeues = frame
-            .flag("requeue")?
+            .flag("requeue")
             .unwrap_or(self.writer.settings.stomp.nack_requeues);
         let how = match frame.command {
             "ACK" => Settle::Ack,
@@ -156,7 +156,7 @@ impl Connection {
         }
         let (queue, spec) = destination.queue(frame)?;
         // In RabbitMQ, a subscription without a prefetch count has that of the one before it.
-        let inherited = if self.writer.is_rabbitmq_4 {
+        let inherited = if self.writer.mode.stomp_inherits_prefetch {
             self.prefetch
         } else {
             0
@@ -213,7 +213,7 @@ impl Connection {
     }
 
     fn unsubscribe(&mut self, frame: &Frame) -> Result {
-        let (tag, is_durable) = (consumer_tag(frame)?, is_durable(frame)?);
+        let (tag, is_durable) = (consumer_tag(frame)?, is_durable(frame));
         if let Some(subscription) = self.writer.active(&tag) {
             self.steps.push_back(Step::Cancel(tag));
             if is_durable && subscription.owns_queue {

@@ -2,6 +2,7 @@
 
 use leveret_node::session::{Credentials, Fault, Heartbeats, Lifecycle, Negotiated, OpenError};
 use leveret_topology::Name;
+use leveret_topology::internal::Compatibility;
 
 use super::{CHANNEL, Connection, Step};
 use crate::error::{Error, Result, fatal, invalid_header, shown};
@@ -83,8 +84,7 @@ impl Connection {
             ));
         }
         self.writer.version = version(frame)?;
-        self.writer.is_rabbitmq_4 =
-            self.client.rabbitmq_version() == leveret_topology::RABBITMQ_4_VERSION;
+        self.writer.mode = Compatibility::of_version(self.client.rabbitmq_version());
         self.heartbeats = heartbeats(frame)?;
         self.client.set_protocol(protocol_name(&self.writer));
         let header = |name| match self.writer.version {

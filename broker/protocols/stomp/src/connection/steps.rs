@@ -231,7 +231,8 @@ impl Connection {
         if let (Some(Step::Publish(destination, frame)), [_, Some(channel)]) =
             (publish, &mut self.channels)
         {
-            let properties = headers::properties(frame, None, self.writer.is_rabbitmq_4)?;
+            let properties =
+                headers::properties(frame, None, self.writer.mode.stomp_has_raw_delivery_mode)?;
             let publish = publish_of(destination, frame, &properties);
             channel.check_publish(&mut self.client, &publish)?;
         }
@@ -246,7 +247,7 @@ impl Connection {
                 let properties = headers::properties(
                     frame,
                     replies.map(|it| it.queue.as_bytes()),
-                    writer.is_rabbitmq_4,
+                    writer.mode.stomp_has_raw_delivery_mode,
                 )?;
                 let publish = publish_of(destination, frame, &properties);
                 if self.is_committing {

@@ -1,7 +1,7 @@
 //! Derives the settings of a queue's state machine from its metadata.
 
 use leveret_queue::{Overflow, Settings};
-use leveret_topology::internal::RestoreHold;
+use leveret_topology::internal::{QuorumRules, RestoreHold};
 use leveret_topology::{QueueInfo, QueueType};
 
 /// Converts a queue's metadata into the settings of its state machine.
@@ -36,9 +36,10 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         single_active_consumer: s.single_active_consumer,
         stream: is_stream,
     };
-    let settings = match queue.is_rabbitmq_4() {
-        true => settings.rabbitmq_4(),
-        false => settings,
+    let settings = match QuorumRules::of(queue) {
+        QuorumRules::V3 => settings,
+        QuorumRules::V42 => settings.rabbitmq_4(),
+        QuorumRules::V43 => leveret_queue::internal::as_rabbitmq_43(settings),
     };
     let mut settings = queue
         .delayed_exchange()

@@ -132,6 +132,7 @@ impl Leadership {
         {
             return BalanceStep::Later;
         }
+        self.forget_choices(by_operator);
         let eligible = self.eligible_leaders(by_operator);
         let base = self.balance_base_groups(&eligible).await;
         if matches!(base, BalanceStep::Transferred(_)) {
@@ -177,7 +178,7 @@ impl Leadership {
     }
 
     /// Starts to transfer a group that this node leads to `node`.
-    async fn start_transfer(&self, raft: &Arc<NodeGroup>, node: u64) -> BalanceStep {
+    pub(super) async fn start_transfer(&self, raft: &Arc<NodeGroup>, node: u64) -> BalanceStep {
         let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
         // A transfer to a lagging member would only stall the group.
         let Some(to) = member.filter(|member| raft.is_near(*member)) else {
@@ -215,7 +216,8 @@ impl Leadership {
             if !self.observe_leader(group, leader) {
                 return None;
             }
-            successors.retain(|id| is_settled && eligible.contains(id));
+            let may_move = is_settled && !self.chosen.contains(group);
+            successors.retain(|id| may_move && eligible.contains(id));
             if eligible.contains(&leader) {
                 led.push(LedGroup {
                     group,
@@ -297,7 +299,8 @@ impl Leadership {
             if !uneven || of(kind, self.groups.id()) <= of(kind, fewest) {
                 continue;
             }
-            let Some(raft) = kind.get(&self.groups.id()).and_then(|groups| groups.last()) else {
+            let mut own = kind.get(&self.groups.id()).into_iter().flatten();
+            let Some(raft) = own.rfind(|raft| !self.chosen.contains(raft.group())) else {
                 continue;
             };
             return self.start_transfer(raft, fewest).await;

@@ -2,6 +2,7 @@
 
 pub(crate) mod assignment;
 mod balance;
+mod chosen;
 pub(crate) mod handover;
 mod placed_plan;
 mod reachability;
@@ -40,6 +41,8 @@ pub struct Leadership {
     detector: Arc<FailureDetector>,
     /// The outcome of recent leadership transfers, per target node.
     transfers: Mutex<TransferHistory>,
+    /// The groups that an operator has transferred to this node.
+    pub(crate) chosen: chosen::ChosenGroups,
     /// A peer that reaches more nodes than this one, and since when.
     better_peer: Mutex<Option<(u64, Instant)>>,
     /// When this node last failed to read a message that a follower needs.
@@ -64,6 +67,7 @@ impl Leadership {
             rpc,
             detector,
             transfers: Mutex::default(),
+            chosen: chosen::ChosenGroups::default(),
             better_peer: Mutex::default(),
             last_read_failure: Mutex::default(),
             is_sick: AtomicBool::default(),

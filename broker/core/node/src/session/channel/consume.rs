@@ -410,9 +410,6 @@ pub(super) fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
     }
 }
 
-/// The header that counts how often a message was returned to its queue.
-pub(super) const DELIVERY_COUNT: &str = "x-delivery-count";
-
 /// Returns `properties` with an integer header added.
 pub(super) fn with_header(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
     let raw = PropertiesRef::new(properties);

@@ -76,6 +76,11 @@ impl Deadlines {
         let own_ms = own_ms.filter(|_| !self.awaits_finalize(client));
         let topology = client.base.topology();
         let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
+        let mode = client.base.compatibility();
+        if mode.classic_timeout.is_none() {
+            // No timeout applies to a spared queue, nor to a deleted one, which may have been one.
+            mode.timeout_action(&topology, queue?)?;
+        }
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
         timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
     }
@@ -153,7 +158,10 @@ impl SessionChannel {
                 queue: queue.map(|it| it.name.clone()).unwrap_or_default(),
                 // A blocked shovel or link would keep a further copy of a message at each requeue.
                 action: match queue {
-                    Some(it) if !client.is_mover => topology.dispatch(it).timeout_action,
+                    Some(queue) if !client.is_mover => {
+                        let mode = client.base.compatibility();
+                        mode.timeout_action(&topology, queue).unwrap_or_default()
+                    }
                     _ => TimeoutAction::Close,
                 },
                 timeout_ms: timeouts.get(&holder).copied().flatten().unwrap_or_default(),

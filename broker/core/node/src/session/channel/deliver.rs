@@ -3,12 +3,13 @@
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{Delivery, Settle, UnackedRange};
 
-use super::consume::{DELIVERY_COUNT, with_header};
+use super::consume::with_header;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{SessionChannel, stream};
 use crate::Subscription;
 use crate::clients::outbox::Outbox;
+use crate::queues::amended::with_counts;
 use crate::session::{ClientSession, Encoder, Outgoing, Recipient, amended_properties};
 
 impl SessionChannel {
@@ -78,11 +79,19 @@ impl SessionChannel {
                 at_s: client.uptime_s,
             })
         };
-        let counted = match consumer.is_stream {
-            true => Some((stream::OFFSET, stream::offset(delivery.seq))),
-            false => delivery.delivery_count.map(|n| (DELIVERY_COUNT, n.into())),
+        let mut counted = match consumer.is_stream {
+            true => Some(with_header(
+                properties,
+                stream::OFFSET,
+                stream::offset(delivery.seq),
+            )),
+            false => with_counts(
+                properties,
+                queue,
+                &delivery.message,
+                delivery.delivery_count,
+            ),
         };
-        let mut counted = counted.map(|(name, number)| with_header(properties, name, number));
         if client.is_mover && !consumer.is_stream {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::mover::count_move(client, queue, so_far).or(counted);

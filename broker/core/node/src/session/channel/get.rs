@@ -6,11 +6,12 @@ use leveret_protocol::PropertiesRef;
 use leveret_queue::{ConsumerSlot, ConsumerSpec};
 use leveret_topology::{Name, QueueInfo};
 
-use super::consume::{DELIVERY_COUNT, slot_of, with_header};
+use super::consume::slot_of;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{Getter, SessionChannel, automatic_acks, stream};
 use crate::clients::pending_reply::{Answer, Question};
+use crate::queues::amended::with_counts;
 use crate::queues::subscription;
 use crate::session::routing::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
@@ -106,9 +107,7 @@ impl SessionChannel {
         let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
-        let counted = got
-            .delivery_count
-            .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));
+        let counted = with_counts(properties, &queue, &got.message, got.delivery_count);
         let properties = counted.as_deref().unwrap_or(properties);
         out.deliver(&Outgoing {
             channel: self.number,

@@ -251,9 +251,9 @@ impl SessionChannel {
         };
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
-        let is_rabbitmq_4 = client.base.config.behaviour.rabbitmq_4;
+        let is_delivery = client.base.compatibility().treats_replies_as_deliveries;
         // In RabbitMQ 3.10, a reply carries the next delivery tag without consuming it.
-        let delivery_tag = match is_rabbitmq_4 {
+        let delivery_tag = match is_delivery {
             true => self.tags.skip(),
             false => self.tags.given() + 1,
         };
@@ -270,7 +270,7 @@ impl SessionChannel {
         client.counts.delivered(true, false);
         let first = self.flow.replied();
         self.schedule_stats(client, first);
-        if is_rabbitmq_4 && client.tap.is_some() {
+        if is_delivery && client.tap.is_some() {
             super::tap::firehose_delivery(
                 client,
                 self.number,

@@ -3,6 +3,7 @@
 use leveret_queue::internal::SettleCause;
 use leveret_queue::{ConsumerSlot, QueueId, Settle, Store, UnackedRange};
 use leveret_replication::blocking::run_blocking;
+use leveret_topology::internal::QuorumRules;
 
 use super::deadlines::Holder;
 use super::late::LateResponses;
@@ -130,18 +131,23 @@ impl SessionChannel {
         }
     }
 
-    /// Requeues a delivery that the client could not process. A queue with delayed retry learns
-    /// that it failed.
+    /// Requeues a delivery that the client could not process. A queue with delayed retry, or with
+    /// the rules of RabbitMQ 4.3, learns that it failed.
     pub fn requeue_failed(&mut self, client: &mut ClientSession, tag: u64) -> Result<(), Fault> {
-        if !client.base.bodies().retries().was_used() {
-            return self.settle(client, tag, false, Settle::Requeue);
-        }
         self.note_response(client, tag, false);
         let Some(unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };
-        let has_retry = client.base.bodies().retry(unacked.queue).is_some();
-        let requeue = Settlement::new(Settle::Requeue, has_retry);
+        let bodies = client.base.bodies();
+        let has_retry = bodies.retries().was_used() && bodies.retry(unacked.queue).is_some();
+        let id = leveret_topology::QueueId(unacked.queue);
+        let rules = client
+            .base
+            .topology()
+            .queue_by_id(id)
+            .map(|queue| QuorumRules::of(queue));
+        let has_failed = has_retry || rules.is_some_and(QuorumRules::counts_only_failures);
+        let requeue = Settlement::new(Settle::Requeue, has_failed);
         match &mut self.tx {
             Some(tx) => tx.add_settled(requeue, tag, unacked),
             None => add_to_batch(client, &mut self.flow, self.number, requeue, &unacked),

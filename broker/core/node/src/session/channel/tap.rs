@@ -120,7 +120,7 @@ impl SessionChannel {
             properties: message.properties,
         };
         let key = firehose::routing_key("publish", message.exchange);
-        let names_replies = client.base.config.behaviour.rabbitmq_4;
+        let names_replies = client.base.compatibility().treats_replies_as_deliveries;
         publish(client, self.number, &key, message.body, |place| {
             if message.exchange.is_empty() {
                 // As in RabbitMQ, the default exchange reports queue names whether or not the

@@ -128,8 +128,15 @@ impl Tx {
     /// Counts the transaction's messages among those of all open transactions.
     ///
     /// # Errors
-    /// Together they exceed the node's limit.
+    /// Together they exceed the node's limit, or this one has too many publishes.
     pub fn account(&mut self, client: &ClientSession) -> Result<(), Fault> {
+        if let Some(max) = client.base.config.transaction_messages_max
+            && self.published > max
+        {
+            return Err(Fault::precondition(format!(
+                "transaction has reached the maximum of {max} uncommitted publishes"
+            )));
+        }
         let runs = self.runs.len() * RUN_BYTES;
         let bytes = self.transaction.bytes() as usize + self.return_bytes + runs;
         let charge = self

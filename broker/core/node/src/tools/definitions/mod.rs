@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, ImportPlan, imported_hash};
+use leveret_topology::internal::{Command, Compatibility, ImportPlan, imported_hash};
 use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -194,6 +194,10 @@ impl Definitions {
                 .check_imported_passwords(text.as_bytes())
                 .map_err(ImportError::Invalid)?;
         }
+        let source = Compatibility::of_version(&plan.version);
+        import
+            .warnings
+            .extend(self.base.config.compatibility_advice(source));
         import.warnings.extend(plan.warnings);
         let validate = *self.validator.lock();
         for mut step in plan.steps {

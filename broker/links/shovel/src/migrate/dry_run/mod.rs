@@ -7,12 +7,13 @@
 mod rights;
 mod trial;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use leveret_client::amqp::Client;
 use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed};
 use leveret_protocol::ReplyCode;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -70,6 +71,8 @@ struct Side {
     amqp: Uri,
     /// The permissions while messages move. A user of an external backend has no entries.
     permissions: Value,
+    /// A connection has failed without a reply, so no further one is tried.
+    is_unreachable: Cell<bool>,
 }
 
 async fn soon<T>(request: impl Future<Output = Result<T, String>>) -> Result<T, String> {
@@ -181,6 +184,7 @@ impl DryRun<'_> {
             name: SOURCE,
             amqp,
             permissions,
+            is_unreachable: Cell::default(),
         })
     }
 
@@ -245,6 +249,7 @@ impl DryRun<'_> {
                 name,
                 amqp,
                 permissions,
+                is_unreachable: Cell::default(),
             },
             open,
         ))
@@ -298,7 +303,7 @@ impl DryRun<'_> {
             source,
             destination,
         };
-        match pair.is_one().await {
+        match pair.is_one(self.source).await {
             Ok(false) => {}
             Ok(true) => problems.add(
                 "--from and --to",
@@ -337,7 +342,12 @@ impl DryRun<'_> {
 }
 
 async fn connect(side: &Side, vhost: &str, problems: &mut Problems) -> Option<Client> {
+    if side.is_unreachable.get() {
+        return None;
+    }
     let client = Client::connect(&side.amqp, vhost, NAME).await;
+    side.is_unreachable
+        .set(matches!(client, Err(Closed::Lost(_))));
     problems.ok(
         side.name,
         client.map_err(|why| format!("virtual host {vhost}: {why}")),

@@ -111,6 +111,7 @@ pub async fn finish(
     }
     let (from, to) = (brokers[OLD].amqp().await?, brokers[NEW].amqp().await?);
     let mover = Mover::new(
+        &source,
         from,
         to,
         brokers[NEW].may_impersonate.get(),

@@ -45,6 +45,7 @@ impl EntryBuilder {
             queue,
             enqueues: 0,
             seq_first: if restores == 0 { 0 } else { position },
+            has_default_priority: false,
         });
         let mut slots: Vec<Slot> = slots.collect();
         if slots.len() > SLOTS_MAX {

@@ -1,0 +1,23 @@
+//! The two steps of `transfer_leadership`. The first runs on the next leader, and the second on the
+//! current one.
+
+use leveret_cluster::GroupId;
+
+use super::Admin;
+
+/// Exempts a group that this node leads, or is about to lead, from automatic balancing.
+pub fn keep_leadership(admin: &Admin, group: GroupId) {
+    if let Some(cluster) = admin.mode.member() {
+        cluster.leadership.chosen.add(group);
+    }
+}
+
+/// Starts to transfer a group that this node leads, and returns whether that was possible. Blocks:
+/// do not call on a runtime thread.
+pub fn hand_over_leadership(admin: &Admin, group: GroupId, to: u64) -> bool {
+    admin.mode.member().is_some_and(|cluster| {
+        let transfer = cluster.leadership.transfer_to_chosen(group, to);
+        let runtime = cluster.rpc.runtime();
+        runtime.is_some_and(|runtime| leveret_host::block_on(runtime, transfer))
+    })
+}
