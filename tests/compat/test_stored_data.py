@@ -18,6 +18,7 @@ import stored_message_keys
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
+import stored_rabbitmq_43
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
 from harness.mqtt_wire import MqttWire, Will
@@ -233,6 +234,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
+    stored_rabbitmq_43.check(nodes, expected.get("rabbitmq_43_queues", []))
     if "deduplication_keys" in expected:
         check_keys(nodes, expected["deduplication_keys"])
     if len(nodes.nodes) > 1:

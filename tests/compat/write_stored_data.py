@@ -30,6 +30,7 @@ import stored_message_keys
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
+import stored_rabbitmq_43
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -383,6 +384,7 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
@@ -420,6 +422,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "rabbitmq_43_queues": KEYS,
             "paused_queues": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
@@ -461,6 +464,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         nodes.stop()
 

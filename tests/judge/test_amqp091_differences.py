@@ -44,6 +44,18 @@ def outcome(reply):
     return reply.get("code", "ok")
 
 
+@shows("no-ack-consumer-of-a-full-channel", rabbitmq=1, leveret=0)
+def ready_beside_a_no_ack_consumer(client):
+    client.call("basic.qos", prefetch_count=1, **{"global": True})
+    fill(client, {}, "a", queue="held")
+    client.call("basic.consume", queue="held")
+    client.receive()
+    fill(client, {})
+    client.call("basic.consume", queue="q", no_ack=True)
+    fill(client, {}, "b")
+    return client.declare("q", passive=True)["message_count"]
+
+
 def count(client, field):
     """A quorum queue of RabbitMQ that is busy for 250 ms is answered from its older, lower statistics."""
     return max(client.declare("q", passive=True)[field] for _ in range(5))

@@ -65,6 +65,13 @@ def test_sloppy_frames(both):
         both.explained(repr(head), partial(answer, head=head), explain)
 
 
+def test_flag_that_is_neither_true_nor_false_is_ignored(both):
+    for number, value in enumerate(["1", "0", "", "yes"]):
+        flags = "\n".join(f"{name}:{value}" for name in ("persistent", "durable", "exclusive", "auto-delete"))
+        for head in "SEND\ndestination:/topic/k", f"SUBSCRIBE\nid:1\ndestination:/topic/k{number}":
+            assert both.same(f"{head} {flags}", partial(answer, head=f"{head}\n{flags}")) == "RECEIPT"
+
+
 SENT = [
     "persistent:true",
     "persistent:false",
@@ -189,7 +196,6 @@ def transient_message_to_a_new_queue(side, client):
         for name, *rest in [
             ("heartbeat", heartbeat, "1000,0", "1500,0"),
             ("lenient-headers", version_after_a_space, "1.1", "1.2"),
-            ("checked-flags", lambda _, it: it.call("SUBSCRIBE", destination="/queue/q", exclusive="yes")["name"], "RECEIPT", "ERROR"),
             ("error-ends-the-connection", continues_after_an_error, "RECEIPT", "disconnected"),
             ("cumulative-ack", ack_of_another_subscription, None, b"a"),
             ("late-frames", late_frames, ["ERROR"] * 2, ["RECEIPT"] * 2),
