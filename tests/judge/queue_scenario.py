@@ -23,6 +23,8 @@ class Consumer(NamedTuple):
 
 
 class Scenario:
+    policies = ({"max-length": 5}, {"max-length-bytes": 20}, {"delivery-limit": 1}, {"delivery-limit": -1})
+
     def __init__(self, both: Both[Side], seed: int) -> None:
         self.both, self.random = both, Random(seed)
         self.clients = both.each(lambda side: Client(side, seed))
@@ -163,8 +165,7 @@ class Scenario:
             self.call("basic.cancel", consumer_tag=tag)
 
     def policy(self) -> None:
-        choices = [{"max-length": 5}, {"max-length-bytes": 20}, {"delivery-limit": 1}, {"delivery-limit": -1}]
-        self.definition = self.random.choice(choices)
+        self.definition = self.random.choice(self.policies)
         body = {"pattern": "^q$", "definition": self.definition, "apply-to": "queues"}
         self.both.same(f"policy {self.definition}", lambda side: side.api.put(f"/policies/{side.vhost}/p", body).status)
 

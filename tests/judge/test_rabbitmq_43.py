@@ -209,6 +209,40 @@ def test_rabbitmq(rabbitmq, case, expected):
         assert case(side) == expected
 
 
+def test_documented_differences(both):
+    def kept_under_a_byte_limit(client):
+        client.declare("limited", QUORUM | {"x-max-length-bytes": 20})
+        client.publish("", "limited", b"x", headers={"long": "h" * 30})
+        return len(client.drain("limited")) - 1
+
+    def flag_of_a_dead_letter(client):
+        client.declare("dead")
+        client.declare("q", {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        client.publish("", "q")
+        client.call("basic.reject", delivery_tag=client.get("q", no_ack=False)["delivery_tag"])
+        client.call("basic.consume", queue="dead")
+        return client.receive()[0]["redelivered"]
+
+    def refusals(client):
+        declares = [{"durable": False}, {"arguments": {"x-consumer-timeout": 1000}}, {"arguments": QUORUM | {"x-max-priority": 5}}]
+        return ["code" in client.declare(f"q{number}", **fields) for number, fields in enumerate(declares)]
+
+    clients = both.each(Client)
+    assert list(clients.each(kept_under_a_byte_limit)) == [0, 1]
+    assert list(clients.each(flag_of_a_dead_letter)) == [True, False]
+    assert list(clients.each(refusals)) == [[True] * 3, [False] * 3]
+
+
+class Scenario(queue_scenario.Scenario):
+    """Avoids the differences of the test above."""
+
+    policies = tuple(policy for policy in queue_scenario.Scenario.policies if "max-length-bytes" not in policy)
+
+    def get_dead(self):
+        excuses = {"amqp091.first-delivery-of-a-dead-letter": ["/redelivered"]}
+        self.total -= "body" in self.clients.same("get dead", lambda client: client.get("dead"), excuses)
+
+
 @pytest.mark.seeds(gate=3, long=60)
 def test_random_operations_on_one_queue(both, seed):
-    queue_scenario.Scenario(both, seed).run(120)
+    Scenario(both, seed).run(120)

@@ -49,6 +49,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
         "" ["ssl_options" "ssl_options.cacerts.$name" "ssl_options.cert" "ssl_options.key.$type"]
     }
+    "A certificate is given as a file, and rustls has no DH parameters, PSK identity or log of alerts." => {
+        "web_mqtt.ssl." ["cert" "dh" "dhfile" "log_alert" "psk_identity"]
+        "web_stomp.ssl." ["cert" "dh" "dhfile" "log_alert" "psk_identity"]
+    }
     "Changed files are always read again." => {
         "" ["ssl_options.bypass_pem_cache"]
     }

@@ -8,7 +8,7 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
-//!                                     128, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
+//!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
 //!                                     that the queue gives priority 4 to a message without that property
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
@@ -127,7 +127,7 @@ pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;
 /// Flag of an entry whose queue ids may have [`DEFAULT_PRIORITY_MARK`].
-pub(crate) const HAS_MARKS: u8 = 128;
+pub(crate) const HAS_MARKS: u8 = 16;
 /// Marks a queue that has a default priority. No metadata index reaches this bit.
 pub(crate) const DEFAULT_PRIORITY_MARK: u64 = 1 << 63;
 
