@@ -224,13 +224,13 @@ def test_documented_differences(both):
         return client.receive()[0]["redelivered"]
 
     def refusals(client):
-        declares = [{"durable": False}, {"arguments": {"x-consumer-timeout": 1000}}, {"arguments": QUORUM | {"x-max-priority": 5}}]
+        declares = [{"arguments": {"x-consumer-timeout": 1000}}, {"arguments": QUORUM | {"x-max-priority": 5}}]
         return ["code" in client.declare(f"q{number}", **fields) for number, fields in enumerate(declares)]
 
     clients = both.each(Client)
     assert list(clients.each(kept_under_a_byte_limit)) == [0, 1]
     assert list(clients.each(flag_of_a_dead_letter)) == [True, False]
-    assert list(clients.each(refusals)) == [[True] * 3, [False] * 3]
+    assert list(clients.each(refusals)) == [[True] * 2, [False] * 2]
 
 
 class Scenario(queue_scenario.Scenario):

@@ -66,10 +66,11 @@ def test_sloppy_frames(both):
 
 
 def test_flag_that_is_neither_true_nor_false_is_ignored(both):
-    for number, value in enumerate(["1", "0", "", "yes"]):
-        flags = "\n".join(f"{name}:{value}" for name in ("persistent", "durable", "exclusive", "auto-delete"))
-        for head in "SEND\ndestination:/topic/k", f"SUBSCRIBE\nid:1\ndestination:/topic/k{number}":
-            assert both.same(f"{head} {flags}", partial(answer, head=f"{head}\n{flags}")) == "RECEIPT"
+    for value in "1", "0", "", "yes":
+        for head in "SEND\npersistent", *(f"SUBSCRIBE\nid:1\n{name}" for name in ("durable", "exclusive", "auto-delete")):
+            frame = f"{head}:{value}\ndestination:/topic/k"
+            both.explained(repr(frame), partial(answer, head=frame), explain)
+            assert answer(both.leveret, frame) == "RECEIPT"
 
 
 SENT = [
