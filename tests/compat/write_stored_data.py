@@ -27,6 +27,7 @@ import methods
 import stored_amqp10
 import stored_calls
 import stored_delays
+import stored_history
 import stored_message_keys
 import stored_mqtt
 import stored_pause
@@ -386,6 +387,7 @@ class Writer:
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_rabbitmq_43.write(self.nodes, KEYS[1])
+        stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -425,6 +427,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "rabbitmq_43_queues": KEYS,
+            "histories": KEYS,
             "paused_queues": KEYS,
             "call_views": KEYS,
             "keyed_queues": KEYS,
@@ -468,6 +471,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_rabbitmq_43.write(nodes, KEYS[0])
+        stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         nodes.stop()

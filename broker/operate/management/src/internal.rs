@@ -1,8 +1,10 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::activity::ActivitySource;
 pub use crate::api::{
-    CommandSink, ConnectionSource, set_call_source, set_command_sink, set_connection_source,
+    CommandSink, ConnectionSource, set_activity_source, set_call_source, set_command_sink,
+    set_connection_source,
 };
 pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
@@ -14,3 +16,12 @@ pub use crate::operations::replicas::{check_membership, grows_only_even};
 pub use crate::operations::users::UserHandle;
 pub use crate::operations::vhosts::{VhostChange, VhostHandle};
 pub use crate::operations::{Backend, OperationError, Operations, named_limits};
+
+/// Lets the pages of other origins use an API.
+pub fn with_cors(
+    mut http: crate::Http,
+    cors: &leveret_config::internal::CorsSettings,
+) -> crate::Http {
+    http.cors = cors.clone().into();
+    http
+}

@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod activity;
 pub mod amqp;
 mod api;
 mod audit;
@@ -26,6 +27,7 @@ mod call;
 mod call_source;
 pub mod checks;
 mod compat;
+mod cors;
 mod external;
 mod handlers;
 #[doc(hidden)]

@@ -23,7 +23,7 @@ pub type Content<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 pub const FALSE: u8 = 0x42;
 
 /// The headers that the broker may add to or change in a stored message.
-pub(super) const BROKER_HEADERS: [&[u8]; 15] = [
+pub(super) const BROKER_HEADERS: [&[u8]; 18] = [
     b"x-death",
     b"x-first-death-reason",
     b"x-first-death-queue",
@@ -36,6 +36,9 @@ pub(super) const BROKER_HEADERS: [&[u8]; 15] = [
     b"x-stream-offset",
     b"x-delay",
     b"x-routed-by",
+    b"x-received-from",
+    b"x-original-exchange",
+    b"x-original-routing-key",
     b"x-shovelled",
     b"x-shovelled-timestamp",
     b"timestamp_in_ms",

@@ -57,6 +57,7 @@ impl Machine {
                 level: queue.ready.level_of(message),
             };
             queue.counters.published += 1;
+            self.totals.published += 1;
             queue.ready.append(*id, hot, store);
         }
     }

@@ -23,6 +23,8 @@ const RABBITMQ_4: &str = "x-internal-rabbitmq-4";
 const RABBITMQ_43: &str = "x-internal-rabbitmq-4.3";
 /// Any value means yes.
 const STRICT_POLICIES: &str = "x-internal-strict-policies";
+/// An integer from 1 to 255.
+const INITIAL_REPLICAS: &str = "x-internal-initial-replicas";
 /// An integer.
 const DELAY_GROUP: &str = "x-internal-delay-group";
 /// Any value means yes.
@@ -50,6 +52,7 @@ impl NewQueue {
             rabbitmq_4,
             rabbitmq_43,
             strict_policies,
+            initial_replicas,
         } = &self.choices;
         let mut declare = Cow::Borrowed(&self.declare);
         if let Some(given) = given {
@@ -63,6 +66,12 @@ impl NewQueue {
         }
         if *strict_policies {
             declare.to_mut().arguments.insert(STRICT_POLICIES, true);
+        }
+        if let Some(count) = initial_replicas {
+            declare
+                .to_mut()
+                .arguments
+                .insert(INITIAL_REPLICAS, FieldValue::UnsignedByte(*count));
         }
         declare
     }
@@ -115,6 +124,10 @@ fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Ar
     })
 }
 
+fn read_initial_replicas(arguments: &Arguments) -> Option<u8> {
+    u8::try_from(arguments.get(INITIAL_REPLICAS)?.as_integer()?).ok()
+}
+
 fn read_given(arguments: &Arguments) -> Option<Given> {
     serde_json::from_str(arguments.text(GIVEN)?).ok()
 }
@@ -122,7 +135,7 @@ fn read_given(arguments: &Arguments) -> Option<Given> {
 /// Splits the choices from a declare, if writing them again gives the same arguments.
 pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
     let all = &written.arguments;
-    let arguments = without(all, [GIVEN, RABBITMQ_4, RABBITMQ_43, STRICT_POLICIES])?;
+    let arguments = without(all, [GIVEN, RABBITMQ_4, RABBITMQ_43, STRICT_POLICIES, INITIAL_REPLICAS])?;
     let new = NewQueue {
         declare: DeclareQueue {
             arguments,
@@ -133,6 +146,7 @@ pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
             rabbitmq_4: all.get(RABBITMQ_4).and_then(FieldValue::as_bool),
             rabbitmq_43: all.contains(RABBITMQ_43),
             strict_policies: all.contains(STRICT_POLICIES),
+            initial_replicas: read_initial_replicas(all),
         },
     };
     (*new.written() == *written).then_some(new)
@@ -192,6 +206,12 @@ pub(crate) fn take_queue_choices(
     }
     if choices.strict_policies {
         written.to_mut().arguments = written.arguments.without(STRICT_POLICIES);
+    }
+    if ClusterFeature::HistoryAndJmsExchanges.is_on(topology)
+        && let Some(count) = read_initial_replicas(&written.arguments)
+    {
+        choices.initial_replicas = Some(count);
+        written.to_mut().arguments = written.arguments.without(INITIAL_REPLICAS);
     }
     Ok(choices)
 }

@@ -28,6 +28,9 @@ pub struct Given {
     /// Policies apply to the queue by RabbitMQ 4's rule for its type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) strict_policies: bool,
+    /// See `Marks::initial_replicas`. Only the proposer of a declare reads this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_replicas: Option<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +61,7 @@ impl Topology {
             rabbitmq_4: queue.is_rabbitmq_4(),
             rabbitmq_43: queue.arguments.marks().is_rabbitmq_43,
             strict_policies: queue.arguments.marks().has_strict_policies,
+            initial_replicas: queue.arguments.marks().initial_replicas,
         };
         (given != Given::default()).then_some(given)
     }
