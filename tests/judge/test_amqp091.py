@@ -172,14 +172,3 @@ def test_republished_dead_letter_is_routed_by_its_cc_keys(both):
         return [it["body"] for it in client.receive()]
 
     assert both.each(Client).same("expire twice", expire) == [b"job"]
-
-
-def test_mandatory_message_whose_queue_is_deleted_before_the_commit(both):
-    def commit(client):
-        client.declare("q")
-        client.call("tx.select")
-        client.publish("", "q", b"job", mandatory=True)
-        client.call("queue.delete", queue="q")
-        return client.call("tx.commit"), client.take()
-
-    both.each(lambda side: Client(side, confirms=False)).same("commit", commit)

@@ -44,6 +44,18 @@ def outcome(reply):
     return reply.get("code", "ok")
 
 
+@shows("queue-deleted-before-the-commit", rabbitmq=(506, ""), leveret=("ok", "b"))
+def commit_of_mandatory_messages(client):
+    client.confirms = False
+    client.open()
+    client.call("tx.select")
+    for queue in "ab":
+        client.declare(queue)
+        client.publish("", queue, queue.encode(), mandatory=True)
+    client.call("queue.delete", queue="b")
+    return outcome(client.call("tx.commit")), bodies(client.take())
+
+
 @shows("no-ack-consumer-of-a-full-channel", rabbitmq=1, leveret=0)
 def ready_beside_a_no_ack_consumer(client):
     client.call("basic.qos", prefetch_count=1, **{"global": True})

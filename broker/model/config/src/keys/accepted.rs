@@ -34,7 +34,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "A node serves clients only once it has started completely." => {
         "" ["listeners.startup_delay"]
     }
-    "Leveret writes no Erlang crash reports, from which this hides passwords." => {
+    #[tuning] "Leveret writes no Erlang crash reports, from which this hides passwords." => {
         "credentials_obfuscation." ["cipher" "enabled" "hash" "iterations"]
     }
     "Peers are shown by address." => {

@@ -135,7 +135,16 @@ fn read_given(arguments: &Arguments) -> Option<Given> {
 /// Splits the choices from a declare, if writing them again gives the same arguments.
 pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
     let all = &written.arguments;
-    let arguments = without(all, [GIVEN, RABBITMQ_4, RABBITMQ_43, STRICT_POLICIES, INITIAL_REPLICAS])?;
+    let arguments = without(
+        all,
+        [
+            GIVEN,
+            RABBITMQ_4,
+            RABBITMQ_43,
+            STRICT_POLICIES,
+            INITIAL_REPLICAS,
+        ],
+    )?;
     let new = NewQueue {
         declare: DeclareQueue {
             arguments,

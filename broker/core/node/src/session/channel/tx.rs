@@ -23,9 +23,10 @@ const MESSAGE_OVERHEAD: usize = 640;
 /// Bytes charged per [`PublishRun`].
 const RUN_BYTES: usize = 128;
 
-/// An unroutable mandatory message, to be returned at commit.
+/// A mandatory message. The commit returns it unless one of its queues still exists.
 #[derive(Debug)]
-struct Unroutable {
+struct Mandatory {
+    queues: Vec<leveret_topology::QueueId>,
     exchange: Vec<u8>,
     routing_key: Vec<u8>,
     properties: Vec<u8>,
@@ -37,7 +38,7 @@ struct Unroutable {
 pub struct Tx {
     transaction: Transaction,
     settled: Vec<(Settlement, u64, Unacked)>,
-    returns: Vec<Unroutable>,
+    returns: Vec<Mandatory>,
     bytes: usize,
     published: u64,
     /// Unroutable publishes that are not mandatory.
@@ -106,11 +107,19 @@ impl Tx {
         if self.bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
+        if mandatory {
+            self.return_bytes +=
+                body + message.properties.len() + 8 * queues.len() + MESSAGE_OVERHEAD;
+            self.returns.push(Mandatory {
+                queues: queues.iter().map(|queue| queue.id).collect(),
+                exchange: message.exchange.to_vec(),
+                routing_key: message.routing_key.to_vec(),
+                properties: message.properties.to_vec(),
+                body: message.body.concat(),
+            });
+        }
         if queues.is_empty() {
             self.dropped += u64::from(!mandatory);
-            if mandatory {
-                self.add_return(message);
-            }
             return Ok(());
         }
         if !self.transaction.publish_checked(queues, checks, message) {
@@ -257,6 +266,10 @@ impl SessionChannel {
         };
         if !client.asked.was_asked(Question::Commit) {
             client.check_again(&tx.keys)?;
+            let exists =
+                |id: &leveret_topology::QueueId| client.base.topology().queue_by_id(*id).is_some();
+            tx.returns
+                .retain(|message| !message.queues.iter().any(exists));
         }
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
@@ -275,11 +288,12 @@ impl SessionChannel {
         client.counts.messages_unroutable_dropped += tx.dropped;
         client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
-            let Unroutable {
+            let Mandatory {
                 exchange,
                 routing_key,
                 properties,
                 body,
+                ..
             } = message;
             client.return_message(self.number, (exchange, routing_key, properties, body), out);
         }
