@@ -108,15 +108,7 @@ impl Tx {
             return Err(too_large(bytes_max));
         }
         if mandatory {
-            self.return_bytes +=
-                body + message.properties.len() + 8 * queues.len() + MESSAGE_OVERHEAD;
-            self.returns.push(Mandatory {
-                queues: queues.iter().map(|queue| queue.id).collect(),
-                exchange: message.exchange.to_vec(),
-                routing_key: message.routing_key.to_vec(),
-                properties: message.properties.to_vec(),
-                body: message.body.concat(),
-            });
+            self.add_mandatory(queues, message);
         }
         if queues.is_empty() {
             self.dropped += u64::from(!mandatory);
@@ -130,9 +122,14 @@ impl Tx {
 
     /// Returns a mandatory message at the commit.
     pub(super) fn add_return(&mut self, message: &NewMessage<'_>) {
+        self.add_mandatory(&[], message);
+    }
+
+    fn add_mandatory(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) {
         let body: usize = message.body.iter().map(|part| part.len()).sum();
-        self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
-        self.returns.push(Unroutable {
+        self.return_bytes += body + message.properties.len() + 8 * queues.len() + MESSAGE_OVERHEAD;
+        self.returns.push(Mandatory {
+            queues: queues.iter().map(|queue| queue.id).collect(),
             exchange: message.exchange.to_vec(),
             routing_key: message.routing_key.to_vec(),
             properties: message.properties.to_vec(),
