@@ -64,6 +64,15 @@ def test_chosen_leader_stays_and_has_the_priorities_and_counts(nodes, node, tmp_
         assert b"".join(connect(target).bodies("jobs")) == b"first5430"
 
 
+def test_name_of_an_auto_delete_queue_is_free_after_its_last_cancel(nodes):
+    for number in range(6):
+        channel, name = connect(nodes[number % 3]), f"temporary{number}"
+        channel.declare(name, auto_delete=True)
+        channel.call("basic.consume", queue=name, consumer_tag="only")
+        channel.call("basic.cancel", consumer_tag="only")
+        assert channel.declare(name, exclusive=True).queue == name
+
+
 def test_checks_of_leaders_and_metadata(nodes):
     connect(nodes[0]).declare("checked", durable=True)
     elected = "check_for_quorum_queues_without_an_elected_leader"

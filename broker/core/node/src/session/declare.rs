@@ -239,6 +239,14 @@ impl ClientSession {
         if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
             self.declaring = Some(name);
         }
+        if result.as_ref().is_err_and(|fault| {
+            matches!(
+                fault.code,
+                ReplyCode::ResourceLocked | ReplyCode::PreconditionFailed
+            ) && !fault.waits
+        }) {
+            self.await_auto_delete(&declare.name)?;
+        }
         // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &result
             && fault.code == ReplyCode::ResourceLocked
@@ -256,6 +264,25 @@ impl ClientSession {
         let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;
         Ok(declared)
+    }
+
+    /// Waits for the deletion of an auto-delete queue that has lost its last consumer. The leader
+    /// answers after it, and the repeated declare then conflicts with nothing.
+    fn await_auto_delete(&mut self, name: &str) -> Result<(), Fault> {
+        let queue = self
+            .base
+            .topology()
+            .queue(&self.session.vhost, name)
+            .cloned();
+        match queue {
+            Some(queue) if queue.auto_delete && !queue.is_exclusive() && !self.has_proposed() => {
+                // A touch also waits for a deletion that only this node has not applied, but it
+                // would revive a queue that waits for its dead letters.
+                let touch = queue.settings.dead_letter_exchange.is_none();
+                self.counts_of(Some(&queue), touch).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The command that declares the queue `name`, in the group that suits it. The durable queues

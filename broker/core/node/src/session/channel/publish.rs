@@ -475,7 +475,7 @@ impl SessionChannel {
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
             if mandatory && history::is_only_target(client, queues) {
-                tx.add_return(message);
+                tx.return_latest();
             }
             return tx.account(client);
         }

@@ -120,9 +120,11 @@ impl Tx {
         Ok(())
     }
 
-    /// Returns a mandatory message at the commit.
-    pub(super) fn add_return(&mut self, message: &NewMessage<'_>) {
-        self.add_mandatory(&[], message);
+    /// Returns the latest mandatory message at the commit, even if its queues exist.
+    pub(super) fn return_latest(&mut self) {
+        if let Some(latest) = self.returns.last_mut() {
+            latest.queues.clear();
+        }
     }
 
     fn add_mandatory(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) {
