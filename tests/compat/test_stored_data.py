@@ -17,7 +17,9 @@ import stored_calls
 import stored_delays
 import stored_history
 import stored_message_keys
+import stored_moves
 import stored_mqtt
+import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
@@ -233,8 +235,10 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
+    stored_moves.check(nodes, expected.get("moved_queues", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
     stored_calls.check(nodes, expected.get("call_views", []))
+    stored_notes.check(nodes, expected.get("queues_with_notes", []))
     stored_history.check(nodes, expected.get("histories", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))

@@ -14,6 +14,7 @@ pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
 use crate::model::{Name, QueueId};
 use crate::placement::PlacementChange;
+use crate::placement::moves::MoveChange;
 use crate::stored::SessionChange;
 
 /// A change of the metadata.
@@ -103,6 +104,8 @@ pub enum Command {
     /// Changes the group table.
     #[serde(skip)]
     ChangePlacement(PlacementChange),
+    /// Requests, starts or ends the move of queues to another group.
+    ChangeMoves(MoveChange),
     /// Pauses a queue's deliveries.
     #[serde(skip)]
     PauseQueue(QueueId),
@@ -184,6 +187,7 @@ impl Command {
                     | Command::NodeRemoved(_)
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
+                    | Command::ChangeMoves(MoveChange::Start { .. } | MoveChange::Widen(_))
             )
     }
 }
