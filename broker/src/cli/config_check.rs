@@ -99,7 +99,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(error) = trial.errors.first() {
         return Err(one_line(error));
     }
-    if config.compatibility() == Compatibility::V3 {
+    if config.compatibility() == Compatibility::RABBITMQ_3 {
         let _ = writeln!(out, "If you come from RabbitMQ 4, {RABBITMQ_4_ADVICE}.\n");
     }
     let _ = writeln!(out, "The configuration is valid.");
@@ -151,11 +151,13 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
     );
     let has_key = |prefixes| config.given.iter().any(|(key, _)| is_in(prefixes, key));
     let source = match leveret_node::internal::source_mode(trial) {
-        _ if has_key(RABBITMQ_43_KEYS) => Compatibility::V43,
+        _ if has_key(RABBITMQ_43_KEYS) => Compatibility::RABBITMQ_43,
         Some(mode) => mode,
         // These keys fit both modes.
-        None if has_key(RABBITMQ_4_KEYS) && !config.explicit.compatibility => Compatibility::V42,
-        None => Compatibility::V3,
+        None if has_key(RABBITMQ_4_KEYS) && !config.explicit.compatibility => {
+            Compatibility::RABBITMQ_42
+        }
+        None => Compatibility::RABBITMQ_3,
     };
     lines.extend(config.compatibility_advice(source));
     lines

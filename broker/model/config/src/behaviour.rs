@@ -35,24 +35,24 @@ impl Configuration {
     #[inline]
     pub fn compatibility(&self) -> &'static Compatibility {
         match (self.behaviour.rabbitmq_4, self.behaviour.rabbitmq_43) {
-            (false, _) => Compatibility::V3,
-            (true, false) => Compatibility::V42,
-            (true, true) => Compatibility::V43,
+            (false, _) => Compatibility::RABBITMQ_3,
+            (true, false) => Compatibility::RABBITMQ_42,
+            (true, true) => Compatibility::RABBITMQ_43,
         }
     }
 
     pub(crate) fn set_compatibility(&mut self, mode: &Compatibility) {
         self.explicit.compatibility = true;
-        self.behaviour.rabbitmq_4 = mode != Compatibility::V3;
-        self.behaviour.rabbitmq_43 = mode == Compatibility::V43;
+        self.behaviour.rabbitmq_4 = mode != Compatibility::RABBITMQ_3;
+        self.behaviour.rabbitmq_43 = mode == Compatibility::RABBITMQ_43;
     }
 
     /// Names the setting for files that come from the RabbitMQ of `source`, unless it is set. An
     /// explicit `rabbitmq-3` counts as a decision against it.
     pub fn compatibility_advice(&self, source: &Compatibility) -> Option<String> {
         let own = self.compatibility();
-        let is_declined = own == Compatibility::V3 && self.explicit.compatibility;
-        (source != own && source != Compatibility::V3 && !is_declined).then(|| {
+        let is_declined = own == Compatibility::RABBITMQ_3 && self.explicit.compatibility;
+        (source != own && source != Compatibility::RABBITMQ_3 && !is_declined).then(|| {
             format!(
                 "these files are from RabbitMQ {}: set `leveret.compatibility = {}` before queues \
                  are declared or imported. Otherwise quorum queues have the priorities and the \

@@ -13,28 +13,28 @@ use crate::{RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuorumRules {
     /// No priorities and no default delivery limit. A requeued message returns to its position.
-    V3,
+    RabbitMq3,
     /// Two priorities, and a default limit for which every requeue counts. Requeues go first.
-    V42,
-    /// As `V42`, but there are 32 strict priorities, and only failed deliveries count.
-    V43,
+    RabbitMq42,
+    /// As `RabbitMq42`, but there are 32 strict priorities, and only failed deliveries count.
+    RabbitMq43,
 }
 
 impl QuorumRules {
-    /// The rules of a queue. Classic queues and streams have `V3`.
+    /// The rules of a queue. Classic queues and streams have `RabbitMq3`.
     pub fn of(queue: &QueueInfo) -> QuorumRules {
         let marks = queue.arguments.marks();
         match (marks.is_rabbitmq_4, marks.is_rabbitmq_43) {
-            (false, _) => QuorumRules::V3,
-            (true, false) => QuorumRules::V42,
-            (true, true) => QuorumRules::V43,
+            (false, _) => QuorumRules::RabbitMq3,
+            (true, false) => QuorumRules::RabbitMq42,
+            (true, true) => QuorumRules::RabbitMq43,
         }
     }
 
     /// Whether a requeue counts towards the delivery limit only if the delivery has failed.
     /// Deliveries then have `x-acquired-count`, which counts all requeues.
     pub fn counts_only_failures(self) -> bool {
-        self == QuorumRules::V43
+        self == QuorumRules::RabbitMq43
     }
 }
 
@@ -55,11 +55,11 @@ macro_rules! table {
 
         impl Compatibility {
             /// The default mode.
-            pub const V3: &Compatibility = &Compatibility { $($row: $v3,)* };
+            pub const RABBITMQ_3: &Compatibility = &Compatibility { $($row: $v3,)* };
             /// The mode that follows RabbitMQ 4.2.
-            pub const V42: &Compatibility = &Compatibility { $($row: $v42,)* };
+            pub const RABBITMQ_42: &Compatibility = &Compatibility { $($row: $v42,)* };
             /// The mode that follows RabbitMQ 4.3.
-            pub const V43: &Compatibility = &Compatibility { $($row: $v43,)* };
+            pub const RABBITMQ_43: &Compatibility = &Compatibility { $($row: $v43,)* };
         }
     };
 }
@@ -71,9 +71,10 @@ table! {
     series: &'static str = ["3", "4", "4.3"],
     /// The version that clients, tools and exports see.
     version: &'static str = [RABBITMQ_VERSION, RABBITMQ_4_VERSION, "4.3.6"],
-    /// The rules of a new quorum queue. With any but `V3`, a new queue of any type also ignores the
-    /// policies that have a key of another type.
-    quorum_rules: QuorumRules = [QuorumRules::V3, QuorumRules::V42, QuorumRules::V43],
+    /// The rules of a new quorum queue. With any but `RabbitMq3`, a new queue of any type also
+    /// ignores the policies that have a key of another type.
+    quorum_rules: QuorumRules =
+        [QuorumRules::RabbitMq3, QuorumRules::RabbitMq42, QuorumRules::RabbitMq43],
     /// The default result of a consumer timeout in a quorum queue.
     quorum_timeout: Option<TimeoutAction> = [Some(Close), Some(Close), Some(Cancel)],
     /// The same in a classic queue or a stream. With `None`, its deliveries have no timeout.
@@ -112,12 +113,18 @@ table! {
 
 impl Compatibility {
     /// The values of `leveret.compatibility`.
-    pub const NAMES: &[&str] = &[Self::V3.name, Self::V42.name, Self::V43.name];
+    pub const NAMES: &[&str] = &[
+        Self::RABBITMQ_3.name,
+        Self::RABBITMQ_42.name,
+        Self::RABBITMQ_43.name,
+    ];
 
     /// The mode with this name, or the default one.
     pub fn named(name: &str) -> &'static Compatibility {
-        let mut modes = [Self::V42, Self::V43].into_iter();
-        modes.find(|mode| mode.name == name).unwrap_or(Self::V3)
+        let mut modes = [Self::RABBITMQ_42, Self::RABBITMQ_43].into_iter();
+        modes
+            .find(|mode| mode.name == name)
+            .unwrap_or(Self::RABBITMQ_3)
     }
 
     /// The mode that is nearest to a version of RabbitMQ, such as `4.3.0-rc.1`.
@@ -125,9 +132,9 @@ impl Compatibility {
         let parts = version.split(|c: char| !c.is_ascii_digit());
         let mut numbers = parts.filter_map(|digits| digits.parse::<u32>().ok());
         match (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) {
-            (0..=3, _) => Self::V3,
-            (4, 0..=2) => Self::V42,
-            _ => Self::V43,
+            (0..=3, _) => Self::RABBITMQ_3,
+            (4, 0..=2) => Self::RABBITMQ_42,
+            _ => Self::RABBITMQ_43,
         }
     }
 
@@ -149,9 +156,9 @@ mod tests {
     #[test]
     fn version_selects_the_nearest_mode() {
         for (mode, versions) in [
-            (Mode::V3, ["", "3.8.2", "unknown"]),
-            (Mode::V42, ["4", "4.0.9", "4.2.0+beta.3"]),
-            (Mode::V43, ["4.3.0-rc.1", "4.10.0", "5.0.0"]),
+            (Mode::RABBITMQ_3, ["", "3.8.2", "unknown"]),
+            (Mode::RABBITMQ_42, ["4", "4.0.9", "4.2.0+beta.3"]),
+            (Mode::RABBITMQ_43, ["4.3.0-rc.1", "4.10.0", "5.0.0"]),
         ] {
             assert_eq!(versions.map(Mode::of_version), [mode; 3]);
             assert_eq!(Mode::of_version(mode.version), mode);

@@ -71,7 +71,7 @@ impl Writer {
         Writer {
             output: Output::default(),
             version: Version::default(),
-            mode: Compatibility::V3,
+            mode: Compatibility::RABBITMQ_3,
             session_id: random_name("session-"),
             settings,
             subscriptions: BTreeMap::new(),

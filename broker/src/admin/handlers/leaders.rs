@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use leveret_cluster::METADATA_GROUP;
-use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_ctl::protocol::{Answer, Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::{hand_over_leadership, keep_leadership};
+use leveret_node::internal::{AdminRequest, PeerCalls, hand_over_leadership, keep_leadership};
 use leveret_topology::Pattern;
 use serde_json::json;
 
 use super::checks::{failed, passed};
 use super::{Result, arg, expect_vhost, reply_timeout, rows};
-use crate::admin::forward::forward_if_remote;
 
 /// The option with which `transfer_leadership` asks another node for one step.
 const STEP: &str = "step";
@@ -21,6 +20,8 @@ const HAND_OVER: &str = "hand-over";
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after which a transfer that has not happened is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(4);
+/// Timeout for a peer's answer to one step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `transfer_leadership QUEUE NODE`: moves the leadership of the queue's group.
@@ -74,14 +75,27 @@ pub fn transfer(node: &Node, request: &Request) -> Result {
 }
 
 fn run_step(node: &Node, request: &Request, step: &str, on_node: &str) -> Result<()> {
-    let mut request = request.clone();
-    let options = [(STEP, step), ("node", on_node)];
-    request
-        .options
-        .extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    match forward_if_remote(node, &request)? {
-        Some(_) => Ok(()),
-        None => transfer(node, &request).map(drop),
+    let options = [(STEP, step), ("vhost", request.vhost())];
+    let mut part = request.clone();
+    part.options = options
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    if on_node == node.name() {
+        return transfer(node, &part).map(drop);
+    }
+    let (peers, json) = (
+        node.admin().peers(),
+        serde_json::to_vec(&part).unwrap_or_default(),
+    );
+    let peer = peers.find(|name| name == on_node);
+    let answer = peer.and_then(|id| peers.call(id, AdminRequest::Command(&json), STEP_TIMEOUT));
+    match answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok()) {
+        Some(Answer::Ok(_)) => Ok(()),
+        Some(Answer::Error(failure)) => Err(failure),
+        None => Err(Failure::new(
+            exit::UNAVAILABLE,
+            format!("node {on_node} does not answer"),
+        )),
     }
 }
 

@@ -97,7 +97,7 @@ impl Base {
 
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
-        self.config.compatibility().quorum_rules != QuorumRules::V3
+        self.config.compatibility().quorum_rules != QuorumRules::RabbitMq3
             && ClusterFeature::RabbitMq4Queues.is_on(self)
     }
 
@@ -105,7 +105,7 @@ impl Base {
     pub fn rabbitmq_version(&self) -> &'static str {
         match DataFeature::RabbitMq4Version.is_on(self) {
             true => self.compatibility().version,
-            false => Compatibility::V3.version,
+            false => Compatibility::RABBITMQ_3.version,
         }
     }
 
@@ -113,10 +113,10 @@ impl Base {
     /// finalized. It does not lock the topology.
     pub(crate) fn compatibility(&self) -> &'static Compatibility {
         let configured = self.config.compatibility();
-        let waits = configured.quorum_rules == QuorumRules::V43
+        let waits = configured.quorum_rules == QuorumRules::RabbitMq43
             && !ClusterFeature::RabbitMq43Queues.is_in(self.store.data_version());
         if waits {
-            Compatibility::V42
+            Compatibility::RABBITMQ_42
         } else {
             configured
         }

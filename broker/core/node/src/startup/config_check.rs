@@ -161,7 +161,7 @@ impl DefinitionsTrial {
             rules.check_imported_passwords(text.as_bytes())?;
         }
         let source = Compatibility::of_version(&plan.version);
-        if source != Compatibility::V3 {
+        if source != Compatibility::RABBITMQ_3 {
             (self.is_from_rabbitmq_4, self.source) = (true, Some(source));
         }
         Ok(plan)

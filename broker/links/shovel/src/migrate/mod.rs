@@ -146,14 +146,14 @@ async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) 
         return;
     };
     let found = tokio::time::timeout(VERSION_TIMEOUT, mode_of(destination)).await;
-    let found = found.ok().flatten().unwrap_or(Compatibility::V3);
+    let found = found.ok().flatten().unwrap_or(Compatibility::RABBITMQ_3);
     let Compatibility { series, name, .. } = wanted;
     if found != wanted {
         println!(
             "The source is RabbitMQ {series}. Set `leveret.compatibility = {name}` on every Leveret node: \
              quorum queues that are created without it have other priorities and delivery limits."
         );
-    } else if dry_run && wanted != Compatibility::V3 {
+    } else if dry_run && wanted != Compatibility::RABBITMQ_3 {
         println!(
             "The source is RabbitMQ {series}, and the destination has `leveret.compatibility = {name}`."
         );

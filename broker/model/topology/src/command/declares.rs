@@ -86,7 +86,7 @@ impl NewQueue {
     pub fn choose_rabbitmq_43(&mut self, default: QuorumRules) {
         self.choices.rabbitmq_43 = match self.is_restored() {
             true => self.restores_rabbitmq_43(),
-            false => default == QuorumRules::V43,
+            false => default == QuorumRules::RabbitMq43,
         };
     }
 }

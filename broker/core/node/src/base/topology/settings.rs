@@ -37,9 +37,9 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         stream: is_stream,
     };
     let settings = match QuorumRules::of(queue) {
-        QuorumRules::V3 => settings,
-        QuorumRules::V42 => settings.rabbitmq_4(),
-        QuorumRules::V43 => leveret_queue::internal::as_rabbitmq_43(settings),
+        QuorumRules::RabbitMq3 => settings,
+        QuorumRules::RabbitMq42 => settings.rabbitmq_4(),
+        QuorumRules::RabbitMq43 => leveret_queue::internal::as_rabbitmq_43(settings),
     };
     let mut settings = queue
         .delayed_exchange()
