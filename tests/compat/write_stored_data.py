@@ -34,6 +34,7 @@ import stored_mqtt
 import stored_notes
 import stored_pause
 import stored_rabbitmq_4
+import stored_rabbitmq_43
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -388,6 +389,7 @@ class Writer:
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_moves.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_calls.write(self.nodes, KEYS[1])
@@ -428,6 +430,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "rabbitmq_43_queues": KEYS,
             "moved_queues": KEYS,
             "histories": KEYS,
             "paused_queues": KEYS,
@@ -474,6 +477,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         start(100, "rabbitmq-4")
         stored_moves.write(nodes, KEYS[0])
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])

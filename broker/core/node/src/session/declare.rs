@@ -81,6 +81,7 @@ impl ClientSession {
     pub fn find_exchange(&mut self, name: &str) -> Result<(), Fault> {
         self.await_metadata()?;
         leveret_topology::check_not_default(name)?;
+        self.check_passive_declare(Resource::exchange(&self.session.vhost.clone(), name))?;
         self.base
             .topology()
             .expect_exchange(&self.session.vhost, name)?;
@@ -206,6 +207,7 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(name)? {
             return Ok(address);
         }
+        self.check_passive_declare(Resource::queue(&self.session.vhost.clone(), name))?;
         let topology = self.base.topology();
         let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
         leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
@@ -237,6 +239,14 @@ impl ClientSession {
         if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
             self.declaring = Some(name);
         }
+        if result.as_ref().is_err_and(|fault| {
+            matches!(
+                fault.code,
+                ReplyCode::ResourceLocked | ReplyCode::PreconditionFailed
+            ) && !fault.waits
+        }) {
+            self.await_auto_delete(&declare.name)?;
+        }
         // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &result
             && fault.code == ReplyCode::ResourceLocked
@@ -254,6 +264,25 @@ impl ClientSession {
         let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;
         Ok(declared)
+    }
+
+    /// Waits for the deletion of an auto-delete queue that has lost its last consumer. The leader
+    /// answers after it, and the repeated declare then conflicts with nothing.
+    fn await_auto_delete(&mut self, name: &str) -> Result<(), Fault> {
+        let queue = self
+            .base
+            .topology()
+            .queue(&self.session.vhost, name)
+            .cloned();
+        match queue {
+            Some(queue) if queue.auto_delete && !queue.is_exclusive() && !self.has_proposed() => {
+                // A touch also waits for a deletion that only this node has not applied, but it
+                // would revive a queue that waits for its dead letters.
+                let touch = queue.settings.dead_letter_exchange.is_none();
+                self.counts_of(Some(&queue), touch).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The command that declares the queue `name`, in the group that suits it. The durable queues
@@ -289,7 +318,7 @@ impl ClientSession {
             user: Some(self.session.user.clone()),
             ..DeclareQueue::new(vhost, name)
         };
-        if self.base.config.behaviour.rabbitmq_4 {
+        if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
         queues.prefer_local_group(&mut declare, is_for_replies);
