@@ -22,6 +22,7 @@ import stored_mqtt
 import stored_notes
 import stored_pause
 import stored_rabbitmq_4
+import stored_rabbitmq_43
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
 from harness.mqtt_wire import MqttWire, Will
@@ -241,6 +242,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_history.check(nodes, expected.get("histories", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
+    stored_rabbitmq_43.check(nodes, expected.get("rabbitmq_43_queues", []))
     if "deduplication_keys" in expected:
         check_keys(nodes, expected["deduplication_keys"])
     if len(nodes.nodes) > 1:

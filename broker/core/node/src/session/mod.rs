@@ -14,7 +14,7 @@
 //!
 //! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
-mod access;
+pub(crate) mod access;
 mod ask;
 mod audit;
 mod batch;
@@ -33,6 +33,7 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+pub(crate) mod full_queues;
 mod history;
 mod holds;
 pub(crate) mod in_flight;
