@@ -128,8 +128,11 @@ impl Tx {
     }
 
     fn add_mandatory(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) {
-        let body: usize = message.body.iter().map(|part| part.len()).sum();
-        self.return_bytes += body + message.properties.len() + 8 * queues.len() + MESSAGE_OVERHEAD;
+        // A routed message is charged in its entry, which also bounds this copy.
+        if queues.is_empty() {
+            let body: usize = message.body.iter().map(|part| part.len()).sum();
+            self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
+        }
         self.returns.push(Mandatory {
             queues: queues.iter().map(|queue| queue.id).collect(),
             exchange: message.exchange.to_vec(),
