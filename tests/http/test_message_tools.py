@@ -545,7 +545,7 @@ def test_consume_removes_only_what_its_reader_took(queue):
     until(lambda: source.bodies() == numbers(range(1, 200)), "the unread message")
 
 
-def test_kill_during_a_move_loses_nothing_and_keeps_the_pause(launch):
+def test_move_resumes_after_a_kill_and_a_stop_and_keeps_the_pause(launch):
     node = start(launch, "killed")
     with closing(node.server):
         source, target = Queue([node], "source").fill(range(2000)), Queue([node], "target")
@@ -557,8 +557,50 @@ def test_kill_during_a_move_loses_nothing_and_keeps_the_pause(launch):
             node.server.start()
             source.shows(lambda it: it["paused"])
         assert {it["name"]: it["oldest_message_age_ms"] for it in rows(node.server, "list_queues", "name", "oldest_message_age_ms")}["target"] >= 0
-        assert source.job("move", target)["state"] == "done"
-        assert (source.bodies(), list(dict.fromkeys(target.bodies()))) == ([], numbers(range(100, 2000)))
+        source.shows(lambda queue: queue["messages"] == 0)
+        assert target.bodies() == numbers(range(100, 2000))
+
+
+def test_resumed_job_spares_messages_that_arrive_after_a_restart(launch):
+    """The node loses its transient messages, and must not give their ids to new ones."""
+    node = start(launch, "killed")
+    with closing(node.server):
+        source = Queue([node], "source").fill(range(4)).fill(range(4, 1000), delivery_mode=1)
+        job = source.watch(source.post("jobs", 202, action="delete", rate=1), lambda job: job["done"] > 0)
+        node.server.kill()
+        node.server.start()
+        assert source.fill(["new"]).watch(job)["state"] == "done"
+        assert source.bodies() == ["new"]
+
+
+def test_another_node_resumes_a_move_and_a_copy_whose_batches_have_half_arrived(pytestconfig, tmp_path):
+    """One of two destinations is down, so the other has the first batches when the jobs' node dies."""
+    with closing(Three(pytestconfig.getoption("--binary"), tmp_path)) as cluster:
+        cluster.start()
+        cluster.whole()
+        nodes = [cluster.managed(at) for at in range(3)]
+        single = Queue(nodes, "single", {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1})
+        everywhere = Queue(nodes, "everywhere")
+        for target in (single, everywhere):
+            assert nodes[0].api.post(f"/bindings/%2F/e/amq.fanout/q/{target.name}", {}).status == 201
+        bodies = {"move": numbers(range(30)), "copy": numbers(range(30, 60))}
+        sources = {action: Queue(nodes, action).fill(bodies[action]) for action in bodies}
+        single.fill(["own"])
+        leader = single.shows(lambda queue: queue["leader"])["leader"]
+        holder, runner, other = sorted(nodes, key=lambda node: name_of(node.server) != leader)
+        nodes[:] = [runner]
+        holder.server.stop()
+        jobs = {action: source.post("jobs", 202, action=action, destination={"exchange": "amq.fanout"}, rate=100) for action, source in sources.items()}
+        everywhere.shows(lambda queue: queue["messages"] == 20)
+        runner.server.kill()
+        nodes[:] = [other]
+        holder.server.start()
+        for action, source in sources.items():
+            ended = source.watch(jobs[action])
+            assert (ended["state"], ended["done"]) == ("done", 30) and ended["node"] != name_of(runner.server)
+            for target in (single, everywhere):
+                assert [body for body in target.bodies() if body in bodies[action]] == bodies[action]
+        assert (sources["move"].bodies(), sources["copy"].bodies()) == ([], bodies["copy"])
 
 
 def test_peeks_and_a_move_outlast_changes_of_leader(pytestconfig, tmp_path):

@@ -86,8 +86,8 @@ def assert_restored(source, target, queues, file):
     subprocess.run([source.binary, "backup", file, "--data-dir", source.data_dir], check=True)
     subprocess.run([target.binary, "restore", file, "--data-dir", target.data_dir], check=True)
     with Client(target) as client:
-        found = [{it.body: added(it)[1] for it in client.drain(client.receiver(queue))} for queue in queues]
-    assert found == [{"job": {"x-try": 1}, "later": {}}, {"job": {}}]
+        found = [{it.body: added(it) for it in client.drain(client.receiver(queue))} for queue in queues]
+    assert found == [{"job": (1, {"x-try": 1}), "later": (0, {})}, {"job": (0, {})}]
 
 
 def test_annotations_are_in_a_backup(launch, tmp_path):

@@ -104,6 +104,9 @@ pub(super) async fn serve(
         }
     };
     node.serving_state().set_listening(accepts_clients);
+    let jobs = leveret_host::spawn(leveret_node::internal::resume_jobs(Arc::clone(
+        node.messages(),
+    )));
     node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
     frontend.listening(&node);
@@ -172,6 +175,7 @@ pub(super) async fn serve(
     while node.admin().lock().is_busy() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    jobs.abort();
     drop((ctl, management, shovels));
     optional::close(&node).await;
     if let Some(serving) = serving {

@@ -28,7 +28,7 @@ use leveret_node::internal::{Configured, SubmitCommands};
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
-use leveret_topology::internal::{Command, ShovelId, shovel_position};
+use leveret_topology::internal::{Command, LINK_IS_PAUSED, LinkId, ShovelId, shovel_position};
 use leveret_topology::{ClearParameter, Name};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -136,15 +136,29 @@ fn all(node: &Node) -> BTreeSet<Key> {
     all.collect()
 }
 
-/// The parameter of a shovel, unless its virtual host is being restored.
-fn parameter(node: &Node, (vhost, name): &Key) -> Option<Value> {
+/// The parameter of a shovel and whether it is paused, unless its virtual host is being restored.
+fn parameter(node: &Node, (vhost, name): &Key) -> Option<(Value, bool)> {
     let topology = node.topology();
+    let is_paused = LinkId::new(vhost, COMPONENT, name).is_paused(&topology);
     let vhost = topology.vhost(vhost).filter(|vhost| !is_held(vhost))?;
-    vhost.parameter(COMPONENT, name).cloned()
+    Some((vhost.parameter(COMPONENT, name)?.clone(), is_paused))
+}
+
+/// A shovel that only shows why it does not run.
+fn stopped(node: &Node, (vhost, name): &Key, value: Value, reason: String) -> Running {
+    let mut status = Status::new(vhost, name, node.name(), node.now_ms());
+    (status.state, status.reason) = (State::Terminated, reason);
+    Running {
+        value,
+        status: Arc::new(Mutex::new(status)),
+        task: leveret_host::spawn(async {}),
+    }
 }
 
 async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
+    // The shovels that this node runs. A paused one is not among them, because its removal must not
+    // delete the queue that the broker of its backup still uses.
     let mut mine: BTreeMap<Key, Value> = BTreeMap::new();
     // The shovels of the whole cluster.
     let mut known = BTreeSet::new();
@@ -154,7 +168,12 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
         let changes = node.base().take_shovel_changes();
         let changes = changes.filter(|_| seen.as_ref() == Some(&assignment));
         for key in changes.unwrap_or_else(|| &all(&node) | &known) {
-            let value = parameter(&node, &key);
+            let (value, is_paused) = parameter(&node, &key).unzip();
+            let is_paused = is_paused == Some(true);
+            if mine.contains_key(&key) == is_paused {
+                // The pause may have begun or ended, which does not change the parameter.
+                of(&node).reconcile_one(key.clone(), None, start);
+            }
             match value {
                 Some(_) => known.insert(key.clone()),
                 None => known.remove(&key),
@@ -163,6 +182,11 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
                 leveret_host::spawn(clean_up(node.clone(), host.clone(), key.clone(), old));
             }
             let wanted = value.filter(|_| assignment.is_mine(&[&key.0, &key.1]));
+            if is_paused {
+                let show = |key: Key, value| stopped(&node, &key, value, LINK_IS_PAUSED.to_owned());
+                of(&node).reconcile_one(key, wanted, show);
+                continue;
+            }
             mine.extend(wanted.clone().map(|value| (key.clone(), value)));
             of(&node).reconcile_one(key, wanted, start);
         }
@@ -265,10 +289,7 @@ fn spawn_shovel(
         // The shovel is static, or was stored without validation or by a newer version.
         Err(reason) => {
             tracing::warn!(%vhost, %name, "a shovel is invalid and does not run; `shovel_status` has the reason");
-            let mut status = status.lock();
-            status.state = State::Terminated;
-            status.reason = reason;
-            leveret_host::spawn(async {})
+            return stopped(node, &(vhost, name), value, reason);
         }
     };
     Running {

@@ -22,5 +22,7 @@ pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};
 pub use crate::startup::member::open_member;
 pub use crate::startup::start_standalone;
+pub use crate::tools::backup::fill::RestoreQueues;
+pub use crate::tools::messages::resume::resume_jobs;
 pub use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};
 pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};

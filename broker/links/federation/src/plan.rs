@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leveret_shovel::federation::UPSTREAM;
 use leveret_stats::LinkReport;
+use leveret_topology::internal::{LINK_IS_PAUSED, LinkId};
 use leveret_topology::{ExchangeInfo, Name, QueueInfo, QueueType, Topology, VHost};
 
 use crate::upstream::{INTERNAL_PURPOSE, Upstream, upstreams_of};
@@ -95,15 +96,20 @@ pub(crate) fn plan(topology: &Topology) -> Plan {
     let has_upstreams = |vhost: &&VHost| vhost.parameters_of(UPSTREAM).next().is_some();
     let mut plan = Plan::new();
     for vhost in topology.vhosts().filter(has_upstreams) {
-        add_links(vhost, &mut plan);
+        add_links(topology, vhost, &mut plan);
     }
     plan
 }
 
-fn add_links(vhost: &VHost, plan: &mut Plan) {
+fn add_links(topology: &Topology, vhost: &VHost, plan: &mut Plan) {
     let mut by_policy: BTreeMap<&Name, Vec<Arc<Upstream>>> = BTreeMap::new();
     for policy in vhost.policies() {
-        let upstreams = upstreams_of(vhost, policy);
+        let mut upstreams = upstreams_of(vhost, policy);
+        for upstream in &mut upstreams {
+            if LinkId::new(vhost.name(), UPSTREAM, &upstream.name).is_paused(topology) {
+                upstream.problem = Some(LINK_IS_PAUSED);
+            }
+        }
         if !upstreams.is_empty() {
             by_policy.insert(&policy.name, upstreams.into_iter().map(Arc::new).collect());
         }

@@ -120,7 +120,7 @@ impl QueueAmendments {
         Arc::make_mut(self.chunks.entry(seq / CHUNK_SEQS).or_default())
     }
 
-    fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
+    pub fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
         let annotations = Bytes::copy_from_slice(amendment.annotations);
         self.bytes += annotations.len();
         let replaced = self

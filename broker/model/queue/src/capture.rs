@@ -4,10 +4,17 @@
 //! locations of the messages that are on disk, and a reference to the others. The caller must keep
 //! [`QueueCapture::segments`] from being removed until it has read them.
 
+pub(crate) mod keys;
+
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use rustc_hash::FxHashMap;
+
 use crate::amendment::QueueAmendments;
+use crate::dedup::SeenKeys;
+use crate::delay::RETRY_TIME;
+use crate::message_state::{MessageState, Standing};
 use crate::ready::Hot;
 use crate::{
     Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
@@ -55,6 +62,10 @@ pub struct QueueCapture {
     delivered_end: Seq,
     levels: Vec<Level>,
     pub(crate) amendments: Option<Box<QueueAmendments>>,
+    /// Delivery counts, dead-letter marks and retry times, as in [`QueueState::returns`]. Of several
+    /// for one message, the highest counts. The reader sorts them.
+    pub(crate) returns: Vec<(Seq, u32)>,
+    pub(crate) keys: SeenKeys,
 }
 
 impl QueueCapture {
@@ -73,6 +84,8 @@ impl QueueCapture {
             delivered_end,
             levels: Vec::new(),
             amendments: None,
+            returns: Vec::new(),
+            keys: SeenKeys::default(),
         }
     }
 
@@ -80,6 +93,7 @@ impl QueueCapture {
     pub fn of_replica(id: QueueId, replica: &Replica, is_stream: bool) -> Option<QueueCapture> {
         let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
         capture.amendments = replica.amendments().0.get(&id).cloned();
+        capture.keys = replica.seen_keys().only(id);
         Some(capture)
     }
 
@@ -87,6 +101,9 @@ impl QueueCapture {
     pub fn of_state(id: QueueId, state: &QueueState, is_stream: bool) -> QueueCapture {
         let ttls = state.ttls.clone();
         let mut capture = Self::new(id, state.next_seq, is_stream, ttls, state.delivered_end);
+        capture
+            .returns
+            .extend(state.returns.iter().map(|(seq, count)| (*seq, *count)));
         for (level, runs) in state.levels.iter().enumerate() {
             capture.add_runs(level, runs);
         }
@@ -105,6 +122,8 @@ impl QueueCapture {
     }
 
     pub(crate) fn add_hot(&mut self, hot: &Hot, redelivered: bool) {
+        self.returns
+            .extend((hot.returns > 0).then_some((hot.seq, hot.returns)));
         let pieces = &mut self.level(usize::from(hot.level)).pieces;
         if let Some(message) = hot
             .message
@@ -240,6 +259,8 @@ type Key = (u64, u32);
 #[derive(Debug)]
 pub struct CaptureReader {
     queues: Vec<QueueCapture>,
+    /// The index in `queues` of each queue.
+    indexes: FxHashMap<QueueId, usize>,
     cursors: Vec<Cursor>,
     /// The key of each cursor's next message.
     heads: BinaryHeap<Reverse<(Key, usize)>>,
@@ -252,6 +273,7 @@ impl CaptureReader {
     pub fn new(mut queues: Vec<QueueCapture>) -> CaptureReader {
         let mut cursors = Vec::new();
         for (queue, capture) in queues.iter_mut().enumerate() {
+            capture.returns.sort_unstable();
             for Level { mut pieces, runs } in capture.levels.drain(..) {
                 if pieces.is_empty() && runs.is_empty() {
                     continue;
@@ -268,6 +290,7 @@ impl CaptureReader {
             }
         }
         CaptureReader {
+            indexes: queues.iter().map(QueueCapture::id).zip(0..).collect(),
             queues,
             heads: BinaryHeap::new(),
             advanced: (0..cursors.len()).collect(),
@@ -326,7 +349,45 @@ impl CaptureReader {
     }
 }
 
+impl MessageState {
+    /// The state of a message that `reader` has returned. `now_ms` is the capture's queue time.
+    pub fn captured(
+        reader: &CaptureReader,
+        at: &Position,
+        message: &Message,
+        now_ms: u64,
+    ) -> MessageState {
+        let queue = reader
+            .indexes
+            .get(&at.queue)
+            .map(|index| &reader.queues[*index]);
+        let Some(queue) = queue.filter(|queue| !queue.is_stream) else {
+            return MessageState::default();
+        };
+        let due_ms = u64::from(queue.returns_of(at.seq | RETRY_TIME)) * 1000;
+        let hand_on = message.hand_on().map_or(0, |hand_on| hand_on as u8);
+        let amendment = queue.amendments.as_ref().and_then(|all| all.get(at.seq));
+        MessageState {
+            standing: Standing::of(
+                queue.returns_of(at.seq),
+                due_ms.saturating_sub(now_ms),
+                hand_on,
+            ),
+            failures: amendment.map_or(0, |amendment| amendment.failures),
+            deaths: message.deaths(),
+        }
+    }
+}
+
 impl QueueCapture {
+    fn returns_of(&self, key: Seq) -> u32 {
+        let end = self.returns.partition_point(|(other, _)| *other <= key);
+        let last = self.returns[..end]
+            .last()
+            .filter(|(other, _)| *other == key);
+        last.map_or(0, |(_, count)| *count)
+    }
+
     fn position(&self, seq: Seq, message: &Message, redelivered: bool) -> Position {
         let ttl_ms = self.ttls.of(seq).into_iter().chain(message.expiration_ms());
         let ttl_ms = ttl_ms.min().filter(|_| !self.is_stream);

@@ -1,8 +1,13 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::capture::keys::consumed_keys;
+pub use crate::dedup::receipt::Receipt;
+pub use crate::entry::restored::restore_keys;
+pub use crate::machine::backup::skip_numbers;
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
+pub use crate::message_state::MessageState;
 pub use crate::queue::with_budgets;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::tenant::{Budgets, Tenant};

@@ -36,6 +36,7 @@ mod link;
 pub mod listing;
 mod machine;
 pub mod memory;
+mod message_state;
 mod queue;
 mod ready;
 mod replica;

@@ -233,6 +233,14 @@ pub(crate) fn apply(
             }
         }
     }
+    if reader.has_states() {
+        // A restored key may have a sequence number without a message.
+        for key in reader.keys() {
+            if let Some(target) = named(&table, key.slot).and_then(|id| queues.target(id)) {
+                target.state.use_up(key.number);
+            }
+        }
+    }
     Ok(())
 }
 

@@ -11,4 +11,6 @@ pub use crate::command::{
 };
 pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
+pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
+pub use crate::tasks::{ChangeTask, Task, task, tasks};

@@ -39,6 +39,7 @@ mod model;
 mod ops;
 mod outcome;
 mod pattern;
+mod paused_links;
 mod pins;
 mod placement;
 mod policy;
@@ -49,6 +50,7 @@ mod share;
 mod snapshot;
 mod state;
 mod stored;
+mod tasks;
 mod term;
 #[cfg(test)]
 mod testing;

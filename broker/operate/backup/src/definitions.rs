@@ -26,7 +26,7 @@ pub(crate) enum Phase {
 /// The phase of a command, or `None` if a backup cannot contain it.
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
-        Command::SetShovelPosition(..) => Some(Phase::Late),
+        Command::SetShovelPosition(..) | Command::PauseLink(_) => Some(Phase::Late),
         _ if command.is_session_change() => Some(Phase::Early),
         // These would change the restore's own state, or the cluster version.
         _ if RestoreHold::imposed_by(command).is_some() => None,
@@ -78,6 +78,7 @@ pub(crate) fn vhost_of(command: &Command) -> Option<&Name> {
         Command::SetPermissions(set) => Some(&set.vhost),
         Command::SetTopicPermissions(set) => Some(&set.vhost),
         Command::SetParameter(set) => Some(&set.vhost),
+        Command::PauseLink(link) => Some(&link.vhost),
         Command::ChangeSession(session) => Some(&session.vhost),
         Command::SetShovelPosition(shovel, _) => Some(shovel.vhost()),
         _ => None,
@@ -106,6 +107,7 @@ pub(crate) fn describe(command: &Command) -> String {
         Command::SetGlobalParameter(set) => format!("global parameter {:?}", set.name.as_str()),
         Command::ChangeSession(session) => format!("MQTT session {:?}", session.client_id.as_str()),
         Command::SetShovelPosition(..) => "the position of a shovel".to_owned(),
+        Command::PauseLink(link) => format!("the pause of {:?}", link.name.as_str()),
         other => match user_of(other) {
             Some(user) => format!("user {:?}", user.as_str()),
             None => "the settings".to_owned(),

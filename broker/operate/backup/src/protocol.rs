@@ -3,11 +3,14 @@
 //! A request carries a [`Step`] as JSON in its option `step`, and bytes as base64 in `data`. The
 //! reply is a report whose value is a [`Done`] and whose text is base64.
 
+use std::ops::Range;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
 use leveret_node::GroupId;
 use leveret_queue::QueueId;
+use leveret_topology::ChangeBinding;
 use leveret_topology::internal::Command;
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +28,66 @@ pub(crate) struct RestoreId {
     pub(crate) vhost: Option<String>,
 }
 
+/// Identifies the restore of one queue.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct QueueRestoreId {
+    pub(crate) backup: String,
+    pub(crate) vhost: String,
+    /// The queue's name in the backup.
+    pub(crate) source: String,
+    /// The queue that gets its messages.
+    pub(crate) target: String,
+}
+
+/// The messages of one queue in a backup.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Totals {
+    pub(crate) messages: u64,
+    /// The messages that the queue owes to its dead-letter exchange.
+    pub(crate) dead_letters: u64,
+    pub(crate) body_bytes: u64,
+    pub(crate) body_bytes_max: u64,
+}
+
+/// A step of the restore of one queue. Each may be repeated.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum QueueStep {
+    /// Starts or resumes the restore, and answers with the number of messages that are restored.
+    Begin {
+        /// Creates the queue if it is missing.
+        declare: Box<Command>,
+        is_paused: bool,
+        totals: Totals,
+        /// The queue may have messages.
+        appends: bool,
+    },
+    /// As [`RestoreStep::Stage`].
+    Stage { token: Option<String> },
+    /// As [`RestoreStep::Write`]. The batch has these of the queue's messages, counted from 0.
+    Write {
+        token: Option<String>,
+        messages: Range<u64>,
+    },
+    /// As [`RestoreStep::Note`].
+    Note,
+    /// Ends the restore. A queue that it has created gets these bindings.
+    Finish(Vec<ChangeBinding>),
+}
+
+/// Set in the length of a payload of [`PartStep::Read`] that is a note.
+pub(crate) const IS_NOTE: u32 = 1 << 31;
+
 /// A request to a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     /// Captures the queues, and answers with a token. The node drops the capture after `lease_s`
     /// seconds without a request for that token.
-    Open { vhost: Option<String>, lease_s: u64 },
+    Open {
+        vhost: Option<String>,
+        lease_s: u64,
+        /// The newest version of the file that the command reads. `None` stands for 1.
+        format: Option<u32>,
+    },
     /// Reads the next bytes of the backup file. There are none at its end.
     Read { token: String },
     /// Extends the lease.
@@ -44,6 +101,10 @@ pub(crate) enum Step {
     Part { token: String, step: PartStep },
     /// Runs a step of a restore.
     Restore(RestoreId, RestoreStep),
+    /// Fails unless the target can restore states, notes, pauses and single queues.
+    CheckVersion,
+    /// Runs a step of the restore of one queue.
+    RestoreQueue(QueueRestoreId, QueueStep),
 }
 
 /// A step of the part of a backup that one node's replicas supply. The first three come in this order.
@@ -59,6 +120,9 @@ pub(crate) enum PartStep {
         /// Wall time minus queue time. The file has wall times.
         #[serde(default)]
         wall_offset_ms: i64,
+        /// The file has states and notes.
+        #[serde(default)]
+        with_state: bool,
     },
     /// Reads the next bytes of a sequence of message payloads, each after its length as `u32`. A
     /// length is never split between two reads. There are no bytes at the end.
@@ -96,6 +160,10 @@ pub(crate) enum RestoreStep {
     },
     /// Sets the next offset of an empty stream.
     SetOffset(QueueName, u64),
+    /// Gives a queue the note in the data.
+    Note(QueueName),
+    /// Pauses a queue's deliveries.
+    Pause(QueueName),
     /// Runs the late definitions and releases the virtual hosts.
     Finish(Vec<Command>),
 }
@@ -110,6 +178,9 @@ pub(crate) struct Done {
     /// After `Begin`: all messages are restored, and only `Finish` is left.
     pub(crate) is_filled: bool,
     pub(crate) counts: Vec<u64>,
+    /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing_exchanges: Vec<String>,
     /// After [`PartStep::Finish`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) queues: Vec<CapturedQueue>,
@@ -131,7 +202,8 @@ impl Step {
             Step::Read { .. } | Step::Renew { .. } | Step::Close { .. } => backup_read,
             Step::OpenPart { .. } | Step::Part { .. } => backup_read,
             Step::Restore(_, RestoreStep::Begin { .. } | RestoreStep::Finish(_)) => restore,
-            Step::Restore(..) => restore_write,
+            Step::RestoreQueue(_, QueueStep::Begin { .. } | QueueStep::Finish(_)) => restore,
+            Step::Restore(..) | Step::RestoreQueue(..) | Step::CheckVersion => restore_write,
         }
     }
 

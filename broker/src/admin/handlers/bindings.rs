@@ -57,6 +57,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "shovel_status" => |node, _| shovels::status(node),
         "delete_shovel" => shovels::delete,
         "restart_shovel" => shovels::restart,
+        "resume_links" => shovels::resume_links,
         "federation_status" => federation::status,
         "restart_federation_link" => federation::restart,
         "set_global_parameter" => parameters::set_global,

@@ -76,3 +76,25 @@ pub fn restart(node: &Node, request: &Request) -> Result {
         false => Err(not_found(node, vhost)),
     }
 }
+
+/// `resume_links`: starts paused shovels and federation upstreams, and lists them.
+pub fn resume_links(node: &Node, request: &Request) -> Result {
+    let (is_global, name) = (request.flag("global"), request.args.first());
+    let resumed = operations(node).resume_links(|link| {
+        (is_global || link.vhost.as_str() == request.vhost())
+            && name.is_none_or(|name| link.name.as_str() == name.as_str())
+    });
+    match resumed {
+        Ok(links) if links.is_empty() && name.is_some() => Err(Failure::new(
+            exit::UNAVAILABLE,
+            "no shovel or federation upstream of this name is paused",
+        )),
+        Ok(links) => {
+            let cells = links
+                .iter()
+                .map(|link| vec![json!(link.vhost), json!(link.component), json!(link.name)]);
+            rows(&["vhost", "component", "name"], cells.collect())
+        }
+        failed => changed(failed),
+    }
+}

@@ -62,7 +62,7 @@ fn publish(client: &mut Client, exchange: &str, body: &[u8]) -> Result<(), Close
     Ok(())
 }
 
-async fn next_event(client: &mut Client) -> Result<Option<Event>, Closed> {
+pub(super) async fn next_event(client: &mut Client) -> Result<Option<Event>, Closed> {
     let event = timeout(REPLY_TIMEOUT, client.step(true)).await;
     event.map_err(|_| Closed::Lost("timed out".to_owned()))?
 }
@@ -81,7 +81,7 @@ pub(super) async fn confirmed(client: &mut Client, tag: u64) -> Result<(), Close
 }
 
 impl Procedure {
-    async fn connect(&self, node: NodeId) -> Result<Client, Closed> {
+    pub(super) async fn connect(&self, node: NodeId) -> Result<Client, Closed> {
         let uri = Uri::parse(&format!("amqp://{}", self.world.address(node))).expect("a URI");
         let mut client = Client::connect(&uri, VHOST, "operator").await?;
         client.call(ConfirmSelect::default()).await?;

@@ -1,6 +1,7 @@
 //! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
 //! restore`.
 
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;
 use tokio::sync::{mpsc, oneshot};
@@ -22,7 +23,7 @@ const LATENCY_MS: u64 = 200;
 
 /// A complete backup.
 pub(super) struct Backup {
-    file: Vec<u8>,
+    pub(super) file: Vec<u8>,
     /// The archived messages that were confirmed before it began.
     expected: Vec<u64>,
 }
@@ -30,13 +31,13 @@ pub(super) struct Backup {
 impl Procedure {
     /// Runs `backup` or `restore` against `node`, on a real file with the content `file`. Returns
     /// the file's content afterwards.
-    async fn run_tool(
+    pub(super) async fn run_tool(
         &self,
         node: NodeId,
-        words: &[&'static str],
+        words: &[&str],
         file: &[u8],
     ) -> Result<Vec<u8>, String> {
-        let (world, name) = (&self.world, words[0]);
+        let (world, name) = (&self.world, words[0].to_owned());
         let dir = tempdir().expect("a temporary directory");
         let path = dir.path().join("backup").display().to_string();
         std::fs::write(&path, file).expect("a temporary file");
@@ -54,7 +55,7 @@ impl Procedure {
         });
         world.note(format_args!("operator: {words:?} on n{node}"));
         let tool =
-            world.spawn(async move { leveret_backup::run_through(Some(remote), name, &matches) });
+            world.spawn(async move { leveret_backup::run_through(Some(remote), &name, &matches) });
         while let Some((request, limit, reply)) = requests.recv().await {
             self.pause(LATENCY_MS).await;
             let world = world.clone();
@@ -65,11 +66,11 @@ impl Procedure {
         let result = tool
             .await
             .map_err(|failure| failure.text.replace(&path, "FILE").replace('\n', " "));
-        world.note(format_args!("operator: {name}: {result:?}"));
+        world.note(format_args!("operator: {}: {result:?}", words[0]));
         result.map(|()| std::fs::read(&path).expect("a temporary file"))
     }
 
-    async fn back_up(&self, words: &[&'static str]) -> Backup {
+    pub(super) async fn back_up(&self, words: &[&'static str]) -> Backup {
         // The backup must have these messages, even if its node has not applied them yet.
         let _ = self.add_to_archive(self.below(3), 0).await;
         let expected = self.operator.archive.expected();
@@ -93,8 +94,20 @@ impl Procedure {
         self.operator.backup.replace(Some(backup));
     }
 
+    pub(super) async fn restore(&self) {
+        match self
+            .world
+            .plan()
+            .starts_with(ClusterFeature::RestoredState.since())
+            && self.one_in(2)
+        {
+            true => Box::pin(self.restore_one_queue()).await,
+            false => self.restore_archive().await,
+        }
+    }
+
     /// Backs the archive up, deletes it and restores it, while the other virtual hosts are in use.
-    pub(super) async fn restore_archive(&self) {
+    async fn restore_archive(&self) {
         let _members = self.world.lock_members().await;
         let backup = self.back_up(&["backup", "--vhost", VHOST]).await;
         self.insist("delete a virtual host", async || {
@@ -112,7 +125,7 @@ impl Procedure {
         self.insist("restore", async || {
             attempts += 1;
             match self
-                .run_tool(self.member(), &["restore"], &backup.file)
+                .run_tool(self.member(), &["restore", "--yes"], &backup.file)
                 .await
             {
                 // The previous attempt has finished, and its last reply was lost.
@@ -138,7 +151,10 @@ impl Procedure {
             self.ctl(spare, &["finalize_upgrade"]).await
         })
         .await;
-        if let Err(error) = self.run_tool(spare, &["restore"], &backup.file).await {
+        if let Err(error) = self
+            .run_tool(spare, &["restore", "--yes"], &backup.file)
+            .await
+        {
             self.world.fail("an empty node refuses a backup", error);
         }
         self.verify_archive(spare, &backup.expected).await;

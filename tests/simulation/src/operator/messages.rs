@@ -1,10 +1,14 @@
 //! The procedures of `docs/operate/messages.md`: the operator sorts a queue of dead letters.
 //!
 //! Each round has its own queues. A message's number decides its fate, so the content of every queue
-//! is known at the end. Only a job that has failed or lost its node may repeat a message.
+//! is known at the end. A job that resumes repeats no message. A second job may, if it is a copy or
+//! the operator has lost track of the first.
+
+use std::cell::Cell;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
+use leveret_cluster::internal::ClusterFeature;
 use leveret_cluster::version::V6;
 use leveret_protocol::method::QueueDeclare;
 use serde_json::{Value, json};
@@ -13,7 +17,12 @@ use super::{Procedure, message_tool};
 use crate::checks::Check;
 use crate::world::Stored;
 
-pub(super) const OUTCOMES: [&str; 3] = ["message jobs", "repeated message job", "refused move"];
+pub(super) const OUTCOMES: [&str; 4] = [
+    "message jobs",
+    "resumed message job",
+    "repeated message job",
+    "refused move",
+];
 const VHOST: &str = "letters";
 /// The action on each class of messages, which also names its destination. The last class stays.
 const CLASSES: [&str; 5] = ["replay", "move", "copy", "delete", "keep"];
@@ -22,6 +31,8 @@ struct Round<'a> {
     procedure: &'a Procedure,
     name: u64,
     replicas: Option<usize>,
+    /// The jobs that may have run without a task, or may still run.
+    untracked: Cell<u32>,
 }
 
 fn class(number: u64) -> &'static str {
@@ -44,6 +55,7 @@ impl Procedure {
             procedure: self,
             name: self.below(1 << 40),
             replicas: self.pick(&[None, None, Some(1), Some(3)]).flatten(),
+            untracked: Cell::new(0),
         };
         let count = 1 + self.below(300);
         // After a failed import the content is unknown, and the round is left.
@@ -133,15 +145,27 @@ impl Round<'_> {
         .await
     }
 
-    /// Runs a job to its end, or to that of its node.
+    /// Runs a job to its end, or to that of its node if it has no task yet.
     async fn job(&self, order: &Value) -> Result<(), String> {
         let (world, node, queue) = (
             &self.procedure.world,
             self.procedure.member(),
             self.queue("source"),
         );
+        let resumes = world
+            .plan()
+            .starts_with(ClusterFeature::ResumedJobs.since());
+        self.untracked.set(self.untracked.get() + 1);
         let mut job = message_tool(world, node, (VHOST, &queue), "start", order.clone()).await?;
         while job["ended_at"].is_null() {
+            if resumes && job["state"] != "checking" {
+                self.untracked.set(self.untracked.get() - 1);
+                job = self
+                    .follow(&job["id"])
+                    .await
+                    .ok_or("the job is forgotten")?;
+                break;
+            }
             world.sleep(100).await;
             match message_tool(world, node, (VHOST, &queue), "job", job["id"].clone()).await {
                 Err(error) if error.contains("majority") && !world.has_faults_ended() => {}
@@ -151,6 +175,26 @@ impl Round<'_> {
         job["error"]
             .as_str()
             .map_or(Ok(()), |error| Err(error.to_owned()))
+    }
+
+    /// Follows a job that has a task through any node. Returns its last status, if a node has that.
+    async fn follow(&self, id: &Value) -> Option<Value> {
+        let mut was_interrupted = false;
+        let ended = self.insist("see the end of a job", async || {
+            match self.call("source", "job", id.clone()).await {
+                Err(error) if error.contains("has no job") => Ok(None),
+                Ok(job) if job["ended_at"].is_null() => {
+                    was_interrupted |= job["state"] == "interrupted";
+                    Err(job.to_string())
+                }
+                polled => polled.map(Some),
+            }
+        });
+        let ended = ended.await??;
+        if was_interrupted {
+            self.procedure.completed("resumed message job");
+        }
+        Some(ended)
     }
 
     /// Like [`Procedure::insist`], but gives up once a fault may have destroyed the queues, or if
@@ -191,13 +235,14 @@ impl Round<'_> {
             procedure.completed("refused move");
         }
         for action in &CLASSES[..4] {
-            let rate = procedure.pick(&[30, 200, 100_000]);
+            let rate = procedure.pick(&[8, 30, 200, 100_000]);
             let mut order =
                 json!({"action": action, "rate": rate, "filter": {"headers": {"class": action}}});
             if matches!(*action, "move" | "copy") {
                 order["destination"] = json!({"queue": self.queue(action)});
             }
             let mut attempts = 0;
+            self.untracked.set(0);
             self.insist(&format!("{action} messages"), async || {
                 attempts += 1;
                 self.job(&order).await
@@ -207,7 +252,8 @@ impl Round<'_> {
                 procedure.completed("repeated message job");
             }
             if *action != "delete" {
-                self.verify(action, &[action], count, attempts > 1).await?;
+                let may_repeat = attempts > 1 && (*action == "copy" || self.untracked.get() > 0);
+                self.verify(action, &[action], count, may_repeat).await?;
             }
         }
         self.verify("source", &["copy", "keep"], count, false)

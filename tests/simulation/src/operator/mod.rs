@@ -12,6 +12,7 @@ mod messages;
 mod migration;
 mod next_step;
 mod nodes;
+mod one_queue;
 mod upkeep;
 
 use std::cell::RefCell;
@@ -65,6 +66,7 @@ pub(crate) fn expected() -> Vec<String> {
     let names = [
         &nodes::OUTCOMES[..],
         &backup::OUTCOMES,
+        &one_queue::OUTCOMES,
         &upkeep::OUTCOMES,
         &max_bytes::OUTCOMES,
         &messages::OUTCOMES,
@@ -202,7 +204,7 @@ impl Procedure {
                 Drain => self.drain(self.member()).await,
                 RollingRestart => self.restart_all().await,
                 Backup => self.back_up_all().await,
-                Restore => self.restore_archive().await,
+                Restore => self.restore().await,
                 Reclaim => self.reclaim().await,
                 Scrub => self.scrub().await,
                 Replicas => self.change_replicas().await,

@@ -31,9 +31,11 @@ impl KeySweeper {
         let exchanges = topology
             .vhosts()
             .flat_map(|vhost| vhost.dedup_exchanges().keys());
-        let exchanges: FxHashSet<u64> = exchanges.copied().collect();
+        // The receipts of a job end with its task, whose id is a metadata index too.
+        let tasks = leveret_topology::internal::tasks(&topology).map(|task| task.id);
+        let owners: FxHashSet<u64> = exchanges.copied().chain(tasks).collect();
         drop(topology);
-        let is_deleted = |id: u64| id < next_index && !exchanges.contains(&id);
+        let is_deleted = |id: u64| id < next_index && !owners.contains(&id);
         for group in queues.group_handles() {
             for _ in 0..SLICES_MAX {
                 if !group.sweep_keys(&is_deleted, now_ms) {

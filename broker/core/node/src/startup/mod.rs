@@ -60,6 +60,9 @@ impl Node {
             .map_err(crate::base::start_error::refused)?;
         let opened = open::open(config, memory_bytes, &disk, clustered)?;
         let node = Node::new(opened.base, opened.mode, rules, opened.groups, disk);
+        if !clustered {
+            node.messages().protect_job_numbers();
+        }
         overflowed::enqueue_again(&node, opened.overflowed)?;
         Ok((node, opened.report, opened.recovered))
     }

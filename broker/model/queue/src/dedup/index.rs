@@ -167,6 +167,12 @@ impl QueueKeys {
         now_ms: u64,
     ) -> Option<Seq> {
         let set = self.sets.get_mut(&check.scope)?;
+        if check.scope.is_of_append() {
+            let mut latest = set.log.iter();
+            return latest
+                .find(|seen| seen.key.0 >= check.key.0)
+                .map(|seen| seen.seq);
+        }
         set.find_original(check.key, clock, now_ms)
     }
 
@@ -176,6 +182,10 @@ impl QueueKeys {
         let set = self.sets.entry(record.scope);
         let set = set.or_insert_with(|| KeySet::new(KeyLog::default()));
         record.capacity = record.capacity.max(1);
+        if record.scope.has_receipts() {
+            // A receipt is no longer needed when it is evicted, so it counts as expired.
+            return set.insert(Seen::of(record), record.capacity, u64::MAX);
+        }
         if is_full {
             let held = u32::try_from(set.log.len()).unwrap_or(u32::MAX);
             record.capacity = record.capacity.min(held.max(KEYS_WHEN_FULL));
@@ -218,7 +228,7 @@ impl QueueKeys {
         mut trimmed: impl FnMut(Scope, Seq),
     ) {
         self.sets.retain(|scope, set| {
-            let is_deleted = scope.exchange().is_some_and(is_deleted);
+            let is_deleted = scope.owner().is_some_and(is_deleted);
             let is_due = |seen: &&Seen| is_deleted || seen.expires_ms() <= now_ms;
             let due = set.log.iter().take_while(is_due).take(*budget);
             if let Some((at, last)) = due.map(|seen| seen.seq).enumerate().last() {
@@ -227,13 +237,14 @@ impl QueueKeys {
                 set.remove(0..end);
                 trimmed(*scope, end);
             }
-            !(is_deleted && set.log.is_empty())
+            !((is_deleted || scope.has_receipts()) && set.log.is_empty())
         });
         self.recharge();
     }
 
     pub fn stats(&self, queue: QueueId) -> impl Iterator<Item = KeyStats> {
-        self.sets.iter().map(move |(scope, set)| KeyStats {
+        let sets = self.sets.iter().filter(|(scope, _)| !scope.has_receipts());
+        sets.map(move |(scope, set)| KeyStats {
             queue,
             scope: *scope,
             keys: set.log.len() as u64,

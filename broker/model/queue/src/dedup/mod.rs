@@ -8,6 +8,7 @@
 
 mod index;
 mod log;
+pub(crate) mod receipt;
 mod seen;
 mod table;
 #[cfg(test)]
@@ -26,7 +27,8 @@ pub const CHECK_BYTES: usize = crate::entry::keys::RECORD_BYTES;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Key(pub [u64; 2]);
 
-/// Names one of a queue's sets of keys. Any value but the two constants is the id of an exchange.
+/// Names one of a queue's sets of keys. Any value but the two constants is the id of an exchange,
+/// or names the receipts of a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope(pub u64);
 

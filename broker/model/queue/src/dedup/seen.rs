@@ -47,6 +47,27 @@ impl SeenKeys {
         sets.map(|((_, scope), log)| (*scope, log))
     }
 
+    /// The keys of one queue. The result shares their memory.
+    pub(crate) fn only(&self, queue: QueueId) -> SeenKeys {
+        let sets = self
+            .sets
+            .range(sets_of(queue))
+            .map(|(id, log)| (*id, log.clone()));
+        SeenKeys {
+            sets: sets.collect(),
+        }
+    }
+
+    /// The scope, sequence number, key and expiry of each key that outlives its message.
+    pub(crate) fn lasting(&self) -> impl Iterator<Item = (Scope, Seq, Key, u64)> {
+        let sets = self.sets.iter().map(|((_, scope), log)| (*scope, log));
+        let sets = sets.filter(|(scope, _)| *scope != Scope::QUEUED && !scope.has_receipts());
+        sets.flat_map(|(scope, log)| {
+            log.iter()
+                .map(move |seen| (scope, seen.seq, seen.key, seen.expires_ms()))
+        })
+    }
+
     pub(super) fn set(&mut self, queue: QueueId, scope: Scope, log: KeyLog) {
         match log.is_empty() {
             true => self.sets.remove(&(queue, scope)),
@@ -91,7 +112,7 @@ impl SeenKeys {
             let queue = reader.queue(record.slot);
             let log = queue.and_then(|queue| self.sets.get(&(queue, record.scope)));
             let original = log.and_then(|log| log.get(record.number));
-            original.is_some_and(|seen| seen.key == record.key)
+            original.is_some_and(|seen| seen.key == record.key || record.scope.is_of_append())
         };
         let mut duplicates = reader.keys().filter(|r| r.action == KeyAction::Duplicate);
         duplicates.all(has_original)

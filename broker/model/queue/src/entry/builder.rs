@@ -3,6 +3,7 @@
 mod admission;
 mod large;
 mod omitted;
+pub(crate) mod restored;
 
 use std::sync::Arc;
 

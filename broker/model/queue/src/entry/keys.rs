@@ -20,6 +20,9 @@ use crate::dedup::{Key, Scope};
 /// The size of an encoded record.
 pub(crate) const RECORD_BYTES: usize = 48;
 
+/// A Check with this or a higher `number` restores a key without a message.
+pub(crate) const NO_MESSAGE: u64 = 1 << 32;
+
 const FLAG_TRANSIENT: u8 = 1;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

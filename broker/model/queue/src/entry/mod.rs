@@ -8,6 +8,7 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
+//!                                     64: restored messages with their states; see `builder/restored.rs`
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -65,8 +66,8 @@ mod overflowed;
 mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
-pub(crate) use builder::Verdict;
 pub use builder::{BodyBuffer, EntryBuilder, NewMessage};
+pub(crate) use builder::{Verdict, restored};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
@@ -124,6 +125,8 @@ impl HandOn {
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;
+/// Flag of an entry whose Return ops hold the states of its restored messages.
+pub(crate) const HAS_STATES: u8 = 64;
 
 /// Flags and value of an expiration.
 pub(crate) fn expiration_field(expiration_ms: Option<u64>) -> (u8, u32) {

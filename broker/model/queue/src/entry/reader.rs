@@ -212,11 +212,19 @@ impl<'a> EntryReader<'a> {
         self.entry.get(1).is_some_and(|it| it & HAS_REFUSED != 0)
     }
 
+    /// Whether the Return ops hold the states of the entry's own restored messages.
+    #[inline]
+    pub(crate) fn has_states(&self) -> bool {
+        self.entry
+            .get(1)
+            .is_some_and(|flags| flags & super::HAS_STATES != 0)
+    }
+
     /// The slots and numbers of the messages that their queues refuse and pass on, sorted.
     #[inline]
     pub(crate) fn passed_on(&self) -> Vec<(u16, Seq)> {
         let mut passed_on = Vec::new();
-        if self.has_refused() {
+        if self.has_refused() && !self.has_states() {
             for op in self.ops().map_while(Result::ok) {
                 if let Op::Return(slot) = op.op {
                     passed_on.extend(op.seqs().map(|it| (slot, it.seq)));

@@ -1,13 +1,28 @@
 //! The queue machine's part in backup and restore.
 
+use std::collections::BTreeMap;
+
 use super::{Machine, Outcome};
 use crate::account::Reason;
 use crate::capture::QueueCapture;
-use crate::entry::EntryBuilder;
+use crate::delay::RETRY_TIME;
+use crate::entry::{EntryBuilder, EntryReader, Op};
 use crate::{QueueId, Seq};
 
 /// Stream offsets are signed 64-bit integers.
 const POSITION_MAX: Seq = i64::MAX as Seq;
+
+/// Keeps a queue from giving new messages a number below `end`. After a restart, a standalone node
+/// would otherwise reuse the numbers of its lost transient messages.
+pub fn skip_numbers(machine: &mut Machine, id: QueueId, end: Seq) {
+    if let Some(queue) = machine
+        .queues
+        .get_mut(&id)
+        .filter(|queue| queue.stream.is_none())
+    {
+        queue.next_seq = queue.next_seq.max(end);
+    }
+}
 
 impl Machine {
     /// Captures a queue's live messages. The work is proportional to its runs and to the messages
@@ -18,6 +33,10 @@ impl Machine {
         let (ttls, delivered_end) = (queue.ttls_in_force(), queue.redelivered_below);
         let mut capture = QueueCapture::new(id, queue.next_seq, is_stream, ttls, delivered_end);
         capture.amendments.clone_from(&queue.amendments);
+        capture.returns = queue.returns_to_capture();
+        if let Some(keys) = &queue.keys {
+            keys.share(id, &mut capture.keys);
+        }
         // A stream's consumers hold only the numbers of messages that are also ready.
         if !is_stream {
             for hot in queue.consumers.iter().flat_map(|(_, c)| c.held()) {
@@ -39,22 +58,34 @@ impl Machine {
 
     /// Admits an entry of [`EntryBuilder::restore`]. A queue refuses its messages unless it is held
     /// and they start at its next position, so an entry that arrives twice is enqueued once.
+    ///
+    /// Messages with receipts need no hold and no position, and enter a queue in spite of its length
+    /// limit. In a stream they keep their offsets unless these are used.
     pub(super) fn admit_restored(&mut self, entry: &mut EntryBuilder, outcome: &mut Outcome) {
+        let appends = entry.keys.iter().any(|key| key.scope.is_of_append());
         let mut accepts = Vec::with_capacity(entry.slots.len());
         for slot in &entry.slots {
             let position = slot.seq_first;
             let queue = self.queues.get_mut(&slot.queue);
-            accepts.push(match queue.filter(|queue| queue.settings.is_held()) {
-                Some(queue) if queue.stream.is_some() => {
-                    let fits = (queue.next_seq..=POSITION_MAX).contains(&position);
-                    if fits {
-                        queue.next_seq = position;
+            accepts.push(
+                match queue.filter(|queue| queue.settings.is_held() != appends) {
+                    Some(queue) if appends => {
+                        if queue.stream.is_some() {
+                            queue.next_seq = queue.next_seq.max(position.min(POSITION_MAX));
+                        }
+                        true
                     }
-                    fits
-                }
-                Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
-                None => false,
-            });
+                    Some(queue) if queue.stream.is_some() => {
+                        let fits = (queue.next_seq..=POSITION_MAX).contains(&position);
+                        if fits {
+                            queue.next_seq = position;
+                        }
+                        fits
+                    }
+                    Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
+                    None => false,
+                },
+            );
             if accepts.last() == Some(&false) {
                 self.count_refusals(slot.queue, Reason::Rejected, slot.enqueues.into());
             }
@@ -66,6 +97,31 @@ impl Machine {
             }
             is_refused
         });
+    }
+
+    /// Gives the restored messages of an entry their states, before their queues run.
+    #[cold]
+    pub(super) fn apply_states(&mut self, reader: &EntryReader<'_>) {
+        let mut returns: BTreeMap<QueueId, Vec<(Seq, u32)>> = BTreeMap::new();
+        for op in reader.ops().map_while(Result::ok) {
+            if let Op::Return(slot) = op.op
+                && let Some(queue) = reader.queue(slot).and_then(|id| self.queues.get_mut(&id))
+            {
+                if let Some((seq @ 1.., amendment)) = op.amendment() {
+                    queue.amendments.get_or_insert_default().set(seq, amendment);
+                }
+                let taken = op.seqs().filter(|item| item.seq & !RETRY_TIME != 0);
+                returns
+                    .entry(queue.id)
+                    .or_default()
+                    .extend(taken.map(|item| (item.seq, item.delivery_count)));
+            }
+        }
+        for (id, returns) in returns {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.append_returns(&returns);
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use rustc_hash::FxHashSet;
 use super::{Effects, Lead, Machine};
 use crate::account::Reason;
 use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
-use crate::entry::keys::{KeyAction, KeyRecord};
+use crate::entry::keys::{KeyAction, KeyRecord, NO_MESSAGE};
 use crate::entry::{EntryBuilder, Verdict};
 use crate::history::is_observed;
 use crate::queue::Queue;
@@ -23,6 +23,7 @@ struct Admission<'a> {
     now_ms: u64,
     clock: QueueClock,
     is_mirrored: bool,
+    is_restore: bool,
     /// The node's keys use all the memory that they may.
     is_full: bool,
     records: Vec<KeyRecord>,
@@ -33,7 +34,11 @@ impl Admission<'_> {
     /// `checks` ascend by scope, so a message is refused only if no other scope confirms it.
     fn find_duplicate(&mut self, queue: &mut Queue, checks: &[KeyRecord]) -> Option<Verdict> {
         let keys = queue.keys.as_mut()?;
-        checks.iter().find_map(|check| {
+        let is_restore = self.is_restore;
+        let mut checks = checks
+            .iter()
+            .filter(|check| !is_restore || check.scope.has_receipts());
+        checks.find_map(|check| {
             let original = keys.find_original(check, &self.clock, self.now_ms)?;
             if check.scope == Scope::QUEUED {
                 return Some(Verdict::Refuse);
@@ -48,6 +53,17 @@ impl Admission<'_> {
             }
             Some(Verdict::Duplicate)
         })
+    }
+
+    /// Adds a key of a backup under a sequence number of its own, unless the queue has it.
+    fn insert_without_message(&mut self, queue: &mut Queue, check: &KeyRecord) {
+        let keys = queue.keys.as_mut();
+        let known = keys.and_then(|keys| keys.find_original(check, &self.clock, self.now_ms));
+        if known.is_none() && queue.stream.is_none() {
+            let seq = queue.next_seq;
+            queue.next_seq += 1;
+            self.insert(queue, &[*check], seq);
+        }
     }
 
     /// Adds the keys of a message that the queue takes as `seq`.
@@ -79,8 +95,8 @@ impl Machine {
     /// Returns the ops that were refused as duplicates.
     ///
     /// `overflows` is asked, like the closure of `judge`, for each message that is no
-    /// duplicate. A message that it refuses leaves no key. With `is_restore`, nothing is a
-    /// duplicate.
+    /// duplicate. A message that it refuses leaves no key. With `is_restore`, only a receipt
+    /// makes a duplicate.
     #[cold]
     pub(super) fn admit_keys(
         &mut self,
@@ -99,11 +115,21 @@ impl Machine {
             now_ms,
             clock: store.clock(),
             is_mirrored: self.lead != Lead::Local,
+            is_restore,
             is_full: store.keys_are_full(),
             records: Vec::with_capacity(checks.len()),
         };
         // Each slot's queue, and the messages that it has taken of this entry.
         let mut slots: Vec<(QueueId, u64)> = entry.slots.iter().map(|s| (s.queue, 0)).collect();
+        for check in checks
+            .iter()
+            .filter(|check| is_restore && check.number >= NO_MESSAGE)
+        {
+            let slot = slots.get(usize::from(check.slot));
+            if let Some(queue) = slot.and_then(|(id, _)| self.queues.get_mut(id)) {
+                admission.insert_without_message(queue, check);
+            }
+        }
         let mut refused = Vec::new();
         let is_due = entry.hand_on() == Some(HandOn::WhenRoom);
         entry.judge(|op, at, slot, body| {
@@ -117,14 +143,15 @@ impl Machine {
             let first = checks.partition_point(|check| place(check) < (op.into(), slot));
             let end = checks.partition_point(|check| place(check) <= (op.into(), slot));
             let own = &checks[first..end];
-            if !is_restore && let Some(mut verdict) = admission.find_duplicate(queue, own) {
+            if let Some(mut verdict) = admission.find_duplicate(queue, own) {
                 if is_due && !queue.refuses_at_limit() {
                     // The delay queue would retry after a refusal.
                     verdict = Verdict::Duplicate;
                 }
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
                 queue.tally.refuse(Reason::Duplicate, 1);
-                self.duplicates.extend(is_observed().then_some((op, slot)));
+                self.duplicates
+                    .extend((is_observed() && !is_restore).then_some((op, slot)));
                 return verdict;
             }
             let verdict = overflows(op, at, slot, body);

@@ -68,7 +68,11 @@ impl Machine {
         if let Some(offers) = offers {
             offers.report(entry, &std::mem::take(&mut self.duplicates), &passed_on);
         }
-        if !passed_on.is_empty() || entry.hand_on().is_some() {
+        if restores {
+            if entry.has_states() {
+                entry.number_states();
+            }
+        } else if !passed_on.is_empty() || entry.hand_on().is_some() {
             entry.record_passed_on(&passed_on);
         }
         if has_stream {
@@ -240,6 +244,9 @@ impl Machine {
         table.extend(reader.queues());
         let mut passed_on = Vec::new();
         let result = self.apply_ops(&reader, &mut table, location, store, &mut passed_on);
+        if reader.has_states() {
+            self.apply_states(&reader);
+        }
         let mut backlog_moved = 0;
         for ((id, end), (_, first)) in table.iter().zip(reader.queues()) {
             if let Some(queue) = self.queues.get_mut(id) {

@@ -6,7 +6,7 @@
 
 mod account;
 mod amend;
-mod backup;
+pub(crate) mod backup;
 mod damage;
 mod dead_letters;
 mod dedup;

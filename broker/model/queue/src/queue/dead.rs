@@ -9,6 +9,7 @@
 mod end;
 mod mark;
 mod passed_on;
+mod restored;
 mod stuck;
 
 use std::collections::BTreeMap;

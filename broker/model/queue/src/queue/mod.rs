@@ -24,6 +24,7 @@ mod purge;
 mod reading;
 mod requeue;
 mod reserved;
+mod restored;
 mod retry;
 mod rules;
 mod stream;

@@ -17,7 +17,7 @@ const SLICE_MESSAGES: usize = 4096;
 const PARKED_MAX: u64 = 128 * 1024;
 
 /// A retry time as the log and checkpoints have it.
-fn logged(seq: Seq, due_ms: u64) -> (Seq, u32) {
+pub(super) fn logged(seq: Seq, due_ms: u64) -> (Seq, u32) {
     let due_s = u32::try_from(due_ms.div_ceil(1000)).unwrap_or(u32::MAX);
     (seq | RETRY_TIME, due_s)
 }
@@ -126,9 +126,17 @@ impl Queue {
                 break;
             };
             if ctx.store.clock().to_steady(due_ms) > ctx.now_ms {
+                // A message from a backup has never been delivered from this queue.
+                let is_new = seq >= self.delivered_end;
                 let (ready, refill, _) = self.refill(ctx.store);
                 // A message that was delivered since the restore is not claimable.
-                result = ready.take(&refill, seq, seq + 1, &|hot| hot.claimable, &mut taken);
+                result = ready.take(
+                    &refill,
+                    seq,
+                    seq + 1,
+                    &|hot| hot.claimable || is_new,
+                    &mut taken,
+                );
                 for hot in taken.drain(..) {
                     parked.insert(hot, due_ms, ctx.store);
                 }

@@ -1,7 +1,7 @@
 //! Points ready messages to their new copies.
 
 use super::keyed::short_run_barrier;
-use super::{REFILL_MESSAGES, Ready};
+use super::{Hot, REFILL_MESSAGES, Ready};
 use crate::{Location, QueueId, Run, Seq, Store};
 
 impl Ready {
@@ -11,24 +11,25 @@ impl Ready {
             Some(_) => short_run_barrier(self.barrier, to),
             None => self.barrier,
         };
-        for level in &mut self.levels {
-            if let Some(hot) = level.beside.get_mut(&seq) {
-                hot.moved(to);
-                return true;
-            }
-            for part in [&mut level.head, &mut level.late] {
-                if let Ok(at) = part.binary_search_by_key(&seq, |h| h.seq)
-                    && let Some(hot) = part.get_mut(at)
-                {
-                    hot.moved(to);
-                    return true;
-                }
-            }
-            if level.tail.relocate(seq, to, barrier) {
-                return true;
-            }
+        if let Some(hot) = self.tracked_mut(seq) {
+            hot.moved(to);
+            return true;
         }
-        false
+        self.levels
+            .iter_mut()
+            .any(|level| level.tail.relocate(seq, to, barrier))
+    }
+
+    /// A ready message that is not in a run.
+    pub fn tracked_mut(&mut self, seq: Seq) -> Option<&mut Hot> {
+        self.levels.iter_mut().find_map(|level| {
+            let mut lists = [&mut level.head, &mut level.late].into_iter();
+            let listed = lists.find_map(|list| {
+                let at = list.binary_search_by_key(&seq, |hot| hot.seq).ok()?;
+                list.get_mut(at)
+            });
+            listed.or(level.beside.get_mut(&seq))
+        })
     }
 
     /// Pages out again the ready messages whose location `leaves` selects, up to about `bytes_max`

@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 
 use crate::command::{ClearGlobalParameter, Command, SetGlobalParameter, SetParameter};
 use crate::model::{Name, QueueId};
+use crate::paused_links::PAUSED_LINK;
 use crate::placement::PlacementChange;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 use crate::stored::SessionChange;
+use crate::tasks::TASK;
 
 /// A number. Release 0.1.0 skips an unknown command but stores any parameter, so its metadata stays
 /// equal to that of the other nodes.
@@ -33,6 +35,18 @@ const SESSION: &str = "internal_session";
 /// Whether a global parameter has a name that is reserved for the broker's own values.
 pub fn is_reserved_parameter(name: &str) -> bool {
     name.starts_with("internal_")
+}
+
+/// Whether listings leave a global parameter out.
+fn is_hidden(name: &str) -> bool {
+    [SHOVEL_POSITION, PAUSED_LINK, TASK]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether only a command of its own may set a global parameter.
+fn has_own_command(name: &str) -> bool {
+    matches!(name, RESTORE_MARKER | CLUSTER_NAME | IMPORTED_HASH) || is_hidden(name)
 }
 
 /// Identifies the shovel that a position belongs to.
@@ -208,12 +222,16 @@ impl Command {
             || matches!(self, Command::SetParameter(set) if set.component == SESSION)
     }
 
-    /// Checks that an operator's command leaves the cluster version, the group table, the pauses and
-    /// the stored sessions alone.
+    /// Checks that an operator's command leaves the cluster version, the group table, the pauses,
+    /// the stored sessions and the broker's other own values alone.
     ///
     /// # Errors
     /// Refuses with 406, and names the reserved parameter.
     pub fn check_not_reserved(&self) -> Result<(), Refusal> {
+        let is_by_name = matches!(
+            self,
+            Command::SetGlobalParameter(_) | Command::ClearGlobalParameter(_)
+        );
         let text = match write(self).as_ref().unwrap_or(self) {
             Command::SetParameter(set) if set.component == SESSION => {
                 format!("the component {SESSION} is reserved")
@@ -224,6 +242,9 @@ impl Command {
                 CLUSTER_VERSION => format!(
                     "the global parameter {name} is reserved. Use `leveret ctl finalize_upgrade`"
                 ),
+                _ if is_by_name && has_own_command(name) => {
+                    format!("the global parameter {name} is reserved")
+                }
                 _ => return Ok(()),
             },
             _ => return Ok(()),
@@ -271,13 +292,14 @@ impl Topology {
         value.filter(|_| name != CLUSTER_VERSION)
     }
 
-    /// The global parameters in the order of their names, without the positions of shovels.
+    /// The global parameters in the order of their names, without the positions of shovels, the
+    /// pauses of links and the tasks.
     pub fn global_parameters(&self) -> impl Iterator<Item = (&str, &Value)> {
         self.global_parameters
             .iter()
             .map(|(name, value)| (name.as_str(), value))
             .filter(|(name, _)| *name != CLUSTER_VERSION)
-            .filter(|(name, _)| !name.starts_with(SHOVEL_POSITION))
+            .filter(|(name, _)| !is_hidden(name))
     }
 
     /// The global parameters that hold the positions of shovels.

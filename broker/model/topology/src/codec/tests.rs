@@ -37,7 +37,13 @@ macro_rules! assert_all_variants {
 #[test]
 fn every_variant_has_a_captured_sample() {
     let commands = || captured().map(|(_, entry)| decode(entry));
-    assert_all_variants! { commands(), Command:
+    let of_version_8 = [
+        r#"{"v":1,"command":{"PauseLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
+        r#"{"v":1,"command":{"ResumeLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
+        r#"{"v":1,"command":{"ChangeTask":{"name":"job a","revision":1,"value":null}}}"#,
+    ];
+    assert_all_variants! { commands().chain(of_version_8.map(decode)), Command:
+        PauseLink ResumeLink ChangeTask
         DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
         DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter

@@ -13,8 +13,10 @@ pub use self::declares::{DelayChoices, NewExchange, NewQueue, QueueChoices};
 pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
 use crate::model::{Name, QueueId};
+use crate::paused_links::LinkId;
 use crate::placement::PlacementChange;
 use crate::stored::SessionChange;
+use crate::tasks::ChangeTask;
 
 /// A change of the metadata.
 ///
@@ -111,6 +113,12 @@ pub enum Command {
     /// Deletes a shovel's position.
     #[serde(skip)]
     ClearShovelPosition(ShovelId),
+    /// Keeps a shovel, or the links to a federation upstream, from running.
+    PauseLink(LinkId),
+    /// Ends the pause of a link.
+    ResumeLink(LinkId),
+    /// Stores or deletes the progress of a long operation.
+    ChangeTask(ChangeTask),
     /// Stores the cluster's default name, so that it outlasts the first node.
     #[serde(skip)]
     KeepClusterName(String),

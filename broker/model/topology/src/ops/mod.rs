@@ -38,6 +38,7 @@ impl Command {
         topology.check_plugin_version(self)?;
         let resolved = codec::parameters::resolve(self, topology)?;
         let mut outcome = topology.apply_resolved(index, &resolved)?;
+        crate::paused_links::forget_deleted(topology, self);
         topology.note(&mut outcome);
         Ok(outcome)
     }
@@ -71,6 +72,12 @@ impl Topology {
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
+            Command::PauseLink(link) => self.apply_resolved(index, &link.pause()),
+            Command::ResumeLink(link) => self.apply_resolved(index, &link.resume()),
+            Command::ChangeTask(change) => {
+                let stored = change.stored(self, index)?;
+                self.apply_resolved(index, &stored)
+            }
             Command::FormGroup(command) => self.apply_form_group(index, command),
             Command::NodeUp(command) => self.apply_node_up(command),
             Command::NodeDown(command) => self.apply_node_down(command),

@@ -1,9 +1,11 @@
 //! The payload of a message record.
 
 use leveret_bytes::ByteReader;
+use leveret_queue::internal::MessageState;
 
 const PLACE_BYTES: usize = 21;
 const REDELIVERED: u8 = 1;
+const HAS_STATE: u8 = 2;
 const NO_TTL: u64 = u64::MAX;
 
 /// A message's place in one queue.
@@ -17,6 +19,13 @@ pub(crate) struct Place {
     pub(crate) position: u64,
     /// The time that was left until the message expires, in milliseconds.
     pub(crate) ttl_ms: Option<u64>,
+    pub(crate) state: MessageState,
+}
+
+impl Place {
+    pub(crate) fn has_state(&self) -> bool {
+        self.state != MessageState::default()
+    }
 }
 
 /// One message and its places.
@@ -41,9 +50,14 @@ impl<'a> MessageRecord<'a> {
         out.extend_from_slice(&(self.properties.len() as u32).to_le_bytes());
         for place in &self.places {
             out.extend_from_slice(&place.queue.to_le_bytes());
-            out.push(if place.redelivered { REDELIVERED } else { 0 });
+            out.push(
+                u8::from(place.redelivered) * REDELIVERED + u8::from(place.has_state()) * HAS_STATE,
+            );
             out.extend_from_slice(&place.position.to_le_bytes());
             out.extend_from_slice(&place.ttl_ms.unwrap_or(NO_TTL).to_le_bytes());
+        }
+        for place in self.places.iter().filter(|place| place.has_state()) {
+            place.state.encode(out);
         }
         out.extend_from_slice(self.exchange);
         out.extend_from_slice(self.routing_key);
@@ -59,7 +73,9 @@ impl<'a> MessageRecord<'a> {
         let places = input.bytes(places * PLACE_BYTES).ok()?.chunks(PLACE_BYTES);
         Some(MessageRecord {
             time_ms,
-            places: places.map(decode_place).collect::<Option<_>>()?,
+            places: places
+                .map(|place| decode_place(place, &mut input))
+                .collect::<Option<_>>()?,
             exchange: input.bytes(exchange.into()).ok()?,
             routing_key: input.bytes(routing_key.into()).ok()?,
             properties: input.bytes(properties).ok()?,
@@ -68,13 +84,18 @@ impl<'a> MessageRecord<'a> {
     }
 }
 
-fn decode_place(bytes: &[u8]) -> Option<Place> {
+fn decode_place(bytes: &[u8], states: &mut ByteReader<'_>) -> Option<Place> {
     let mut input = ByteReader::new(bytes);
     let (queue, flags) = (input.u32().ok()?, input.u8().ok()?);
     let (position, ttl_ms) = (input.u64().ok()?, input.u64().ok()?);
-    (flags & !REDELIVERED == 0).then_some(Place {
+    let state = match flags & HAS_STATE {
+        0 => MessageState::default(),
+        _ => MessageState::decode(states)?,
+    };
+    (flags & !(REDELIVERED | HAS_STATE) == 0).then_some(Place {
+        state,
         queue,
-        redelivered: flags == REDELIVERED,
+        redelivered: flags & REDELIVERED != 0,
         position,
         ttl_ms: (ttl_ms != NO_TTL).then_some(ttl_ms),
     })

@@ -1,6 +1,7 @@
 //! The backup file. `FORMAT.md` in this crate specifies its bytes.
 
 mod message;
+mod note;
 mod reader;
 #[cfg(test)]
 mod tests;
@@ -8,15 +9,18 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use message::{MessageRecord, Place};
+pub(crate) use note::Note;
 pub(crate) use reader::{FormatError, Reader, Record};
 
 const MAGIC: &[u8; 8] = b"LVRTBKUP";
-/// The version that this release writes, and the newest that it reads.
-const VERSION: u32 = 1;
+/// The newest version that this release writes and reads.
+pub(crate) const VERSION: u32 = 2;
+/// The version without states, notes and pauses, which is written below cluster version 8.
+pub(crate) const VERSION_1: u32 = 1;
 /// Limit on a record's payload: the largest journal record, and room for the list of places.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 288 << 20;
 
-/// The type of a record. A file has its records in this order.
+/// The type of a record. A file has its records in this order, but notes are among the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -25,6 +29,7 @@ pub(crate) enum Kind {
     Queue = 3,
     Message = 4,
     End = 5,
+    Note = 6,
 }
 
 /// The first record of a file.
@@ -50,6 +55,9 @@ pub(crate) struct QueueRecord {
     pub(crate) messages: u64,
     /// The offset of a stream's next message. `None` for other queues.
     pub(crate) next_offset: Option<u64>,
+    /// An operator has paused the queue's deliveries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) paused: bool,
 }
 
 /// Frames records. The caller may take the bytes out of `out` at any time.
@@ -62,8 +70,8 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Starts a file.
-    pub(crate) fn new(start: &Start) -> Writer {
-        let out = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
+    pub(crate) fn new(version: u32, start: &Start) -> Writer {
+        let out = [&MAGIC[..], &version.to_le_bytes()].concat();
         let mut writer = Writer { out, checksum: 0 };
         writer.json(Kind::Start, start);
         writer

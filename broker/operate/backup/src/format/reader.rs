@@ -5,7 +5,9 @@ use std::io::Read;
 use leveret_protocol::{PropertiesError, PropertiesRef};
 use leveret_topology::internal::Command;
 
-use super::{Kind, MAGIC, MessageRecord, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION};
+use super::{
+    Kind, MAGIC, MessageRecord, Note, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION, VERSION_1,
+};
 
 /// The reason why a file cannot be read.
 #[derive(Debug)]
@@ -36,7 +38,7 @@ impl std::fmt::Display for FormatError {
             ),
             FormatError::Version(version) => write!(
                 f,
-                "has format version {version} at byte 8, and this release reads version \
+                "has format version {version} at byte 8, and this release reads up to version \
                  {VERSION}. Use the release that wrote it, or a newer one"
             ),
             FormatError::Truncated { at, length } => write!(
@@ -57,6 +59,8 @@ pub(crate) enum Record<'a> {
     Definition(Box<Command>),
     Queue(QueueRecord),
     Message(MessageRecord<'a>),
+    /// A note and the number of its queue.
+    Note(u32, Note),
 }
 
 /// Splits a file into records and verifies their checksums.
@@ -106,7 +110,7 @@ impl<R: Read> Frames<R> {
         read?;
         self.read(4)?;
         match self.pop_u32() {
-            VERSION => Ok(()),
+            VERSION_1..=VERSION => Ok(()),
             other => Err(FormatError::Version(other)),
         }
     }
@@ -121,7 +125,7 @@ impl<R: Read> Frames<R> {
         }
         self.checksum = crc32c::crc32c_append(self.checksum, &self.payload);
         let length = self.pop_u32() as usize;
-        let mut kinds = [Start, Definition, Queue, Message, End].into_iter();
+        let mut kinds = [Start, Definition, Queue, Message, End, Kind::Note].into_iter();
         let kind = kinds.find(|kind| self.payload == [*kind as u8]);
         let kind = kind.ok_or_else(|| self.damaged("its type is unknown"))?;
         if length > PAYLOAD_BYTES_MAX {
@@ -195,13 +199,19 @@ impl<R: Read> Reader<R> {
     /// stop after `None` or an error.
     pub(crate) fn next(&mut self) -> Result<Option<Record<'_>>, FormatError> {
         let kind = self.frames.next()?;
-        if kind < std::mem::replace(&mut self.last_kind, kind) {
+        let section = if kind == Kind::Note {
+            Kind::Message
+        } else {
+            kind
+        };
+        if section < std::mem::replace(&mut self.last_kind, section) {
             return Err(self.frames.damaged("it is out of order"));
         }
         match kind {
             Kind::Definition => self.definition().map(Some),
             Kind::Queue => self.queue().map(Some),
             Kind::Message => self.message().map(Some),
+            Kind::Note => self.note().map(Some),
             Kind::Start | Kind::End => self.end().map(|()| None),
         }
     }
@@ -227,6 +237,19 @@ impl<R: Read> Reader<R> {
             last_record: 0,
         });
         Ok(Record::Queue(queue))
+    }
+
+    fn note(&self) -> Result<Record<'_>, FormatError> {
+        let read = self
+            .frames
+            .payload
+            .split_first_chunk()
+            .and_then(|(queue, note)| {
+                let queue = u32::from_le_bytes(*queue);
+                self.queues.get(queue as usize)?;
+                Some(Record::Note(queue, Note::decode(note)?))
+            });
+        read.ok_or_else(|| self.frames.damaged("its note is malformed"))
     }
 
     fn message(&mut self) -> Result<Record<'_>, FormatError> {

@@ -23,6 +23,7 @@ fn queue(name: &str, messages: u64, next_offset: Option<u64>) -> QueueRecord {
         name: name.to_owned(),
         messages,
         next_offset,
+        paused: false,
     }
 }
 
@@ -32,6 +33,7 @@ fn place(queue: u32, position: u64) -> Place {
         redelivered: false,
         position,
         ttl_ms: None,
+        state: Default::default(),
     }
 }
 
@@ -47,11 +49,15 @@ fn message(places: Vec<Place>, body: &[u8]) -> MessageRecord<'_> {
 }
 
 fn write(records: &[Record<'_>]) -> Vec<u8> {
-    let mut writer = Writer::new(&start());
+    let mut writer = Writer::new(VERSION, &start());
     for record in records {
         match record {
             Record::Definition(command) => writer.record(Kind::Definition, &command.encode()),
             Record::Queue(queue) => writer.json(Kind::Queue, queue),
+            Record::Note(queue, note) => writer.record(
+                Kind::Note,
+                &[queue.to_le_bytes().to_vec(), note.encode()].concat(),
+            ),
             Record::Message(message) => {
                 let mut payload = Vec::new();
                 message.encode_head(&mut payload);
@@ -96,7 +102,7 @@ fn fixture_of_version_1_is_read_and_written_byte_for_byte() {
         Record::Message(message(vec![unacked, place(1, 41)], b"hello")),
     ];
     let mut reader = Reader::new(FIXTURE).unwrap();
-    let mut writer = Writer::new(reader.start());
+    let mut writer = Writer::new(VERSION_1, reader.start());
     let mut definitions = 0;
     let mut expected = messages.iter();
     loop {
@@ -185,6 +191,10 @@ fn contradictions_are_refused_despite_correct_checksums() {
     for (records, reason) in [
         (vec![define(version)], "not a definition"),
         (vec![define(hold)], "not a definition"),
+        (
+            vec![plain(0), Record::Note(1, Note::Rates(Vec::new()))],
+            "note is malformed",
+        ),
         (vec![plain(1), cut], "malformed properties"),
         (vec![plain(1)], "before all messages"),
         (vec![plain(0), at(&[(0, 0)])], "no queue expects"),
@@ -225,7 +235,7 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         keep in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let mut writer = Writer::new(&start());
+        let mut writer = Writer::new(VERSION, &start());
         for (number, ends) in read(FIXTURE).unwrap().windows(2).enumerate() {
             let framed = &FIXTURE[ends[0] as usize..ends[1] as usize];
             let mut payload = framed[9..framed.len() - 4].to_vec();

@@ -7,10 +7,11 @@ use leveret_bytes::ByteReader;
 use leveret_cluster::internal::ClusterFeature;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
+use leveret_queue::internal::{MessageState, Receipt};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{QueueInfo, QueueType};
 
-use crate::format::MessageRecord;
+use crate::format::{MessageRecord, Place};
 
 /// Size at which an entry takes no further message.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -23,6 +24,16 @@ struct Sharing {
     ttl_ms: Option<u64>,
     redelivered: bool,
     is_delayed: bool,
+    state: MessageState,
+}
+
+/// The restore of one queue, which is not held.
+#[derive(Clone, Copy)]
+pub(super) struct Append {
+    /// The id of the restore's task.
+    pub(super) task: u64,
+    /// The queue had messages before the restore.
+    pub(super) had_messages: bool,
 }
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
@@ -30,12 +41,14 @@ pub(super) fn entries(
     batch: &[u8],
     queues: &[Arc<QueueInfo>],
     node: &Node,
+    append: Option<Append>,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
     // The leader stores the times of restored messages as they are, so they are queue times.
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let keeps_originals = ClusterFeature::Originals.is_on(node.base());
+    let keeps_states = ClusterFeature::RestoredState.is_on(node.base());
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
     let mut batch = ByteReader::new(batch);
@@ -43,10 +56,17 @@ pub(super) fn entries(
         let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
         let mut record = MessageRecord::decode(payload)?;
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
+        if !keeps_states && record.places.iter().any(Place::has_state) {
+            return None;
+        }
+        if append.is_some_and(|append| append.had_messages) {
+            // The times in a stream must not fall.
+            record.time_ms = now_ms;
+        }
         let plain = (!keeps_originals)
             .then(|| PropertiesRef::new(record.properties).without_original())
             .flatten();
-        for (sharing, positions) in copies(&record, queues, now_ms)? {
+        for (sharing, positions) in copies(&record, queues, now_ms, append.is_some())? {
             let message = NewMessage {
                 exchange: record.exchange,
                 routing_key: record.routing_key,
@@ -68,18 +88,29 @@ pub(super) fn entries(
                 }
                 false => message,
             };
+            let add_keys = |entry: &mut EntryBuilder| {
+                for &(queue, position) in &positions {
+                    node.backup()
+                        .add_restored_keys(entry, by_id[&queue], &message);
+                    if let Some(Append { task, .. }) = append {
+                        entry.check_key(queue, &Receipt::Append { task, position }.check(), true);
+                    }
+                }
+            };
             let add = |entry: &mut EntryBuilder| {
                 entry.len() < ENTRY_BYTES
-                    && entry.restore(&positions, &message, sharing.redelivered)
+                    && sharing.state.restore(
+                        entry,
+                        &positions,
+                        &message,
+                        sharing.redelivered,
+                        add_keys,
+                    )
             };
             let entry = open.entry(sharing.group).or_default();
             if !add(entry) {
                 full.push((sharing.group, std::mem::take(entry)));
                 add(entry).then_some(())?;
-            }
-            for (queue, _) in &positions {
-                node.backup()
-                    .add_restored_keys(entry, by_id.get(queue)?, &message);
             }
         }
     }
@@ -92,18 +123,27 @@ fn copies(
     record: &MessageRecord<'_>,
     queues: &[Arc<QueueInfo>],
     now_ms: u64,
+    is_one_queue: bool,
 ) -> Option<BTreeMap<Sharing, Vec<(QueueId, u64)>>> {
     let mut copies: BTreeMap<Sharing, Vec<(QueueId, u64)>> = BTreeMap::new();
     for place in &record.places {
         let queue = queues.get(place.queue as usize)?;
+        // A queue without a dead-letter exchange would drop a dead letter, so it gets a ready message.
+        let would_drop = is_one_queue
+            && place.state.is_dead_letter()
+            && queue.settings.dead_letter_exchange.is_none();
         let sharing = Sharing {
+            state: match would_drop || queue.kind == QueueType::Stream {
+                true => MessageState::default(),
+                false => place.state,
+            },
             group: queue.group,
             // A stream's consumers seek by time. Elsewhere the time only starts the TTL.
             time_ms: match queue.kind {
                 QueueType::Stream => record.time_ms,
                 _ => now_ms,
             },
-            ttl_ms: place.ttl_ms,
+            ttl_ms: place.ttl_ms.filter(|_| !would_drop),
             redelivered: place.redelivered,
             is_delayed: queue.delayed_exchange().is_some(),
         };

@@ -3,6 +3,8 @@
 mod batch;
 mod holders;
 mod leases;
+mod notes;
+mod one_queue;
 mod part;
 mod source;
 mod target;
@@ -15,7 +17,7 @@ use leveret_node::Node;
 use self::leases::Leases;
 use self::part::Part;
 use self::source::Source;
-use crate::protocol::{Done, PartStep, RestoreStep, Step};
+use crate::protocol::{Done, PartStep, QueueStep, RestoreStep, Step};
 
 /// The longest lease that a client can ask for, in seconds.
 const LEASE_MAX_S: u64 = 3600;
@@ -30,10 +32,14 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
     let sources: &Leases<Source> = node.extension();
     let parts: &Leases<Part> = node.extension();
     let done = match step {
-        Step::Open { vhost, lease_s } => {
+        Step::Open {
+            vhost,
+            lease_s,
+            format,
+        } => {
             let lease = Duration::from_secs(lease_s.clamp(1, LEASE_MAX_S));
             note_step("started", vhost.as_deref());
-            let source = Source::open(node, vhost, lease)?;
+            let source = Source::open(node, vhost, lease, format)?;
             Done {
                 token: Some(sources.insert(node.new_name("backup-"), source, lease)?),
                 ..Done::default()
@@ -68,6 +74,19 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
                 _ => {}
             }
             target::run(node, &id, step, data)?
+        }
+        Step::CheckVersion => {
+            target::require_states(node)?;
+            Done::default()
+        }
+        Step::RestoreQueue(id, step) => {
+            let note = |step| note_step(&format!("{step} queue={}", id.target), Some(&id.vhost));
+            match step {
+                QueueStep::Begin { .. } => note("started"),
+                QueueStep::Finish(_) => note("finished"),
+                _ => {}
+            }
+            one_queue::run(node, &id, step, data)?
         }
     };
     done.encode()

@@ -8,15 +8,16 @@ use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
 use leveret_node::session::amended_properties;
 use leveret_node::{GroupId, Node};
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
+use leveret_queue::internal::MessageState;
 use leveret_queue::{Message, QueueId, StoreError};
 use leveret_replication::SegmentPin;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
 use super::leases::Leases;
-use super::temporary;
-use crate::format::{MessageRecord, Place};
-use crate::protocol::{CapturedQueue, Done, PartStep, malformed};
+use super::{notes, temporary};
+use crate::format::{MessageRecord, Note, Place};
+use crate::protocol::{CapturedQueue, Done, IS_NOTE, PartStep, malformed};
 
 /// Approximate size of a chunk.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
@@ -95,6 +96,7 @@ impl Part {
                     queues,
                     created_ms,
                     wall_offset_ms,
+                    with_state,
                 },
             ) => Part::Reading(Box::new(Messages::new(
                 node,
@@ -102,6 +104,7 @@ impl Part {
                 queues,
                 created_ms,
                 wall_offset_ms,
+                with_state,
             ))),
             (Part::Reading(mut messages), PartStep::Read) => {
                 done = messages.read(node)?;
@@ -126,9 +129,12 @@ struct Numbered {
 pub(super) struct Messages {
     created_ms: u64,
     wall_offset_ms: i64,
+    with_state: bool,
     /// The downtime that does not count towards a TTL yet.
     doubt_ms: u64,
     numbers: FxHashMap<QueueId, Numbered>,
+    /// The notes, which precede the messages, with the numbers of their queues.
+    notes: VecDeque<(u32, Note)>,
     /// Each pin ends with its reader, which frees disk space early.
     readers: VecDeque<(CaptureReader, SegmentPin)>,
     /// The message whose body is being written, and how many bytes of it are.
@@ -143,6 +149,7 @@ impl Messages {
         selected: Vec<(QueueId, u32, bool)>,
         created_ms: u64,
         wall_offset_ms: i64,
+        with_state: bool,
     ) -> Messages {
         let numbered = |(id, number, is_stream)| {
             let topology = node.topology();
@@ -156,9 +163,17 @@ impl Messages {
             (id, queue)
         };
         let numbers: FxHashMap<QueueId, Numbered> = selected.into_iter().map(numbered).collect();
-        let mut readers = VecDeque::new();
+        let (mut readers, mut notes) = (VecDeque::new(), VecDeque::new());
         for mut group in capture.groups {
             group.retain(|queue| numbers.contains_key(&queue.id()));
+            for queue in group.iter().filter(|_| with_state) {
+                let number = numbers[&queue.id()].number;
+                notes.extend(
+                    notes::capture(node, queue, created_ms)
+                        .into_iter()
+                        .map(|note| (number, note)),
+                );
+            }
             while !group.is_empty() {
                 let queues = group.split_off(group.len().saturating_sub(MERGED_QUEUES_MAX));
                 let segments = queues.iter().flat_map(QueueCapture::segments).collect();
@@ -170,8 +185,10 @@ impl Messages {
         Messages {
             created_ms,
             wall_offset_ms,
+            with_state,
             doubt_ms: node.queue_time().clock().doubt_ms,
             numbers,
+            notes,
             readers,
             body: None,
             activity: Activity::of(node),
@@ -188,6 +205,12 @@ impl Messages {
                 if end < body.len() {
                     self.body = Some((message, end));
                 }
+                continue;
+            }
+            if let Some((queue, note)) = self.notes.pop_front() {
+                let payload = [queue.to_le_bytes().to_vec(), note.encode()].concat();
+                data.extend_from_slice(&(IS_NOTE | payload.len() as u32).to_le_bytes());
+                data.extend_from_slice(&payload);
                 continue;
             }
             let Some((reader, _)) = self.readers.front_mut() else {
@@ -229,7 +252,11 @@ impl Messages {
             };
             let age_ms = self.created_ms.saturating_sub(time_ms);
             let aged_until_ms = self.created_ms - self.doubt_ms.min(age_ms);
+            let reader = self.readers.front().filter(|_| self.with_state);
+            let state = reader
+                .map(|(reader, _)| MessageState::captured(reader, at, &message, self.created_ms));
             Some(Place {
+                state: state.unwrap_or_default(),
                 queue: queue.number,
                 redelivered: at.redelivered,
                 position: counted_from_one.saturating_sub(1),

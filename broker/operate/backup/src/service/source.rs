@@ -8,20 +8,22 @@ use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_queue::QueueId;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, paused_links};
 use leveret_topology::{QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
 use super::holders::Holder;
-use super::part::{Activity, CHUNK_BYTES};
+use super::part::{Activity, CHUNK_BYTES, is_saved};
 use super::{refused, temporary};
 use crate::definitions::{Definitions, retain_vhost};
-use crate::format::{Kind, QueueRecord, Start, Writer};
-use crate::protocol::{CapturedQueue, Done, PartStep, malformed};
+use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_1, Writer};
+use crate::protocol::{CapturedQueue, Done, IS_NOTE, PartStep, malformed};
 
 /// A backup in progress.
 pub(super) struct Source {
     writer: Writer,
+    /// The file has states, notes and pauses.
+    with_state: bool,
     definitions: VecDeque<Command>,
     queues: VecDeque<QueueRecord>,
     /// The parts that have messages left.
@@ -38,6 +40,7 @@ impl Source {
         node: &Node,
         vhost: Option<String>,
         lease: Duration,
+        format: Option<u32>,
     ) -> Result<Source, Failure> {
         let is_wanted = |name: &str| vhost.as_deref().is_none_or(|wanted| wanted == name);
         let positions = crate::positions::capture(&node.topology());
@@ -59,6 +62,8 @@ impl Source {
             vhost: vhost.clone(),
         };
         let with_given = ClusterFeature::GivenSettings.is_on(node.base());
+        let with_state =
+            format >= Some(VERSION) && ClusterFeature::RestoredState.is_on(node.base());
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;
@@ -72,10 +77,12 @@ impl Source {
         }
         let definitions = Definitions::of(&topology, with_given);
         let sessions = crate::sessions::capture(&topology);
+        let pauses = Vec::from_iter(paused_links(&topology).filter(|_| with_state));
         drop(topology);
 
         let mut source = Source {
-            writer: Writer::new(&start),
+            writer: Writer::new(if with_state { VERSION } else { VERSION_1 }, &start),
+            with_state,
             definitions: VecDeque::new(),
             queues: VecDeque::new(),
             holders: VecDeque::new(),
@@ -84,21 +91,38 @@ impl Source {
             activity: Activity::of(node),
         };
         let defined = definitions.queues().iter();
-        let defined: FxHashMap<QueueId, &QueueInfo> = defined.map(|q| (q.id.0, &**q)).collect();
+        let mut defined: FxHashMap<QueueId, &QueueInfo> = defined.map(|q| (q.id.0, &**q)).collect();
         for (mut holder, queues) in captured {
             // A queue that is not defined was deleted during the capture.
             let add =
-                |queue: &CapturedQueue| Some(source.add_queue(defined.get(&queue.id)?, queue));
+                |queue: &CapturedQueue| Some(source.add_queue(defined.remove(&queue.id)?, queue));
             let select = PartStep::Select {
                 queues: queues.iter().filter_map(add).collect(),
                 created_ms: captured_ms,
                 wall_offset_ms: start.created_ms.wrapping_sub(captured_ms).cast_signed(),
+                with_state,
             };
             holder.run(node, select)?;
             source.holders.push_back(holder);
         }
+        // A replica lacks the queues that never had a message.
+        let unused = definitions
+            .queues()
+            .iter()
+            .filter(|info| defined.contains_key(&info.id.0));
+        for info in unused.filter(|info| info.is_paused() && is_saved(info, vhost.as_deref())) {
+            source.add_queue(
+                info,
+                &CapturedQueue {
+                    id: info.id.0,
+                    messages: 0,
+                    next_seq: 1,
+                },
+            );
+        }
         let mut commands = definitions.into_commands().map_err(refused)?;
         commands.extend(positions);
+        commands.extend(pauses.into_iter().map(Command::PauseLink));
         commands.extend(
             sessions
                 .into_iter()
@@ -119,6 +143,7 @@ impl Source {
             name: info.name.to_string(),
             messages: queue.messages,
             next_offset: is_stream.then(|| queue.next_seq.saturating_sub(1)),
+            paused: self.with_state && info.is_paused(),
         });
         (queue.id, number, is_stream)
     }
@@ -155,13 +180,19 @@ impl Source {
         Ok(done)
     }
 
-    /// Frames the bytes of a [`PartStep::Read`] as message records.
+    /// Frames the bytes of a [`PartStep::Read`] as records.
     fn write_messages(&mut self, mut data: &[u8]) -> Result<(), Failure> {
         while !data.is_empty() {
             if self.unwritten == 0 {
                 let (length, rest) = data.split_first_chunk().ok_or_else(|| malformed(()))?;
-                (self.unwritten, data) = (u32::from_le_bytes(*length) as usize, rest);
-                self.writer.begin(Kind::Message, self.unwritten);
+                let length = u32::from_le_bytes(*length);
+                let kind = if length & IS_NOTE == 0 {
+                    Kind::Message
+                } else {
+                    Kind::Note
+                };
+                (self.unwritten, data) = ((length & !IS_NOTE) as usize, rest);
+                self.writer.begin(kind, self.unwritten);
             }
             let (piece, rest) = data.split_at(self.unwritten.min(data.len()));
             self.writer.put(piece);

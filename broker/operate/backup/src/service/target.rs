@@ -12,15 +12,16 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_node::internal::SubmitCommands;
+use leveret_node::internal::{RestoreQueues, SubmitCommands};
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::internal::{Command, NewQueue, RestoreHold, restore_marker};
 use leveret_topology::{DeleteUser, Name, QueueInfo, QueueType, Topology, VHost};
 use serde::{Deserialize, Serialize};
 
+use super::batch::{self, Append};
 use super::leases::Leases;
-use super::{batch, refused, temporary};
+use super::{notes, refused, temporary};
 use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
 use crate::format::PAYLOAD_BYTES_MAX;
 use crate::protocol::{Done, QueueName, RestoreId, RestoreStep};
@@ -77,17 +78,64 @@ pub(super) fn run(
             done.counts = counts.map_err(temporary)?;
         }
         (RestoreStep::Stage { token }, _) => done.token = Some(stage(node, token, &data)?),
-        (RestoreStep::Write { token, queues }, _) => write(node, token, &queues, data)?,
+        (RestoreStep::Write { token, queues }, _) => {
+            write(node, token, &held_queues(node, &queues)?, data, None)?
+        }
+        (RestoreStep::Note(name), _) => {
+            require_states(node)?;
+            for queue in held_queues(node, &[name])? {
+                notes::restore(node, &queue, &data)?;
+            }
+        }
+        (RestoreStep::Pause(name), _) => {
+            require_states(node)?;
+            for queue in held_queues(node, &[name])? {
+                pause(node, &queue)?;
+            }
+        }
         (RestoreStep::SetOffset(name, offset), _) => set_offset(node, name, offset)?,
     }
-    // A standalone node applies a metadata command before it is durable.
-    let journal = node.store().journal();
-    let synced = journal.wait_durable(journal.end());
-    synced.map_err(|error| refused(error.to_string()))?;
+    await_durable(node)?;
     Ok(done)
 }
 
-fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
+/// A standalone node applies a metadata command before it is durable.
+pub(super) fn await_durable(node: &Node) -> Result<(), Failure> {
+    let journal = node.store().journal();
+    let synced = journal.wait_durable(journal.end());
+    synced.map(drop).map_err(|error| refused(error.to_string()))
+}
+
+/// Waits for the current metadata, and checks the cluster version.
+pub(super) fn require_states(node: &Node) -> Result<(), Failure> {
+    node.metadata()
+        .await_current_metadata()
+        .map_err(temporary)?;
+    let feature = "restoring one queue, a pause or the state of a queue";
+    let allowed = node
+        .base()
+        .require_version(ClusterFeature::RestoredState.since(), feature);
+    allowed.map_err(|refusal| refused(refusal.text))
+}
+
+pub(super) fn pause(node: &Node, queue: &QueueInfo) -> Result<(), Failure> {
+    node.backup()
+        .pause(queue)
+        .map_err(|refusal| failure("the pause of a queue", &refusal))
+}
+
+pub(super) fn check_message_size(node: &Node, body_bytes_max: u64) -> Result<(), Failure> {
+    let limit = node.queues().message_bytes_max();
+    if body_bytes_max > limit {
+        return Err(refused(format!(
+            "the backup has a message of {body_bytes_max} bytes, and the target takes at most \
+             {limit}. Raise max_message_size; a cluster takes at most 60 MiB"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
     match node.metadata().submit_and_wait(command) {
         Ok(_) => Ok(()),
         Err(refusal) if may_skip(command, &refusal) => Ok(()),
@@ -95,7 +143,7 @@ fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn failure(object: &str, refusal: &leveret_topology::Refusal) -> Failure {
+pub(super) fn failure(object: &str, refusal: &leveret_topology::Refusal) -> Failure {
     let text = format!("cannot restore {object}: {}", refusal.text);
     match refusal.reply_code {
         ReplyCode::InternalError => temporary(text),
@@ -121,13 +169,7 @@ fn begin(
     is_filled: Option<bool>,
     body_bytes_max: u64,
 ) -> Result<bool, Failure> {
-    let limit = node.queues().message_bytes_max();
-    if body_bytes_max > limit {
-        return Err(refused(format!(
-            "the backup has a message of {body_bytes_max} bytes, and the target takes at most \
-             {limit}. Raise max_message_size; a cluster takes at most 60 MiB"
-        )));
-    }
+    check_message_size(node, body_bytes_max)?;
     let topology = node.topology();
     if is_filled.is_none()
         && let Some(held) = topology.vhosts().find(|vhost| is_held(vhost))
@@ -193,7 +235,7 @@ fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
 }
 
 /// Chooses a queue's group, and keeps the target's defaults from changing its type or behaviour.
-fn adapt(node: &Node, declare: &mut NewQueue) {
+pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
     let group = node
         .queues()
         .choose_group(&declare.vhost, &declare.name, declare.durable, false);
@@ -208,7 +250,17 @@ fn adapt(node: &Node, declare: &mut NewQueue) {
         .unwrap_or_default();
     let has_default = default != QueueType::Classic || node.base().behaviour().defaults_to_quorum;
     if has_default && !declare.arguments.contains("x-queue-type") {
-        declare.arguments.insert("x-queue-type", "classic");
+        make_classic(declare);
+    }
+}
+
+/// Adds the queue type behind the arguments that encode the declare's choices, where all releases
+/// log it.
+fn make_classic(declare: &mut NewQueue) {
+    let written = Command::DeclareQueue(declare.clone()).released();
+    if let leveret_topology::Command::DeclareQueue(mut written) = written {
+        written.arguments.insert("x-queue-type", "classic");
+        *declare = written.into();
     }
 }
 
@@ -229,7 +281,7 @@ fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, 
 }
 
 /// Appends `data` to the staged parts of a batch, and returns their token.
-fn stage(node: &Node, token: Option<String>, data: &[u8]) -> Result<String, Failure> {
+pub(super) fn stage(node: &Node, token: Option<String>, data: &[u8]) -> Result<String, Failure> {
     let staged: &Leases<Vec<u8>> = node.extension();
     let token = match token {
         Some(token) => token,
@@ -245,11 +297,12 @@ fn stage(node: &Node, token: Option<String>, data: &[u8]) -> Result<String, Fail
     Ok(token)
 }
 
-fn write(
+pub(super) fn write(
     node: &Node,
     token: Option<String>,
-    names: &[QueueName],
+    queues: &[Arc<QueueInfo>],
     mut data: Vec<u8>,
+    append: Option<Append>,
 ) -> Result<(), Failure> {
     if token.is_some() {
         let token = stage(node, token, &data)?;
@@ -258,7 +311,6 @@ fn write(
         staged.remove(&token);
     }
     let deadline = leveret_host::now() + ALARM_TIMEOUT;
-    let queues = held_queues(node, names)?;
     while node.alarms().any()
         || queues
             .iter()
@@ -271,7 +323,7 @@ fn write(
         }
         leveret_host::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, &queues, node);
+    let entries = batch::entries(&data, queues, node, append);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.backup().fill(entries).map_err(temporary)? {
@@ -318,6 +370,9 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
     }
     for command in commands {
         expect_phase(command, Phase::Late)?;
+        if matches!(command, Command::PauseLink(_)) {
+            require_states(node)?;
+        }
         let user = user_of(command).filter(|_| vhost_of(command).is_none());
         if !user.is_some_and(|user| kept.contains(user)) {
             apply(node, command)?;

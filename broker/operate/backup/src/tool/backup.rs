@@ -12,7 +12,7 @@ use leveret_ctl::protocol::{Failure, FailureCause, exit};
 use leveret_host::Age;
 
 use super::{Client, Options, Progress, with_note};
-use crate::format::{FormatError, Reader, Record};
+use crate::format::{FormatError, Reader, Record, VERSION};
 use crate::protocol::Step;
 
 /// While clients publish, the backup pauses this many times as long as it has worked.
@@ -116,6 +116,7 @@ fn pull(
     let opened = client.start(&Step::Open {
         vhost: options.vhost.clone(),
         lease_s: lease.as_secs(),
+        format: Some(VERSION),
     })?;
     let (client, token) = (&*client, opened.token.unwrap_or_default());
     let mut download = Download {
@@ -168,6 +169,7 @@ fn check(input: impl Read, progress: &mut Progress) -> Result<String, FormatErro
                 ));
             }
             Record::Queue(queue) => total = total.saturating_add(queue.messages),
+            Record::Note(..) => {}
             Record::Message(message) => {
                 progress.update("Backing up", done, total);
                 done += message.places.len() as u64;

@@ -13,6 +13,7 @@ use leveret_topology::{QueueType, Topology};
 use super::{Options, Progress};
 use crate::definitions::{describe, may_skip, retain_vhost, split};
 use crate::format::{FormatError, QueueRecord, Reader, Record, Start};
+use crate::protocol::Totals;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -33,7 +34,10 @@ pub(super) struct Contents {
     pub(super) late: Vec<Command>,
     /// The file's queues by number. `None` stands for a queue of another virtual host.
     pub(super) queues: Vec<Option<QueueRecord>>,
-    pub(super) body_bytes_max: u64,
+    /// The totals of each of `queues`.
+    pub(super) totals: Vec<Totals>,
+    /// A queue has a pause, a note or a message with a state.
+    pub(super) has_states: bool,
 }
 
 impl Contents {
@@ -121,22 +125,36 @@ impl Input {
         let mut reader = self.reader()?;
         let start = reader.start().clone();
         let vhost = vhost.or_else(|| start.vhost.clone());
-        let (mut commands, mut queues) = (Vec::new(), Vec::new());
-        let (mut body_bytes_max, mut total, mut done) = (0, 0_u64, 0);
+        let (mut commands, mut queues, mut totals) =
+            (Vec::new(), Vec::<Option<QueueRecord>>::new(), Vec::new());
+        let (mut has_states, mut total, mut done) = (false, 0_u64, 0);
         while let Some(record) = reader.next().map_err(|error| self.invalid(error))? {
             match record {
                 Record::Definition(command) => commands.push(*command),
                 Record::Queue(queue) => {
                     total = total.saturating_add(queue.messages);
                     let is_wanted = vhost.as_ref().is_none_or(|name| *name == queue.vhost);
+                    has_states |= is_wanted && queue.paused;
                     queues.push(is_wanted.then_some(queue));
+                    totals.push(Totals::default());
                 }
+                Record::Note(queue, _) => has_states |= queues[queue as usize].is_some(),
                 Record::Message(message) => {
                     progress.update("Verifying", done, total);
                     done += message.places.len() as u64;
-                    let mut numbers = message.places.iter().map(|place| place.queue as usize);
-                    if numbers.any(|number| matches!(queues.get(number), Some(Some(_)))) {
-                        body_bytes_max = body_bytes_max.max(message.body.len() as u64);
+                    // The reader has checked the numbers of the queues.
+                    for place in message
+                        .places
+                        .iter()
+                        .filter(|place| queues[place.queue as usize].is_some())
+                    {
+                        let (sum, bytes) =
+                            (&mut totals[place.queue as usize], message.body.len() as u64);
+                        sum.messages += 1;
+                        sum.dead_letters += u64::from(place.state.is_dead_letter());
+                        sum.body_bytes += bytes;
+                        sum.body_bytes_max = sum.body_bytes_max.max(bytes);
+                        has_states |= place.has_state();
                     }
                 }
             }
@@ -154,7 +172,8 @@ impl Input {
             early,
             late,
             queues,
-            body_bytes_max,
+            totals,
+            has_states,
         };
         rehearse(&contents).map_err(|reason| self.invalid(reason))?;
         Ok(contents)

@@ -2,12 +2,17 @@
 
 mod backup;
 mod input;
+mod links;
+mod list;
+mod one_queue;
 mod restore;
+mod send;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use leveret_ctl::options::{flag, option};
 use leveret_ctl::progress::Progress;
@@ -44,7 +49,33 @@ pub fn commands() -> [Command; 2] {
             "How long the node keeps the backup's data if this command dies",
         ),
     ];
-    let restore = vec![flag("verify", "Only checks the file; contacts no node")];
+    let restore = vec![
+        flag("verify", "Only checks the file; contacts no node"),
+        flag("list", "Only lists the file's queues; contacts no node")
+            .conflicts_with_all(["verify", "queue"]),
+        option(
+            "queue",
+            "NAME",
+            "Only this queue, into a broker that is in use",
+        ),
+        option("as", "NAME", "Restores that queue under another name")
+            .value_parser(NonEmptyStringValueParser::new())
+            .requires("queue"),
+        flag(
+            "append",
+            "Adds that queue's messages to those that the target has",
+        )
+        .requires("queue"),
+        flag(
+            "paused",
+            "Keeps the backup's shovels and federation links stopped",
+        ),
+        flag(
+            "yes",
+            "Starts the shovels and federation links without asking",
+        )
+        .conflicts_with("paused"),
+    ];
     [
         command("backup", "The file to write, or - for standard output", backup)
             .about("Writes the definitions and messages of a running node or cluster to a file")
@@ -52,9 +83,9 @@ pub fn commands() -> [Command; 2] {
                 "Examples:\n  leveret backup monday.backup\n  leveret backup - | gzip > monday.backup.gz",
             ),
         command("restore", "The backup, or - for standard input", restore)
-            .about("Fills an empty node or cluster from a backup; run it again to resume")
+            .about("Fills an empty node or cluster, or one queue, from a backup; run it again to resume")
             .after_help(
-                "Examples:\n  leveret restore --verify monday.backup\n  leveret restore --vhost orders monday.backup",
+                "Examples:\n  leveret restore --verify monday.backup\n  leveret restore --paused monday.backup\n  leveret restore --vhost orders monday.backup\n  leveret restore --queue invoices --as invoices-monday monday.backup",
             ),
     ]
 }
@@ -138,6 +169,11 @@ impl Client {
         })?;
         self.remote.stick_to(node);
         Done::decode(output)
+    }
+
+    /// Checks that the node restores states, pauses and single queues. An older one might ignore them.
+    fn check_version(&mut self) -> Result<(), Failure> {
+        self.start(&Step::CheckVersion).map(drop)
     }
 
     fn call(&self, step: &Step, data: &[u8]) -> Result<Done, Failure> {

@@ -158,6 +158,12 @@ pub(super) const PARAMETERS: &[Command] = &[
         .usage("[--vhost <vhost>] <name>")
         .args(1, 1)
         .banner("Deleting shovel {0} in vhost {vhost}"),
+    command("resume_links")
+        .about("Starts the shovels and federation links that a restore has left paused")
+        .usage("[--vhost <vhost>] [--global] [<name>]")
+        .args(0, 1)
+        .switches(&[flag("global")])
+        .banner("Resuming paused shovels and federation links ..."),
     command("federation_status")
         .about("Displays the state of every federation link in the cluster")
         .usage("[--only-down]")

@@ -94,7 +94,7 @@ impl Tool<'_> {
                     Failure::plain(
                         failure.code,
                         format!(
-                            "{}\nJob {} may still run. {advice}",
+                            "{}\nJob {} may still run, or resume by itself. {advice}",
                             failure.text,
                             plain(&job["id"])
                         ),

@@ -16,7 +16,7 @@ import { exportMessages, importMessages } from "./files.js";
  * @property {string} user
  * @property {string} action
  * @property {boolean} dry_run
- * @property {"checking" | "running" | "done" | "cancelled" | "failed"} state
+ * @property {"checking" | "running" | "interrupted" | "done" | "cancelled" | "failed"} state
  * @property {string | null} error
  * @property {number} total
  * @property {number} scanned
@@ -37,7 +37,7 @@ const JOBS = {
 };
 
 /** @param {Job} job */
-const isActive = (job) => job.state === "checking" || job.state === "running";
+const isActive = (job) => ["checking", "running", "interrupted"].includes(job.state);
 /** @param {Job} job */
 const outcome = (job) => `${JOBS[job.action]?.past ?? job.action} ${count(job.done)} of ${counted(job.matched, "message")}`;
 

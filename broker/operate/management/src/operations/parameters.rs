@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, LinkId, paused_links};
 use leveret_topology::{
     ClearGlobalParameter, ClearParameter, Name, SetGlobalParameter, SetParameter, VHost,
 };
@@ -54,6 +54,15 @@ impl<B: Backend> Operations<B> {
     pub fn clear_global_parameter(&self, name: &str) -> Result {
         let clear = ClearGlobalParameter { name: name.into() };
         self.0.commit(Command::ClearGlobalParameter(clear))
+    }
+
+    /// Resumes the paused shovels and federation upstreams that `is_wanted` accepts, and returns them.
+    pub fn resume_links(&self, is_wanted: impl Fn(&LinkId) -> bool) -> Result<Vec<LinkId>> {
+        let links = Vec::from_iter(paused_links(&self.0.topology()).filter(is_wanted));
+        for link in &links {
+            self.0.commit(Command::ResumeLink(link.clone()))?;
+        }
+        Ok(links)
     }
 
     /// Renames the cluster.

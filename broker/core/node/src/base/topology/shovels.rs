@@ -37,7 +37,7 @@ impl ShovelChanges {
             // An operator policy holds a virtual host, with its shovels, during a restore.
             Command::SetPolicy(set) => set.operator,
             Command::DeletePolicy(delete) => delete.operator,
-            Command::DeleteVhost(_) => true,
+            Command::DeleteVhost(_) | Command::PauseLink(_) | Command::ResumeLink(_) => true,
             _ => false,
         };
         self.0.take_if(|it| affects_any || it.len() > CHANGES_MAX);

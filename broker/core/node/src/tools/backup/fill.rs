@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::QueueInfo;
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueInfo, Refusal};
 
 use super::BackupError;
 use super::await_cluster;
@@ -67,11 +68,15 @@ impl Backup {
     /// # Errors
     /// Fails if the cluster has no majority.
     pub fn count_ready(&self, queues: &[Arc<QueueInfo>]) -> Result<Vec<u64>, BackupError> {
+        self.count(queues, false)
+    }
+
+    fn count(&self, queues: &[Arc<QueueInfo>], is_use: bool) -> Result<Vec<u64>, BackupError> {
         let ask = |queue: &Arc<QueueInfo>| {
             let reply = PendingReply::new(Question::Counts, Arc::default());
             if let Some(answer) = self
                 .queues
-                .counts_for(queue, false, self.base.now_ms(), &reply)
+                .counts_for(queue, is_use, self.base.now_ms(), &reply)
             {
                 reply.answer(answer);
             }
@@ -101,5 +106,41 @@ impl Backup {
         if let Some(checks) = DuplicateChecks::of(&self.base, rules.unwrap_or_default()) {
             checks.add_to(entry, &[queue.id.0], message);
         }
+    }
+}
+
+/// Further steps of a restore. They block, so runtime threads must not call them.
+pub trait RestoreQueues {
+    /// Pauses a queue's deliveries.
+    ///
+    /// # Errors
+    /// Fails if the cluster has no majority.
+    fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal>;
+
+    /// Restarts a queue's `x-expires` timer.
+    ///
+    /// # Errors
+    /// Fails if the queue has no leader.
+    fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError>;
+
+    /// The reason why a virtual host's limit `max-bytes` blocks its publishers, if it does.
+    fn vhost_block(&self, queue: &QueueInfo) -> Option<String>;
+}
+
+impl RestoreQueues for Backup {
+    fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal> {
+        let results = self
+            .metadata
+            .submit_chain(&[&Command::PauseQueue(queue.id)]);
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError> {
+        self.count(std::slice::from_ref(queue), true).map(drop)
+    }
+
+    fn vhost_block(&self, queue: &QueueInfo) -> Option<String> {
+        let block = self.base.blocker.vhosts.get(&queue.vhost)?;
+        Some(block.reason.to_string())
     }
 }

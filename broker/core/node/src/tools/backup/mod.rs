@@ -4,7 +4,7 @@
 //! runtime threads must not call them.
 
 mod capture;
-mod fill;
+pub(crate) mod fill;
 mod replicas;
 
 use std::sync::Arc;

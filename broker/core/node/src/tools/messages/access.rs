@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leveret_auth::Identity;
 use leveret_topology::{Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology};
+use serde::{Deserialize, Serialize};
 
 use super::{Messages, Result};
 use crate::queues::search::unavailable;
@@ -18,6 +19,37 @@ pub struct Caller {
     pub(super) may_impersonate: bool,
     pub(super) is_administrator: bool,
     identity: Option<Arc<Identity>>,
+}
+
+/// A [`Caller`] as a job's task stores it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct SavedCaller {
+    name: String,
+    may_impersonate: bool,
+    is_administrator: bool,
+    /// An external backend decides the permissions, from a login that is not stored.
+    pub is_external: bool,
+}
+
+impl SavedCaller {
+    pub fn of(caller: &Caller) -> SavedCaller {
+        SavedCaller {
+            name: caller.name.clone(),
+            may_impersonate: caller.may_impersonate,
+            is_administrator: caller.is_administrator,
+            is_external: caller.identity.is_some(),
+        }
+    }
+
+    /// The caller with the permissions of the internal user of that name.
+    pub fn internal(&self) -> Caller {
+        Caller {
+            name: self.name.clone(),
+            may_impersonate: self.may_impersonate,
+            is_administrator: self.is_administrator,
+            identity: None,
+        }
+    }
 }
 
 impl Caller {

@@ -36,6 +36,7 @@ impl Messages {
     ) -> Result {
         let destination = Destination::Queue(queue.name.to_string());
         let publisher = Publisher {
+            receipts: None,
             tools: self,
             caller,
             source: queue,

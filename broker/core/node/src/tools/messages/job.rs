@@ -1,23 +1,34 @@
 //! Runs one replay, move, copy or delete.
 //!
 //! The first pass checks every match and changes nothing. The second reserves a batch, publishes
-//! its copies, and removes the messages whose copies are committed.
+//! its copies, and removes the messages whose copies are committed. The job saves its
+//! [`Progress`] between these two steps, so that `resume` can continue it.
 
+use std::cell::Cell;
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use leveret_audit::Pending;
+use leveret_audit::{Origin, Pending};
+use leveret_bytes::internal::ClusterFeature;
 use leveret_host::Age;
+use leveret_protocol::ReplyCode;
+use leveret_queue::Seq;
+use leveret_queue::internal::Receipt;
+use leveret_topology::internal::task;
 use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use super::access::SavedCaller;
 use super::jobs::{Order, Status};
-use super::publish::{Destination, Publisher};
+use super::publish::{Destination, Publisher, Receipts};
+use super::resume::{SavedJob, task_name};
 use super::{Caller, Messages, Result, record};
 use crate::QueueReports;
-use crate::queues::search::{Mode, Page, Removal, Scan, unavailable};
+use crate::queues::search::{Found, Mode, Page, Removal, Scan, unavailable};
 
 /// The limit on the queues that a status names.
 const DESTINATIONS_MAX: usize = 100;
@@ -26,40 +37,207 @@ const BATCHES_A_SECOND: u64 = 10;
 /// The time for which a job waits for the length of a destination.
 const LENGTH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The pause before an interrupted job may resume on the same node.
+const RESUME_DELAY: Duration = Duration::from_secs(2);
+
 /// The messages and bytes that each destination would hold, by queue id.
 type Loads = BTreeMap<u64, Option<(u64, u64)>>;
 
-pub(super) struct Job {
-    pub tools: Arc<Messages>,
-    pub caller: Caller,
-    pub status: Arc<Mutex<Status>>,
-    pub started: Instant,
-    /// The second of the job in which an external backend's decisions were last discarded.
-    pub checked_s: AtomicU64,
+/// The part of a job that never changes.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Plan {
     /// Identifies the job's reservations.
     pub number: u64,
-    pub queue: Arc<QueueInfo>,
+    pub queue: u64,
     pub order: Order,
     pub destination: Option<Destination>,
+    pub caller: SavedCaller,
+    pub origin: Option<Origin>,
+    /// The queue time at which the conditions on a message's age apply.
+    pub started_ms: u64,
+}
+
+/// How far a job has come.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Progress {
+    /// The numbers of the messages that are left to examine.
+    pub seqs: Range<Seq>,
+    /// The matches that are left, or `None` until all are checked.
+    left: Option<u64>,
+    /// The numbers and sizes of the last batch, which is copied and may still be in the source.
+    removals: Vec<(Seq, u32)>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Progress {
+            seqs: 0..Seq::MAX,
+            left: None,
+            removals: Vec::new(),
+        }
+    }
+}
+
+/// The task in the metadata that has a job's progress.
+#[derive(Clone, Copy)]
+pub(super) struct TaskVersion {
+    pub id: u64,
+    pub revision: u64,
+}
+
+pub(super) struct Job {
+    tools: Arc<Messages>,
+    caller: Caller,
+    pub status: Arc<Mutex<Status>>,
+    started: Instant,
+    /// The age that the job had at `started`.
+    earlier_ms: u64,
+    /// The second of the job in which an external backend's decisions were last discarded.
+    checked_s: Cell<u64>,
+    pub queue: Arc<QueueInfo>,
+    pub plan: Plan,
+    task: Cell<Option<TaskVersion>>,
+    /// Messages may be in both queues, so a temporary failure must not end the job.
+    has_open_batch: Cell<bool>,
 }
 
 impl Job {
+    /// A job with a `task` is one that resumes.
+    pub fn new(
+        tools: &Arc<Messages>,
+        caller: Caller,
+        queue: Arc<QueueInfo>,
+        plan: Plan,
+        status: Status,
+        task: Option<TaskVersion>,
+    ) -> Job {
+        Job {
+            tools: Arc::clone(tools),
+            caller,
+            status: Arc::new(Mutex::new(status)),
+            started: leveret_host::now(),
+            earlier_ms: tools
+                .base
+                .queue_time
+                .now_ms()
+                .saturating_sub(plan.started_ms),
+            checked_s: Cell::new(0),
+            queue,
+            plan,
+            task: Cell::new(task),
+            has_open_batch: Cell::new(task.is_some()),
+        }
+    }
+
     pub fn publisher(&self) -> Option<Publisher<'_>> {
-        let destination = self.destination.as_ref()?;
+        let destination = self.plan.destination.as_ref()?;
         Some(Publisher {
             tools: &self.tools,
             caller: &self.caller,
             source: &self.queue,
             destination,
             is_move: self.removes(),
+            receipts: None,
         })
     }
 
-    pub fn run(self, audit: Option<Pending>) {
-        let result = self.check().and_then(|scan| match self.order.dry_run {
+    /// Stores the progress in the job's task, if it has one.
+    fn save(&self, progress: &Progress) -> Result<()> {
+        let Some(mut version) = self.task.get() else {
+            return Ok(());
+        };
+        let saved = self.write_task(version.revision, progress);
+        self.has_open_batch
+            .set(self.has_open_batch.get() || saved.is_err());
+        // After any failure the stored task decides which node continues.
+        saved.map_err(|refusal| unavailable(refusal.text))?;
+        version.revision += 1;
+        self.task.set(Some(version));
+        Ok(())
+    }
+
+    fn write_task(&self, revision: u64, progress: &Progress) -> Result<()> {
+        let status = self.status.lock().clone();
+        let saved = SavedJob {
+            node: self.tools.own_id(),
+            plan: self.plan.clone(),
+            status,
+            progress: progress.clone(),
+        };
+        self.tools
+            .change_task(self.plan.number, revision, Some(json!(saved)))
+    }
+
+    /// Gives the job a task, unless it has one or needs none.
+    fn create_task(&self, progress: &Progress) -> Result<()> {
+        let base = &self.tools.base;
+        // A delete must be able to free a full disk.
+        let frees_disk = self.plan.destination.is_none() && base.alarms().disk();
+        let needs_none = self.task.get().is_some() || self.plan.order.dry_run || frees_disk;
+        if needs_none || !ClusterFeature::ResumedJobs.is_on(&**base) {
+            return Ok(());
+        }
+        self.write_task(0, progress)?;
+        let created = task(&base.topology(), &task_name(self.plan.number)).map(|task| task.id);
+        let id = created.ok_or_else(|| unavailable("another node has ended the job"))?;
+        self.task.set(Some(TaskVersion { id, revision: 1 }));
+        Ok(())
+    }
+
+    fn work(&self, mut progress: Progress) -> Result<()> {
+        if self.task.get().is_some() {
+            // Of the nodes that try to resume the job, only one gets past this.
+            self.save(&progress)?;
+            if self.removes() {
+                self.remove(std::mem::take(&mut progress.removals))?;
+            }
+            if self.plan.caller.is_external {
+                return Err(Refusal::access(
+                    "the job was interrupted, and cannot resume without its user's login at an \
+                     external backend. Start it again",
+                ));
+            }
+        }
+        if progress.left.is_none() {
+            self.has_open_batch.set(false);
+            self.check(&mut progress)?;
+            self.save(&progress)?;
+        }
+        match self.plan.order.dry_run {
             true => Ok(()),
-            false => self.execute(scan),
-        });
+            false => self.execute(progress),
+        }
+    }
+
+    /// Whether the job is left to its task after this failure, instead of ending.
+    fn is_interrupted_by(&self, failure: &Refusal) -> bool {
+        let Messages { base, metadata, .. } = &*self.tools;
+        let is_node_away =
+            base.stop().is_requested() || !metadata.metadata_is_current(base.now_ms());
+        self.task.get().is_some()
+            && failure.reply_code == ReplyCode::InternalError
+            && !self.is_cancelled()
+            && (is_node_away || self.has_open_batch.get())
+    }
+
+    pub fn run(self, progress: Progress, audit: Option<Pending>) {
+        let result = self.work(progress);
+        if let Err(failure) = &result
+            && self.is_interrupted_by(failure)
+        {
+            let (job, reason) = (self.status.lock().id.clone(), &failure.text);
+            tracing::info!(%job, %reason, "a job on messages is interrupted, and will resume");
+            self.tools.finder.wait(RESUME_DELAY, || self.is_cancelled());
+            if !self.is_cancelled() {
+                return self.tools.jobs.forget(&self.status);
+            }
+        }
+        if let Some(version) = self.task.get() {
+            // If this fails, `resume` ends the task later.
+            let _ = self
+                .tools
+                .change_task(self.plan.number, version.revision, None);
+        }
         let state = match result {
             Err(_) => "failed",
             Ok(()) if self.is_cancelled() => "cancelled",
@@ -82,7 +260,7 @@ impl Job {
 
     /// Whether the matches leave their queue. A stream keeps the messages that are replayed from it.
     fn removes(&self) -> bool {
-        self.order.action != "copy" && self.queue.kind != QueueType::Stream
+        self.plan.order.action != "copy" && self.queue.kind != QueueType::Stream
     }
 
     /// The length of a destination in messages and bytes, or `None` if the job cannot make it
@@ -147,24 +325,28 @@ impl Job {
             return Err(unavailable("the node is stopping"));
         }
         let age_s = self.started.age().as_secs();
-        if self.checked_s.swap(age_s, Ordering::Relaxed) != age_s {
+        if self.checked_s.replace(age_s) != age_s {
             self.caller.forget_decisions()?;
         }
         self.tools
             .check_read(&self.caller, &self.queue.vhost, &self.queue.name)?;
         self.tools.keep_in_use([&self.queue])?;
-        scan.elapsed_ms = self.started.age().as_millis() as u64;
+        scan.elapsed_ms = self.earlier_ms + self.started.age().as_millis() as u64;
         self.tools.finder.next_page(&self.queue, scan)
     }
 
-    /// Counts and routes the matches. Returns a scan from the first of them to the last.
-    fn check(&self) -> Result<Scan> {
-        let mut scan = Scan::new(self.order.filter.clone(), 0);
-        scan.limit = self.order.limit.map_or(u64::MAX, u64::from);
+    /// Counts and routes the matches. Narrows `progress` to the range from the first to the last.
+    fn check(&self, progress: &mut Progress) -> Result<()> {
+        let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
+        scan.limit = self.plan.order.limit.map_or(u64::MAX, u64::from);
+        scan.seqs = progress.seqs.clone();
         let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
         let mut loads = Loads::new();
         while !scan.is_finished() && !self.is_cancelled() {
             let page = self.next_page(&mut scan)?;
+            // A job that resumes must leave alone the messages that arrived after its start.
+            progress.seqs.end = page.rest.end;
+            self.create_task(progress)?;
             for found in &page.found {
                 (first, end, matched) = (first.min(found.seq), found.seq + 1, matched + 1);
                 let Some(publisher) = self.publisher() else {
@@ -173,12 +355,12 @@ impl Job {
                 let routed = publisher.route(&found.content).map_err(|it| {
                     let text = format!(
                         "cannot {} message {}: {}. Nothing was changed",
-                        self.order.action, found.seq, it.text
+                        self.plan.order.action, found.seq, it.text
                     );
                     Refusal::new(it.reply_code, text)
                 })?;
                 for queue in routed.queues {
-                    if self.order.action != "copy" {
+                    if self.plan.order.action != "copy" {
                         self.check_fits(&mut loads, &queue, found.size)?;
                     }
                     let destinations = &mut self.status.lock().destinations;
@@ -193,21 +375,48 @@ impl Job {
             status.scanned += page.scanned;
             (status.total, status.matched) = (page.total, matched);
         }
-        Ok(Scan {
-            seqs: first..end,
-            limit: matched,
-            ..scan
-        })
+        (progress.seqs, progress.left) = (first..end, Some(matched));
+        Ok(())
     }
 
-    fn execute(&self, mut scan: Scan) -> Result<()> {
+    /// Publishes copies of a batch. `stored` gets the positions of those that are committed.
+    fn publish(&self, found: &[Found], stored: &mut Vec<usize>) -> Result<()> {
+        let Some(publisher) = self.publisher() else {
+            stored.extend(0..found.len());
+            return Ok(());
+        };
+        let receipt = |found: &Found| {
+            Some(Receipt::Job {
+                task: self.task.get()?.id,
+                seq: found.seq,
+            })
+        };
+        let of_messages = Vec::from_iter(found.iter().filter_map(receipt));
+        let receipts = Some(Receipts {
+            of_messages: &of_messages,
+            has_submitted: &self.has_open_batch,
+        });
+        let contents = Vec::from_iter(found.iter().map(|found| &found.content));
+        Publisher {
+            receipts,
+            ..publisher
+        }
+        .publish(&contents, stored)
+    }
+
+    fn execute(&self, mut progress: Progress) -> Result<()> {
         self.status.lock().state = "running";
-        let (rate, mut left) = (self.order.rate.map_or(u64::MAX, u64::from), scan.limit);
+        let (rate, mut left) = (
+            self.plan.order.rate.map_or(u64::MAX, u64::from),
+            progress.left.unwrap_or(0),
+        );
+        let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
+        scan.seqs = progress.seqs.clone();
         let removes = self.removes();
         if removes {
-            scan.mode = Mode::Reserve(self.number);
+            scan.mode = Mode::Reserve(self.plan.number);
         }
-        if self.destination.is_some() {
+        if self.plan.destination.is_some() {
             scan.body.end = u32::MAX;
         }
         let mut next_batch = leveret_host::now();
@@ -219,34 +428,41 @@ impl Job {
             let began = leveret_host::now();
             scan.limit = left.min(rate.div_ceil(BATCHES_A_SECOND));
             let found = self.next_page(&mut scan)?.found;
-            let (mut stored, mut published) = (Vec::new(), Ok(()));
-            match self.publisher() {
-                Some(publisher) => {
-                    published = publisher.publish(
-                        &Vec::from_iter(found.iter().map(|it| &it.content)),
-                        &mut stored,
-                    )
-                }
-                None => stored.extend(0..found.len()),
+            if found.is_empty() {
+                continue;
             }
-            if removes && !found.is_empty() {
-                let messages = stored.iter().map(|at| (found[*at].seq, found[*at].size));
-                self.remove(messages.collect())?;
-            }
+            let mut stored = Vec::new();
+            let published = self.publish(&found, &mut stored);
             self.status.lock().done += stored.len() as u64;
+            left = left.saturating_sub(stored.len() as u64);
+            progress.left = Some(left);
+            // A job that resumes examines a failed batch again.
+            if published.is_ok() {
+                progress.seqs = scan.seqs.clone();
+            }
+            if removes {
+                progress.removals = stored
+                    .iter()
+                    .map(|at| (found[*at].seq, found[*at].size))
+                    .collect();
+                self.save(&progress)?;
+                self.remove(std::mem::take(&mut progress.removals))?;
+            } else if published.is_ok() {
+                self.save(&progress)?;
+            }
             published?;
-            left -= found.len() as u64;
+            self.has_open_batch.set(false);
             next_batch = began + Duration::from_secs_f64(found.len() as f64 / rate as f64);
         }
         Ok(())
     }
 
     fn remove(&self, messages: Vec<(u64, u32)>) -> Result<()> {
-        let (count, is_move) = (messages.len(), self.destination.is_some());
+        let (count, is_move) = (messages.len(), self.plan.destination.is_some());
         let removed = self.tools.finder.remove(
             &self.queue,
             Removal {
-                job: self.number,
+                job: self.plan.number,
                 messages,
                 is_move,
             },

@@ -1,5 +1,6 @@
 //! Starts, lists and cancels jobs. A job runs on a thread of the node that got the request, and
-//! that node remembers it until its process ends.
+//! that node remembers it until its process ends. `resume` continues the unfinished jobs of
+//! processes that have ended.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -10,8 +11,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::job::Job;
+use super::access::SavedCaller;
+use super::job::{Job, Plan, Progress};
 use super::publish::Destination;
+use super::resume::INTERRUPTED;
 use super::{Caller, Messages, PeerQuery, Result};
 use crate::queues::search::{Filter, unavailable};
 
@@ -19,12 +22,13 @@ use crate::queues::search::{Filter, unavailable};
 const RUNNING_MAX: u64 = 8;
 const KEPT_MAX: usize = 200;
 
-#[derive(Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Order {
     pub action: String,
     #[serde(default)]
     pub filter: Filter,
+    #[serde(skip_serializing)]
     destination: Option<Target>,
     pub limit: Option<NonZeroU64>,
     /// Messages a second.
@@ -33,7 +37,7 @@ pub(super) struct Order {
     pub dry_run: bool,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Target {
     queue: Option<String>,
@@ -78,15 +82,16 @@ impl Order {
 }
 
 /// A job as the API shows it.
-#[derive(Default, Serialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Status {
     pub id: String,
-    node: String,
+    pub node: String,
     user: String,
     vhost: String,
     queue: String,
     action: String,
     dry_run: bool,
+    #[serde(skip_deserializing)]
     pub state: &'static str,
     pub error: Option<String>,
     pub total: u64,
@@ -108,7 +113,10 @@ pub(super) struct Jobs(Mutex<Vec<(QueueId, Arc<Mutex<Status>>)>>);
 impl Jobs {
     fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>, tenant: Tenant) -> Result<()> {
         let mut all = self.0.lock();
-        let vhost = status.lock().vhost.clone();
+        let Status { id, vhost, .. } = status.lock().clone();
+        if all.iter().any(|(_, other)| other.lock().id == id) {
+            return Err(unavailable("the job has just resumed; try again"));
+        }
         let (mut running, mut own) = (0, 0);
         let mut ended: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (at, (_, status)) in all.iter().enumerate() {
@@ -130,6 +138,20 @@ impl Jobs {
         }
         all.push((queue, Arc::clone(status)));
         Ok(())
+    }
+
+    pub fn forget(&self, status: &Arc<Mutex<Status>>) {
+        self.0
+            .lock()
+            .retain(|(_, other)| !Arc::ptr_eq(other, status));
+    }
+
+    /// Whether a job has ended, or `None` if this node does not know it.
+    pub fn has_ended(&self, id: &str) -> Option<bool> {
+        self.0.lock().iter().find_map(|(_, status)| {
+            let status = status.lock();
+            (status.id == id).then_some(status.ended_at.is_some())
+        })
     }
 
     /// Lists the jobs of a queue, and cancels the one with the id `cancel`.
@@ -178,7 +200,7 @@ impl Messages {
             order.dry_run,
             order.filter.audit_text()
         ));
-        let status = Arc::new(Mutex::new(Status {
+        let status = Status {
             id,
             node: self.base.name().to_owned(),
             user: leveret_audit::current_origin()
@@ -191,37 +213,49 @@ impl Messages {
             state: "checking",
             started_at: self.wall_ms(),
             ..Status::default()
-        }));
-        let job = Job {
-            tools: Arc::clone(self),
-            caller: caller.clone(),
-            status: Arc::clone(&status),
-            started: leveret_host::now(),
-            checked_s: Default::default(),
+        };
+        let plan = Plan {
             number,
-            queue,
+            queue: queue.id.0,
             order,
             destination,
+            caller: SavedCaller::of(caller),
+            origin: leveret_audit::current_origin(),
+            started_ms: self.base.queue_time.now_ms(),
         };
+        let job = Job::new(self, caller.clone(), queue, plan, status, None);
         job.publisher()
-            .map_or(Ok(()), |it| it.check_destination())?;
-        let tenant = self.base.topology().tenant(caller.is_administrator);
-        self.jobs.add(job.queue.id, &status, tenant)?;
+            .map_or(Ok(()), |publisher| publisher.check_destination())?;
+        self.spawn_job(job, Progress::default(), caller.is_administrator)
+    }
+
+    /// Runs a job on a thread of its own, and returns its status.
+    pub(super) fn spawn_job(&self, job: Job, progress: Progress, is_administrator: bool) -> Result {
+        let tenant = self.base.topology().tenant(is_administrator);
+        let (status, queue, order) = (Arc::clone(&job.status), &job.queue, &job.plan.order);
+        self.jobs.add(queue.id, &status, tenant)?;
         let reply = json!(*status.lock());
-        let audit = (!job.order.dry_run)
-            .then(|| self.audit(&job.order.action, &job.queue.vhost, &job.queue.name));
-        if let Err(error) = leveret_host::thread::spawn("message-job", move || job.run(audit)) {
-            self.jobs
-                .0
-                .lock()
-                .retain(|(_, it)| !Arc::ptr_eq(it, &status));
+        let audit = (!order.dry_run).then(|| {
+            self.audit(
+                job.plan.origin.clone(),
+                &order.action,
+                &queue.vhost,
+                &queue.name,
+            )
+        });
+        if let Err(error) =
+            leveret_host::thread::spawn("message-job", move || job.run(progress, audit))
+        {
+            self.jobs.forget(&status);
             return Err(unavailable(format!("cannot start a thread: {error}")));
         }
         Ok(reply)
     }
 
-    /// The jobs of a queue on all reachable nodes, newest first.
+    /// The jobs of a queue on all reachable nodes and the interrupted ones, newest first.
     pub(super) fn list_jobs(&self, queue: &QueueInfo, cancel: Option<&str>) -> Vec<Value> {
+        // A job that resumes and ends meanwhile is then in one of the two lists.
+        let mut saved = self.saved_statuses(queue);
         let answers = self.ask_everywhere(
             queue,
             &PeerQuery::Jobs {
@@ -234,19 +268,24 @@ impl Messages {
             .flatten()
             .cloned()
             .collect();
+        saved.retain(|status| jobs.iter().all(|job| job["id"] != status.id));
+        jobs.extend(saved.iter().map(|status| json!(status)));
         jobs.sort_by_key(|job| std::cmp::Reverse(job["started_at"].as_u64()));
         jobs
     }
 
-    pub(super) fn find_job(&self, queue: &QueueInfo, id: &str, cancels: bool) -> Result {
+    pub(super) fn find_job(self: &Arc<Self>, queue: &QueueInfo, id: &str, cancels: bool) -> Result {
         let cancel = cancels.then_some(id);
         cancel.inspect(|id| leveret_audit::note(&format!("job={id:.32}")));
         let find = |jobs: Vec<Value>| jobs.into_iter().find(|job| job["id"] == id);
         let job = find(self.jobs.report(queue.id, cancel))
             .or_else(|| find(self.list_jobs(queue, cancel)));
+        if cancels && job.as_ref().is_some_and(|job| job["state"] == INTERRUPTED) {
+            return self.cancel_interrupted(id);
+        }
         job.ok_or_else(|| {
             let text = format!(
-                "{} has no job '{id:.32}'. A job ends when its node stops",
+                "{} has no job '{id:.32}'. A node forgets its finished jobs when it stops",
                 queue.resource()
             );
             Refusal::new(leveret_protocol::ReplyCode::NotFound, text)

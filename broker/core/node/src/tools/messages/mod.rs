@@ -13,6 +13,7 @@ mod keys;
 mod lines;
 mod publish;
 mod read;
+pub(crate) mod resume;
 mod show;
 mod unacked;
 
@@ -132,16 +133,15 @@ impl Messages {
         if Self::is_query(operation) {
             return run();
         }
-        let mut pending = self.audit(operation, vhost, name);
+        let mut pending = self.audit(leveret_audit::current_origin(), operation, vhost, name);
         let result = pending.run(run);
         record(pending, &result);
         result
     }
 
-    /// Starts an entry of the audit trail for the request that this thread runs.
-    fn audit(&self, operation: &str, vhost: &str, queue: &str) -> Pending {
-        let origin =
-            leveret_audit::current_origin().unwrap_or_else(|| Origin::new(Via::Cli, "", ""));
+    /// Starts an entry of the audit trail.
+    fn audit(&self, origin: Option<Origin>, operation: &str, vhost: &str, queue: &str) -> Pending {
+        let origin = origin.unwrap_or_else(|| Origin::new(Via::Cli, "", ""));
         Pending::new(
             self.base.audit(),
             origin,

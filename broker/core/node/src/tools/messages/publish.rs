@@ -1,5 +1,6 @@
 //! Routes the copies of a job or an import, submits them, and waits until they are committed.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +9,10 @@ use bytes::Bytes;
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
+use serde::{Deserialize, Serialize};
 
 use super::{Caller, Messages, Result};
 use crate::queues::search::{Content, Death, unavailable};
@@ -22,7 +25,7 @@ const ALARM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch ends at this sum of its messages' queues.
 const FAN_OUT_MAX: usize = 4096;
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Destination {
     /// The queue in which each message last died.
     Origin,
@@ -47,6 +50,16 @@ pub(super) struct Publisher<'a> {
     pub destination: &'a Destination,
     /// The originals are removed, so the virtual host's limit `max-bytes` does not apply.
     pub is_move: bool,
+    pub receipts: Option<Receipts<'a>>,
+}
+
+/// Lets the destinations drop the copies that an interrupted job has already given them.
+#[derive(Clone, Copy)]
+pub(super) struct Receipts<'a> {
+    /// The receipt of each message to publish.
+    pub of_messages: &'a [Receipt],
+    /// Is set before the first copy is submitted.
+    pub has_submitted: &'a Cell<bool>,
 }
 
 /// The entries of a batch, each with the position of the message of each of its operations.
@@ -56,10 +69,16 @@ struct Batch {
     routes: Vec<Vec<Arc<QueueInfo>>>,
     fan_out: usize,
     bytes: usize,
+    /// The receipt of the message that is being added, and whether that is persistent.
+    receipt: Option<(Receipt, bool)>,
+    /// The queues of the last operation, while they lack the receipt.
+    unreceipted: Option<(GroupId, Vec<QueueId>)>,
 }
 
 impl EntrySink for Batch {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
+        self.add_receipts();
+        self.unreceipted = self.receipt.map(|_| (group, queues.to_vec()));
         let entries = self.entries.entry(group).or_default();
         if entries
             .last()
@@ -74,7 +93,19 @@ impl EntrySink for Batch {
 }
 
 impl Batch {
-    fn add(&mut self, routed: Routed, now_ms: u64) {
+    /// Adds the receipt to the last operation.
+    fn add_receipts(&mut self) {
+        if let Some(((group, queues), (receipt, is_persistent))) =
+            self.unreceipted.take().zip(self.receipt)
+            && let Some((entry, _)) = self.entries.get_mut(&group).and_then(|all| all.last_mut())
+        {
+            for queue in queues {
+                entry.check_key(queue, &receipt.check(), is_persistent);
+            }
+        }
+    }
+
+    fn add(&mut self, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
         let (content, checks) = (&routed.content, routed.checks.as_deref());
         let properties = PropertiesRef::new(&content.properties);
         let message = NewMessage {
@@ -89,19 +120,24 @@ impl Batch {
         };
         let delayed = Delayed::split(&routed.queues, message.properties, &[]);
         if let Some(delayed) = &delayed {
+            // A delay queue stores every message as a persistent one.
+            self.receipt = receipt.map(|receipt| (receipt, true));
             enqueue_route(
                 self,
                 &delayed.queues,
                 checks,
                 &delayed.message(&message, now_ms),
             );
+            self.add_receipts();
         }
+        self.receipt = receipt.map(|receipt| (receipt, message.persistent));
         enqueue_route(
             self,
             delayed.as_ref().map_or(&routed.queues, |it| &it.others),
             checks,
             &message,
         );
+        self.add_receipts();
         self.fan_out += routed.queues.len();
         self.bytes += content.len();
         self.routes.push(routed.queues);
@@ -239,8 +275,11 @@ impl Publisher<'_> {
         while first < contents.len() {
             self.tools.await_metadata()?;
             let mut batch = Batch::default();
-            for content in &contents[first..] {
-                batch.add(self.route(content)?, self.tools.base.now_ms());
+            for (at, content) in contents.iter().enumerate().skip(first) {
+                let receipt = self
+                    .receipts
+                    .and_then(|all| all.of_messages.get(at).copied());
+                batch.add(self.route(content)?, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;
                 }
@@ -299,6 +338,9 @@ impl Publisher<'_> {
             ));
         }
         self.tools.keep_in_use(batch.routes.iter().flatten())?;
+        if let Some(receipts) = self.receipts {
+            receipts.has_submitted.set(true);
+        }
         let (outbox, mut receipts) = (Arc::default(), Vec::new());
         for (group, entries) in batch.entries {
             for (entry, positions) in entries {

@@ -7,8 +7,9 @@ use rustc_hash::FxHashMap;
 use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{
-    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON, HAS_REFUSED, HEADER,
-    HandOn, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED, RESTORES, u16_at, u32_at,
+    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON, HAS_REFUSED,
+    HAS_STATES, HEADER, HandOn, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED, RESTORES, u16_at,
+    u32_at,
 };
 use crate::{QueueId, Seq};
 
@@ -26,7 +27,7 @@ pub(crate) enum Verdict {
 
 impl EntryBuilder {
     /// Reopens a finished entry from a session, so that [`crate::Machine::admit`] can assign
-    /// sequence numbers. The entry may contain only enqueues.
+    /// sequence numbers. The entry may contain only enqueues, and the states of restored messages.
     ///
     /// # Errors
     /// The entry is malformed, or has other ops.
@@ -40,7 +41,7 @@ impl EntryBuilder {
         take: impl FnOnce(Arc<EntryBuf>) -> Vec<u8>,
     ) -> Result<EntryBuilder, EntryError> {
         let reader = EntryReader::new(&entry)?;
-        let restores = entry[1] & RESTORES;
+        let restores = entry[1] & (RESTORES | HAS_STATES);
         let slots = reader.queues().map(|(queue, position)| Slot {
             queue,
             enqueues: 0,
@@ -52,6 +53,9 @@ impl EntryBuilder {
         }
         for op in reader.ops() {
             let op = op?;
+            if restores == RESTORES | HAS_STATES && matches!(op.op, Op::Return(_)) {
+                continue;
+            }
             if op.op != Op::Enqueue {
                 return Err(EntryError::Malformed(op.at as usize));
             }

@@ -1,0 +1,189 @@
+//! Resumes interrupted jobs from their tasks in the metadata.
+//!
+//! A job stays with its node unless that has exited or has left the cluster. A node that is only
+//! unreachable may still resend a batch, after the destination has dropped the batch's receipts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_queue::internal::skip_numbers;
+use leveret_topology::internal::{ChangeTask, Command, tasks};
+use leveret_topology::{QueueId, QueueInfo};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::job::{Job, Plan, Progress, TaskVersion};
+use super::jobs::Status;
+use super::{Messages, Result};
+use crate::queues::search::unavailable;
+use crate::replicas::leadership::assignment::{Assignment, serves_jobs};
+
+/// The state of an unfinished job that no reachable node runs.
+pub(super) const INTERRUPTED: &str = "interrupted";
+/// The start of the name of a job's task. The job's id follows.
+const TASK_PREFIX: &str = "job ";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The value of a job's task.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedJob {
+    /// The id of the node that runs the job, or 0 for a standalone node.
+    pub node: u64,
+    pub plan: Plan,
+    pub status: Status,
+    pub progress: Progress,
+}
+
+pub(super) fn task_name(number: u64) -> String {
+    format!("{TASK_PREFIX}{number:012x}")
+}
+
+/// Resumes the interrupted jobs that fall to this node. Never returns, and sleeps while there are
+/// no jobs.
+pub async fn resume_jobs(tools: Arc<Messages>) {
+    loop {
+        let index = tools.base.metadata_index();
+        let has_jobs = tasks(&tools.base.topology()).any(|task| task.name.starts_with(TASK_PREFIX));
+        if has_jobs {
+            let tools = Arc::clone(&tools);
+            let _ = leveret_host::spawn_blocking(move || tools.resume_due()).await;
+        } else {
+            tools.base.metadata_changed(index).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Messages {
+    pub(super) fn own_id(&self) -> u64 {
+        self.queues
+            .cluster()
+            .map_or(0, |cluster| cluster.groups.id())
+    }
+
+    /// Replaces or deletes the task of a job, and waits until that is durable or committed.
+    pub(super) fn change_task(
+        &self,
+        number: u64,
+        revision: u64,
+        value: Option<Value>,
+    ) -> Result<()> {
+        let name = task_name(number);
+        let command = Command::ChangeTask(ChangeTask {
+            name,
+            revision,
+            value,
+        });
+        if self.metadata.submit_and_wait(&command)?.1.is_some() {
+            let journal = self.base.store.journal();
+            journal
+                .wait_durable(journal.end())
+                .map_err(|error| unavailable(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    fn saved_jobs(&self) -> Vec<(TaskVersion, SavedJob)> {
+        let topology = self.base.topology();
+        let of_jobs = tasks(&topology).filter(|task| task.name.starts_with(TASK_PREFIX));
+        let saved = of_jobs.filter_map(|task| {
+            let version = TaskVersion {
+                id: task.id,
+                revision: task.revision,
+            };
+            Some((version, SavedJob::deserialize(task.value).ok()?))
+        });
+        saved.collect()
+    }
+
+    fn source_of(&self, saved: &SavedJob) -> Option<Arc<QueueInfo>> {
+        self.base
+            .topology()
+            .queue_by_id(QueueId(saved.plan.queue))
+            .cloned()
+    }
+
+    /// The statuses that a queue's unfinished jobs have if no node runs them.
+    pub(super) fn saved_statuses(&self, queue: &QueueInfo) -> Vec<Status> {
+        let all = self.saved_jobs().into_iter();
+        let of_queue = all.filter(|(_, saved)| saved.plan.queue == queue.id.0);
+        let statuses = of_queue.map(|(_, mut saved)| {
+            saved.status.state = INTERRUPTED;
+            saved.status
+        });
+        statuses.collect()
+    }
+
+    /// Keeps new messages from getting numbers that interrupted jobs will move or delete. A
+    /// standalone node must call this before it enqueues anything.
+    pub(crate) fn protect_job_numbers(&self) {
+        for (_, saved) in self.saved_jobs() {
+            if let Some(queue) = self.source_of(&saved)
+                && let Some(group) = self.queues.group(queue.group)
+            {
+                group.with_machine(|machine| {
+                    skip_numbers(machine, queue.id.0, saved.progress.seqs.end)
+                });
+            }
+        }
+    }
+
+    fn resume_due(self: &Arc<Self>) {
+        let (base, cluster) = (&self.base, self.queues.cluster());
+        let leadership = cluster.map(|cluster| &*cluster.leadership);
+        let is_current = self.metadata.metadata_is_current(base.now_ms());
+        if base.stop().is_requested() || !is_current || !serves_jobs(base, leadership) {
+            return;
+        }
+        for (version, saved) in self.saved_jobs() {
+            let is_member = base.topology().node(saved.node).is_some();
+            let is_orphan =
+                cluster.is_none_or(|cluster| !is_member || cluster.detector.has_exited(saved.node));
+            let is_mine = saved.node == self.own_id()
+                || is_orphan && Assignment::current(base, leadership).is_mine(&[&saved.status.id]);
+            // The next poll tries again after a failure.
+            let _ = match (
+                self.jobs.has_ended(&saved.status.id),
+                self.source_of(&saved),
+            ) {
+                (None, Some(queue)) if is_mine => self.resume(version, saved, queue).map(drop),
+                (Some(true), _) | (None, None) => {
+                    self.change_task(saved.plan.number, version.revision, None)
+                }
+                _ => Ok(()),
+            };
+        }
+    }
+
+    fn resume(
+        self: &Arc<Self>,
+        version: TaskVersion,
+        saved: SavedJob,
+        queue: Arc<QueueInfo>,
+    ) -> Result {
+        let SavedJob {
+            node: _,
+            plan,
+            mut status,
+            progress,
+        } = saved;
+        (status.node, status.state) = (self.base.name().to_owned(), "checking");
+        let caller = plan.caller.internal();
+        let is_administrator = caller.is_administrator;
+        let job = Job::new(self, caller, queue, plan, status, Some(version));
+        self.spawn_job(job, progress, is_administrator)
+    }
+
+    /// Takes a job over, only to remove the messages that it has copied and to end it.
+    pub(super) fn cancel_interrupted(self: &Arc<Self>, id: &str) -> Result {
+        let ended = || unavailable("the job has just ended");
+        let found = self
+            .saved_jobs()
+            .into_iter()
+            .find(|(_, saved)| saved.status.id == id);
+        let (version, mut saved) = found.ok_or_else(ended)?;
+        let queue = self.source_of(&saved).ok_or_else(ended)?;
+        saved.status.is_cancelled = true;
+        self.resume(version, saved, queue)
+    }
+}

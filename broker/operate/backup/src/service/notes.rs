@@ -1,0 +1,78 @@
+//! Takes the notes of a captured queue, and gives them to a restored one.
+
+use leveret_ctl::protocol::Failure;
+use leveret_node::Node;
+use leveret_queue::capture::QueueCapture;
+use leveret_queue::dedup::{KeyCheck, Scope};
+use leveret_queue::internal::{consumed_keys, restore_keys};
+use leveret_topology::{QueueId, QueueInfo};
+
+use super::{refused, temporary};
+use crate::format::Note;
+
+/// The most keys in one note.
+const KEYS_MAX: usize = 8192;
+
+/// The notes of a queue that was captured at the queue time `now_ms`.
+pub(super) fn capture(node: &Node, queue: &QueueCapture, now_ms: u64) -> Vec<Note> {
+    let exchange_name = |id: u64| {
+        let topology = node.topology();
+        let vhost = topology.vhost(&topology.queue_by_id(QueueId(queue.id()))?.vhost)?;
+        Some(vhost.dedup_exchanges().get(&id)?.to_string())
+    };
+    let mut notes = Vec::new();
+    let mut all = consumed_keys(queue)
+        .filter(|(.., expires_ms)| *expires_ms > now_ms)
+        .peekable();
+    while let Some(&(scope, ..)) = all.peek() {
+        let of_scope = std::iter::from_fn(|| all.next_if(|(other, ..)| *other == scope));
+        let keys = of_scope.map(|(_, key, expires_ms)| (key, expires_ms - now_ms));
+        let keys = keys.take(KEYS_MAX).collect();
+        // The keys of a deleted exchange are left out.
+        let exchange = scope.exchange().and_then(exchange_name);
+        if exchange.is_some() || scope == Scope::MESSAGE_ID {
+            notes.push(Note::Keys { exchange, keys });
+        }
+    }
+    notes
+}
+
+/// The scope of a note's keys on this broker, or `None` if it lacks their exchange.
+fn scope_of(node: &Node, queue: &QueueInfo, exchange: Option<&str>) -> Option<Scope> {
+    let Some(wanted) = exchange else {
+        return Some(Scope::MESSAGE_ID);
+    };
+    let topology = node.topology();
+    let mut all = topology.vhost(&queue.vhost)?.dedup_exchanges().iter();
+    all.find(|(_, name)| name.as_str() == wanted)
+        .map(|(id, _)| Scope(*id))
+}
+
+/// Gives a queue an encoded note. A repeated note changes nothing.
+pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(), Failure> {
+    let malformed = || refused("the state of a queue is malformed");
+    let entry = match Note::decode(note).ok_or_else(malformed)? {
+        Note::Keys { exchange, keys } => {
+            let Some(scope) = scope_of(node, queue, exchange.as_deref()) else {
+                return Ok(());
+            };
+            // The queue's next message applies the configured capacity.
+            let check = |(key, ttl_ms)| KeyCheck {
+                scope,
+                key,
+                capacity: u32::MAX,
+                ttl_ms: Some(ttl_ms),
+            };
+            restore_keys(queue.id.0, &Vec::from_iter(keys.into_iter().map(check)))
+        }
+        Note::Rates(_) => return Err(malformed()),
+    };
+    match node
+        .backup()
+        .fill(vec![(queue.group, entry)])
+        .map_err(temporary)?
+    {
+        true => Ok(()),
+        false => Err(temporary("a queue refused its state: the disk is full")),
+    }
+}

@@ -1,0 +1,335 @@
+//! Restores one queue while the broker serves its clients.
+//!
+//! Nothing is held, so the queue's length says nothing about the progress. A task in the metadata
+//! counts the restored messages, and the queue recognises a repeated batch by its receipts.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use leveret_ctl::protocol::{Failure, exit};
+use leveret_node::Node;
+use leveret_node::backup::check_not_held;
+use leveret_node::internal::{QueueCensus, RestoreQueues, SubmitCommands};
+use leveret_topology::internal::{ChangeTask, Command, task, tasks};
+use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::batch::Append;
+use super::{notes, refused, target, temporary};
+use crate::protocol::{Done, QueueRestoreId, QueueStep, Totals, malformed};
+
+/// The start of the name of a restore's task.
+const TASK_PREFIX: &str = "restore ";
+
+/// The value of a restore's task.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Progress {
+    /// The id of the target, or `None` while the restore creates it.
+    queue: Option<u64>,
+    /// The restore has created the target.
+    is_new: bool,
+    had_messages: bool,
+    /// The number of restored messages. The queue may have one batch more.
+    done: u64,
+}
+
+/// A restore's task as it was read.
+struct Stored {
+    id: u64,
+    revision: u64,
+    progress: Progress,
+}
+
+struct Restore<'a> {
+    node: &'a Node,
+    id: &'a QueueRestoreId,
+    task_name: String,
+}
+
+pub(super) fn run(
+    node: &Node,
+    id: &QueueRestoreId,
+    step: QueueStep,
+    data: Vec<u8>,
+) -> Result<Done, Failure> {
+    target::require_states(node)?;
+    check_not_held(&node.topology(), &id.vhost).map_err(|refusal| refused(refusal.text))?;
+    let task_name = format!(
+        "{TASK_PREFIX}{}",
+        json!([id.backup, id.vhost, id.source, id.target])
+    );
+    let (restore, mut done) = (
+        Restore {
+            node,
+            id,
+            task_name,
+        },
+        Done::default(),
+    );
+    match step {
+        QueueStep::Begin {
+            declare,
+            is_paused,
+            totals,
+            appends,
+        } => {
+            target::check_message_size(node, totals.body_bytes_max)?;
+            forget_deleted(node)?;
+            if restore.current().is_err() {
+                restore.begin(*declare, is_paused, totals, appends)?;
+            }
+            done.counts = vec![restore.current()?.0.progress.done];
+        }
+        QueueStep::Stage { token } => done.token = Some(target::stage(node, token, &data)?),
+        QueueStep::Write { token, messages } => restore.write(token, messages, data)?,
+        QueueStep::Note => {
+            let (stored, queue) = restore.current()?;
+            if stored.progress.is_new {
+                notes::restore(node, &queue, &data)?;
+            }
+        }
+        QueueStep::Finish(bindings) => done.missing_exchanges = restore.finish(bindings)?,
+    }
+    target::await_durable(node)?;
+    Ok(done)
+}
+
+fn change_task(
+    node: &Node,
+    name: &str,
+    revision: u64,
+    progress: Option<Progress>,
+) -> Result<(), Failure> {
+    let (name, value) = (name.to_owned(), progress.map(|progress| json!(progress)));
+    let changed = node
+        .metadata()
+        .submit_and_wait(&Command::ChangeTask(ChangeTask {
+            name,
+            revision,
+            value,
+        }));
+    changed
+        .map(drop)
+        .map_err(|refusal| target::failure("the queue", &refusal))
+}
+
+/// Ends the unfinished restores whose targets have been deleted.
+fn forget_deleted(node: &Node) -> Result<(), Failure> {
+    let topology = node.topology();
+    let deleted = Vec::from_iter(tasks(&topology).filter_map(|task| {
+        task.name.strip_prefix(TASK_PREFIX)?;
+        let queue = QueueId(Progress::deserialize(task.value).ok()?.queue?);
+        topology
+            .queue_by_id(queue)
+            .is_none()
+            .then(|| (task.name.to_owned(), task.revision))
+    }));
+    drop(topology);
+    deleted
+        .iter()
+        .try_for_each(|(name, revision)| change_task(node, name, *revision, None))
+}
+
+impl Restore<'_> {
+    fn stored(&self) -> Option<Stored> {
+        let topology = self.node.topology();
+        let task = task(&topology, &self.task_name)?;
+        let progress = Progress::deserialize(task.value).ok()?;
+        Some(Stored {
+            id: task.id,
+            revision: task.revision,
+            progress,
+        })
+    }
+
+    fn save(&self, revision: u64, progress: Option<Progress>) -> Result<(), Failure> {
+        change_task(self.node, &self.task_name, revision, progress)
+    }
+
+    fn queue(&self) -> Option<Arc<QueueInfo>> {
+        self.node
+            .topology()
+            .queue(&self.id.vhost, &self.id.target)
+            .cloned()
+    }
+
+    fn deleted(&self) -> Failure {
+        refused(format!(
+            "queue {:?} was deleted during the restore",
+            self.id.target
+        ))
+    }
+
+    /// The task and the target of a restore that has begun.
+    fn current(&self) -> Result<(Stored, Arc<QueueInfo>), Failure> {
+        let stored = self
+            .stored()
+            .ok_or_else(|| refused("another command has finished this restore"))?;
+        let queue = self
+            .queue()
+            .filter(|queue| Some(queue.id.0) == stored.progress.queue);
+        Ok((stored, queue.ok_or_else(|| self.deleted())?))
+    }
+
+    /// Checks or creates the target, and stores it in the task.
+    fn begin(
+        &self,
+        declare: Command,
+        is_paused: bool,
+        totals: Totals,
+        appends: bool,
+    ) -> Result<(), Failure> {
+        // An earlier attempt has left a task if it was about to create the queue.
+        let (mut revision, existing) = (
+            self.stored().map_or(0, |stored| stored.revision),
+            self.queue(),
+        );
+        let is_new = revision > 0 || existing.is_none();
+        let mut progress = Progress {
+            queue: None,
+            is_new,
+            had_messages: false,
+            done: 0,
+        };
+        if let Some(queue) = existing {
+            progress.had_messages = self.check_existing(&queue, totals, appends)?;
+        } else {
+            self.save(revision, Some(progress))?;
+            revision += 1;
+            self.create(declare).inspect_err(|failure| {
+                if failure.code != exit::TEMPORARY {
+                    // The refusal is the error to report.
+                    let _ = self.save(revision, None);
+                }
+            })?;
+        }
+        let queue = self.queue().ok_or_else(|| self.deleted())?;
+        if is_new && is_paused {
+            target::pause(self.node, &queue)?;
+        }
+        progress.queue = Some(queue.id.0);
+        self.save(revision, Some(progress))
+    }
+
+    fn create(&self, declare: Command) -> Result<(), Failure> {
+        let (
+            QueueRestoreId {
+                vhost,
+                source,
+                target: name,
+                ..
+            },
+            Command::DeclareQueue(mut declare),
+        ) = (self.id, declare)
+        else {
+            return Err(malformed(()));
+        };
+        if self.node.topology().vhost(vhost).is_none() {
+            return Err(refused(format!(
+                "the target has no vhost {vhost:?}. Create it with `leveret ctl add_vhost`"
+            )));
+        }
+        (declare.vhost, declare.name) = (vhost.as_str().into(), name.as_str().into());
+        declare.server_named &= source == name;
+        target::adapt(self.node, &mut declare);
+        target::apply(self.node, &Command::DeclareQueue(declare))
+    }
+
+    /// Checks that a queue may take the messages. Returns whether it has messages of its own.
+    fn check_existing(
+        &self,
+        queue: &QueueInfo,
+        totals: Totals,
+        appends: bool,
+    ) -> Result<bool, Failure> {
+        let resource = queue.resource();
+        if queue.is_exclusive() || queue.delayed_exchange().is_some() {
+            return Err(refused(format!(
+                "{resource} belongs to a connection or a delayed exchange. Choose another queue with --as"
+            )));
+        }
+        let census = QueueCensus::take(self.node.queue_reports());
+        let counts = census
+            .of(queue)
+            .ok_or_else(|| temporary(format!("{resource} has no leader")))?;
+        if counts.all > 0 && !appends {
+            return Err(refused(format!(
+                "{resource} is not empty: it has {} messages. Add --append to put the backup's \
+                 messages behind them, or choose another queue with --as",
+                counts.all
+            )));
+        }
+        let (depth, settings) = (counts.view.depth, &queue.settings);
+        let exceeds = |limit: Option<u64>, own: u64, added: u64| {
+            limit.is_some_and(|limit| own.saturating_add(added) > limit)
+        };
+        let overflows = exceeds(settings.max_length, depth.ready, totals.messages)
+            || exceeds(
+                settings.max_length_bytes,
+                depth.ready_bytes,
+                totals.body_bytes,
+            );
+        // An empty queue that refuses publishes keeps all restored messages.
+        let keeps_all = counts.all == 0 && settings.overflow != Overflow::DropHead;
+        if overflows && !keeps_all && queue.kind != QueueType::Stream {
+            return Err(refused(format!(
+                "the backup's messages would fill {resource} beyond its length limit. Raise that \
+                 limit, or choose another queue with --as"
+            )));
+        }
+        Ok(counts.all > 0)
+    }
+
+    fn write(
+        &self,
+        token: Option<String>,
+        messages: Range<u64>,
+        data: Vec<u8>,
+    ) -> Result<(), Failure> {
+        let (
+            Stored {
+                id,
+                revision,
+                mut progress,
+            },
+            queue,
+        ) = self.current()?;
+        if messages.start > progress.done {
+            return Err(refused("another command has replaced this restore"));
+        }
+        if let Some(reason) = self.node.backup().vhost_block(&queue) {
+            return Err(temporary(reason));
+        }
+        self.node.backup().keep_in_use(&queue).map_err(temporary)?;
+        let append = Append {
+            task: id,
+            had_messages: progress.had_messages,
+        };
+        target::write(self.node, token, &[queue], data, Some(append))?;
+        progress.done = progress.done.max(messages.end);
+        self.save(revision, Some(progress))
+    }
+
+    /// Returns the exchanges of the bindings that it has left out.
+    fn finish(&self, bindings: Vec<ChangeBinding>) -> Result<Vec<String>, Failure> {
+        let mut missing = Vec::new();
+        if self.stored().is_none() {
+            return Ok(missing);
+        }
+        let (stored, _) = self.current()?;
+        for binding in bindings.into_iter().filter(|_| stored.progress.is_new) {
+            let exists = self
+                .node
+                .topology()
+                .exchange(&binding.vhost, &binding.source)
+                .is_some();
+            match exists {
+                true => target::apply(self.node, &Command::Bind(binding))?,
+                false => missing.push(binding.source.to_string()),
+            }
+        }
+        missing.dedup();
+        self.save(stored.revision, None).map(|()| missing)
+    }
+}

@@ -1,0 +1,157 @@
+//! `leveret restore --queue`: brings one queue of a backup into a broker that is in use.
+
+use std::ops::Range;
+
+use leveret_ctl::protocol::Failure;
+use leveret_topology::internal::{Command, NewQueue};
+use leveret_topology::{ChangeBinding, Destination};
+
+use super::input::{Contents, Input};
+use super::send::{Target, send_messages, with_retries};
+use super::{Client, Options, Progress, with_note};
+use crate::protocol::{Done, QueueName, QueueRestoreId, QueueStep, Step, Totals, malformed};
+
+/// The declare of the only queue with this name.
+pub(super) fn find(input: &Input, contents: &Contents, name: &str) -> Result<NewQueue, Failure> {
+    let declares = |command: &&Command| {
+        command
+            .declared_queue()
+            .is_some_and(|(_, queue)| queue.as_str() == name)
+    };
+    let found = Vec::from_iter(contents.early.iter().filter(declares));
+    Err(input.invalid(match found[..] {
+        [Command::DeclareQueue(declare)] => return Ok(declare.clone()),
+        [] => format!("has no queue {name:?}. --list shows its queues"),
+        [Command::DeclareQueue(_), ..] => {
+            format!("has a queue {name:?} in several virtual hosts. Choose one with --vhost")
+        }
+        _ => format!("has {name:?} as a part of a delayed exchange. Restore its virtual host"),
+    }))
+}
+
+struct Restore {
+    client: Client,
+    id: QueueRestoreId,
+}
+
+pub(super) fn run(
+    options: &Options<'_>,
+    mut client: Client,
+    input: &Input,
+    mut contents: Contents,
+    name: &str,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let declare = find(input, &contents, name)?;
+    let id = QueueRestoreId {
+        backup: contents.start.id.clone(),
+        vhost: declare.vhost.to_string(),
+        source: name.to_owned(),
+        target: options
+            .matches
+            .get_one::<String>("as")
+            .map_or(name, String::as_str)
+            .to_owned(),
+    };
+    let (mut totals, mut is_paused) = (Totals::default(), false);
+    for (queue, its_totals) in contents.queues.iter_mut().zip(&contents.totals) {
+        queue.take_if(|queue| queue.vhost != id.vhost || queue.name != name);
+        if let Some(queue) = queue {
+            (totals, is_paused) = (*its_totals, queue.paused);
+        }
+    }
+    client.check_version()?;
+    let (restore, mut has_begun) = (Restore { client, id }, false);
+    let filled = with_retries(progress, |progress| {
+        let begin = QueueStep::Begin {
+            declare: Box::new(Command::DeclareQueue(declare.clone())),
+            is_paused,
+            totals,
+            appends: options.matches.get_flag("append"),
+        };
+        let done = restore
+            .call(begin, &[])?
+            .counts
+            .pop()
+            .ok_or_else(|| malformed(()))?;
+        has_begun = true;
+        let skip = contents
+            .queues
+            .iter()
+            .map(|queue| queue.as_ref().map_or(0, |_| done));
+        send_messages(input, &contents, &restore, skip.collect(), progress)
+    });
+    filled.map_err(|failure| match has_begun {
+        true => with_note(
+            failure,
+            "The restore is unfinished. Run the same command again to resume it.",
+        ),
+        false => failure,
+    })?;
+    restore.finish(&contents, progress)
+}
+
+impl Restore {
+    fn call(&self, step: QueueStep, data: &[u8]) -> Result<Done, Failure> {
+        self.client
+            .call(&Step::RestoreQueue(self.id.clone(), step), data)
+    }
+
+    /// A copy under another name gets no bindings, because it would collect live messages.
+    fn bindings(&self, contents: &Contents) -> Vec<ChangeBinding> {
+        let QueueRestoreId {
+            vhost,
+            source,
+            target,
+            ..
+        } = &self.id;
+        let queue = Destination::Queue(source.as_str().into());
+        let bindings = contents.early.iter().filter_map(|command| match command {
+            Command::Bind(bind) if bind.vhost.as_str() == vhost && bind.destination == queue => {
+                Some(bind.clone())
+            }
+            _ => None,
+        });
+        bindings.filter(|_| source == target).collect()
+    }
+
+    fn finish(&self, contents: &Contents, progress: &mut Progress) -> Result<(), Failure> {
+        let finished = with_retries(progress, |_| {
+            self.call(QueueStep::Finish(self.bindings(contents)), &[])
+        });
+        let note = "All messages were sent. To finish, run the command again without --append.";
+        for exchange in finished
+            .map_err(|failure| with_note(failure, note))?
+            .missing_exchanges
+        {
+            progress.line(&format!(
+                "The queue is not bound to exchange {exchange:?}, which the target lacks."
+            ));
+        }
+        let (messages, QueueRestoreId { vhost, target, .. }) = (contents.messages(), &self.id);
+        progress.line(&format!(
+            "Restored {messages} messages into queue {target:?} of vhost {vhost:?}."
+        ));
+        Ok(())
+    }
+}
+
+impl Target for Restore {
+    fn stage(&self, token: Option<String>, data: &[u8]) -> Result<Done, Failure> {
+        self.call(QueueStep::Stage { token }, data)
+    }
+
+    fn write(
+        &self,
+        token: Option<String>,
+        _: Vec<QueueName>,
+        messages: Range<u64>,
+        data: &[u8],
+    ) -> Result<Done, Failure> {
+        self.call(QueueStep::Write { token, messages }, data)
+    }
+
+    fn note(&self, _: QueueName, data: &[u8]) -> Result<Done, Failure> {
+        self.call(QueueStep::Note, data)
+    }
+}
