@@ -15,6 +15,7 @@ use crate::amendment::QueueAmendments;
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
 use crate::message_state::{MessageState, Standing};
+use crate::handover::SeqSet;
 use crate::ready::Hot;
 use crate::{
     Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
@@ -60,6 +61,8 @@ pub struct QueueCapture {
     ttls: TtlHistory,
     /// Messages below this sequence number may have been delivered.
     delivered_end: Seq,
+    /// The further messages that may have been delivered.
+    pub(crate) marks: SeqSet,
     levels: Vec<Level>,
     pub(crate) amendments: Option<Box<QueueAmendments>>,
     /// Delivery counts, dead-letter marks and retry times, as in [`QueueState::returns`]. Of several
@@ -82,6 +85,7 @@ impl QueueCapture {
             is_stream,
             ttls,
             delivered_end,
+            marks: SeqSet::default(),
             levels: Vec::new(),
             amendments: None,
             returns: Vec::new(),
@@ -94,6 +98,9 @@ impl QueueCapture {
         let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
         capture.amendments = replica.amendments().0.get(&id).cloned();
         capture.keys = replica.seen_keys().only(id);
+        if let Some(notes) = replica.notes(id) {
+            capture.marks.clone_from(&notes.marks);
+        }
         Some(capture)
     }
 
@@ -391,7 +398,8 @@ impl QueueCapture {
     fn position(&self, seq: Seq, message: &Message, redelivered: bool) -> Position {
         let ttl_ms = self.ttls.of(seq).into_iter().chain(message.expiration_ms());
         let ttl_ms = ttl_ms.min().filter(|_| !self.is_stream);
-        let was_delivered = !self.is_stream && (redelivered || seq < self.delivered_end);
+        let was_delivered = !self.is_stream
+            && (redelivered || seq < self.delivered_end || self.marks.contains(seq));
         Position {
             queue: self.id,
             seq,
