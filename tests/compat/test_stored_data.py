@@ -18,6 +18,7 @@ import stored_message_keys
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
+import stored_restore
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
 from harness.mqtt_wire import MqttWire, Will
@@ -231,6 +232,8 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
+    if expected.get("has_restore"):
+        stored_restore.check(nodes)
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:
@@ -262,13 +265,27 @@ def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
         if time.time() > queue.get("expires_s", float("inf")):
             queue["messages"] = []
         for message in queue["messages"]:
-            # A backup has no delivery counts; see docs/operate/backup.md.
+            # Version 1 of the backup file has no delivery counts.
             message.get("headers", {}).pop("x-delivery-count", None)
     with closing(Nodes(binary, tmp_path, 1, BOOT_ID)) as nodes:
         nodes.start()
         subprocess.run([binary, "restore", file, "--data-dir", nodes.nodes[0].data_dir], check=True)
         check_logins(nodes, expected)
         check_messages(nodes.connect().channel(), expected)
+
+
+def test_backup_of_version_2_is_refused_until_the_finalize(unpack):
+    nodes, _ = unpack("v7-0.4.0", "standalone-stopped", rebooted=True)
+    nodes.start()
+    node = nodes.nodes[0]
+    refused = subprocess.run([node.binary, "restore", stored_restore.BACKUP, "--data-dir", node.data_dir], capture_output=True, text=True, check=False)
+    assert refused.returncode == 69 and "finalize_upgrade" in refused.stderr
+    assert subprocess.check_output([node.binary, "backup", "-", "--data-dir", node.data_dir]).startswith(b"LVRTBKUP\1")
+    ctl(node, "finalize_upgrade")
+    stored_restore.write(nodes)
+    node.kill()
+    nodes.start()
+    stored_restore.check(nodes)
 
 
 def test_will_is_checked_by_its_connection_before_the_finalize(unpack):

@@ -30,6 +30,7 @@ import stored_message_keys
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
+import stored_restore
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -384,6 +385,7 @@ class Writer:
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_restore.write(self.nodes)
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[1])
@@ -421,6 +423,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "has_restore": True,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),

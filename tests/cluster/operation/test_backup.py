@@ -78,7 +78,7 @@ def parse(data):
             time_ms, count = struct.unpack_from("<QH", payload)
             places = list(struct.iter_unpack("<IBQQ", payload[16 : 16 + 21 * count]))
             states = sum(flags & 2 != 0 for _, flags, _, _ in places)
-            content = payload[10:16] + payload[16 + 21 * count + 18 * states :]
+            content = payload[10:16] + payload[16 + 21 * count + 22 * states :]
             for number, flags, position, ttl_ms in places:
                 queues.setdefault(names[number], []).append(Saved(position, time_ms, content, flags & 1 == 1, ttl_ms))
     assert kind == 5

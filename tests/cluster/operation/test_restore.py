@@ -72,6 +72,7 @@ def fill_states(node):
         channel = confirming(connection)
         retry = {"x-delayed-retry-type": "all", "x-delayed-retry-min": HOUR_MS}
         queues = {"owing": OWING, "counted": QUORUM, "retrying": retry, "paused": {}, "unused": {}, "window": {}, "routed": {}}
+        queues["rated"] = {"x-delivery-rate": "0.0001"}
         for queue, arguments in queues.items():
             channel.queue_declare(queue, durable=True, arguments=arguments)
         channel.exchange_declare("once", "x-message-deduplication", durable=True, arguments={"x-cache-size": 9})
@@ -80,7 +81,7 @@ def fill_states(node):
             put(channel, queue, "a", exchange="once" * (queue == "routed"))
         for queue in ("owing", "counted", "counted", "retrying"):
             channel.basic_reject(channel.basic_get(queue)[0].delivery_tag, requeue=queue != "owing")
-        for queue in ("window", "routed"):
+        for queue in ("window", "routed", "rated"):
             channel.basic_ack(channel.basic_get(queue)[0].delivery_tag)
         until(lambda: states(node, "owing") == [("a", "stuck")], "the dead letter is stuck")
         # Each confirm also commits the queue's state.
@@ -100,7 +101,8 @@ def assert_states(node):
         put(channel, "window", "a", "b", "c")
         put(channel, "routed", "a", "c", exchange="once")
         assert drain(channel, "window") == drain(channel, "routed") == [b"b", b"c"]
-        assert channel.basic_get("paused")[0] is None
+        for queue in ("paused", "rated"):
+            assert depth(channel, queue) > 0 and channel.basic_get(queue)[0] is None, queue
         channel.queue_declare("failed", durable=True)
         ((_, properties, body),) = take(channel, "failed", 1)
         assert (body, properties.headers["x-death"][0]["reason"]) == (b"a", "rejected")

@@ -4,7 +4,7 @@
 //! locations of the messages that are on disk, and a reference to the others. The caller must keep
 //! [`QueueCapture::segments`] from being removed until it has read them.
 
-pub(crate) mod keys;
+pub(crate) mod notes;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -14,8 +14,9 @@ use rustc_hash::FxHashMap;
 use crate::amendment::QueueAmendments;
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
-use crate::message_state::{MessageState, Standing};
 use crate::handover::SeqSet;
+use crate::machine::handover::backup_pieces_of;
+use crate::message_state::{MessageState, Standing};
 use crate::ready::Hot;
 use crate::{
     Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
@@ -69,6 +70,7 @@ pub struct QueueCapture {
     /// for one message, the highest counts. The reader sorts them.
     pub(crate) returns: Vec<(Seq, u32)>,
     pub(crate) keys: SeenKeys,
+    pub(crate) rates: Vec<Vec<u8>>,
 }
 
 impl QueueCapture {
@@ -90,6 +92,7 @@ impl QueueCapture {
             amendments: None,
             returns: Vec::new(),
             keys: SeenKeys::default(),
+            rates: Vec::new(),
         }
     }
 
@@ -98,6 +101,7 @@ impl QueueCapture {
         let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
         capture.amendments = replica.amendments().0.get(&id).cloned();
         capture.keys = replica.seen_keys().only(id);
+        capture.rates = backup_pieces_of(replica, id);
         if let Some(notes) = replica.notes(id) {
             capture.marks.clone_from(&notes.marks);
         }

@@ -1,12 +1,12 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::capture::keys::consumed_keys;
-pub use crate::dedup::receipt::Receipt;
-pub use crate::entry::restored::restore_keys;
-pub use crate::machine::backup::skip_numbers;
+pub use crate::capture::notes::{captured_rates, consumed_keys};
 pub use crate::checkpoint::sections::append_notes;
+pub use crate::dedup::receipt::Receipt;
+pub use crate::entry::restored::{restore_keys, restore_rates};
 pub use crate::handover::GroupNotes;
+pub use crate::machine::backup::skip_numbers;
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;

@@ -8,7 +8,7 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
-//!                                     64: restored messages with their states; see `builder/restored.rs`
+//!                                     32: restored messages with their states; see `builder/restored.rs`
 //!                                     4: its settles leave the delivery watermark alone; from version 8 on
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
@@ -138,7 +138,7 @@ pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;
 /// Flag of an entry whose Return ops hold the states of its restored messages.
-pub(crate) const HAS_STATES: u8 = 64;
+pub(crate) const HAS_STATES: u8 = 32;
 
 /// Flags and value of an expiration.
 pub(crate) fn expiration_field(expiration_ms: Option<u64>) -> (u8, u32) {

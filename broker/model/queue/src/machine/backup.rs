@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Machine, Outcome};
+use super::handover::Handover;
+use super::{Effects, Machine, Outcome};
 use crate::account::Reason;
 use crate::capture::QueueCapture;
 use crate::delay::RETRY_TIME;
@@ -35,6 +36,7 @@ impl Machine {
         capture.marks.clone_from(&queue.inherited.marks);
         capture.amendments.clone_from(&queue.amendments);
         capture.returns = queue.returns_to_capture();
+        capture.rates = self.backup_pieces(id);
         if let Some(keys) = &queue.keys {
             keys.share(id, &mut capture.keys);
         }
@@ -100,11 +102,17 @@ impl Machine {
         });
     }
 
-    /// Gives the restored messages of an entry their states, before their queues run.
+    /// Gives the restored queues and messages of an entry their states, before the queues run.
     #[cold]
-    pub(super) fn apply_states(&mut self, reader: &EntryReader<'_>) {
+    pub(super) fn apply_states(&mut self, reader: &EntryReader<'_>, effects: &mut Effects) {
         let mut returns: BTreeMap<QueueId, Vec<(Seq, u32)>> = BTreeMap::new();
         for op in reader.ops().map_while(Result::ok) {
+            if let Op::Deliver(slot) = op.op
+                && let Some((id, piece)) = reader.queue(slot).zip(op.notes())
+            {
+                // `restore_rates` has checked the piece.
+                let _ = self.restore_piece(id, piece, effects);
+            }
             if let Op::Return(slot) = op.op
                 && let Some(queue) = reader.queue(slot).and_then(|id| self.queues.get_mut(&id))
             {
@@ -130,6 +138,8 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::capture::{CaptureReader, Position};
+    use crate::dedup::receipt::Receipt;
+    use crate::message_state::{MessageState, Standing};
     use crate::{
         BatchBuilder, Effects, Location, NewMessage, NoStore, Overflow, Replica, Settings,
     };
@@ -203,6 +213,39 @@ mod tests {
             effects.unused.is_empty(),
             "x-expires counts from the release"
         );
+    }
+
+    #[test]
+    fn queue_in_use_takes_each_appended_message_once_with_its_own_count() {
+        let settings = Settings {
+            count_deliveries: true,
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, settings, NOW_MS);
+        for (task, positions) in [(7, 1..=2), (7, 1..=2), (7, 2..=4), (7, 1..=1), (8, 1..=1)] {
+            let mut entry = EntryBuilder::default();
+            for position in positions {
+                let state = MessageState {
+                    standing: Standing::of(position as u32, 0, 0),
+                    ..MessageState::default()
+                };
+                let check = Receipt::Append { task, position }.check();
+                let add_keys = |entry: &mut EntryBuilder| entry.check_key(1, &check, true);
+                assert!(state.restore(
+                    &mut entry,
+                    &[(1, position)],
+                    &message(&[b"m"], 0, None),
+                    true,
+                    add_keys
+                ));
+            }
+            let sent = EntryBuilder::reopen(entry.finish(None).to_vec()).unwrap();
+            assert!(submit(&mut machine, sent, NOW_MS));
+        }
+        let get = || machine.get(1, None, NOW_MS, &NoStore, &mut Effects::default());
+        let counts = Vec::from_iter(std::iter::from_fn(get).map(|got| got.delivery_count));
+        assert_eq!(counts, [1, 2, 3, 4, 1].map(Some));
     }
 
     #[test]

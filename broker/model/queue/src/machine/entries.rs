@@ -241,7 +241,7 @@ impl Machine {
         let mut passed_on = Vec::new();
         let result = self.apply_ops(&reader, &mut table, location, store, &mut passed_on);
         if reader.has_states() {
-            self.apply_states(&reader);
+            self.apply_states(&reader, effects);
         }
         let mut backlog_moved = 0;
         for ((id, end), (_, first)) in table.iter().zip(reader.queues()) {

@@ -127,7 +127,7 @@ impl Queue {
             };
             if ctx.store.clock().to_steady(due_ms) > ctx.now_ms {
                 // A message from a backup has never been delivered from this queue.
-                let is_new = seq >= self.delivered_end;
+                let is_new = !self.delivered.contains(seq);
                 let (ready, refill, _) = self.refill(ctx.store);
                 // A message that was delivered since the restore is not claimable.
                 result = ready.take(

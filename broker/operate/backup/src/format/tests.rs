@@ -123,6 +123,25 @@ fn fixture_of_version_1_is_read_and_written_byte_for_byte() {
 }
 
 #[test]
+fn states_and_notes_of_version_2_are_written_as_they_are_read() {
+    let fixture: &[u8] = include_bytes!("../../fixtures/version-2.backup");
+    let (mut reader, mut compared) = (Reader::new(fixture).unwrap(), 0);
+    for ends in read(fixture).unwrap().windows(2) {
+        let record = reader.next().unwrap().unwrap();
+        if !matches!(record, Record::Definition(_)) {
+            // The running checksums differ. The end record takes 13 bytes.
+            let (written, framed) = (
+                write(&[record]),
+                &fixture[ends[0] as usize..ends[1] as usize - 4],
+            );
+            assert!(written[..written.len() - 13 - 4].ends_with(framed));
+            compared += 1;
+        }
+    }
+    assert_eq!(compared, 5);
+}
+
+#[test]
 fn every_truncation_is_refused_with_its_length() {
     for cut in 0..FIXTURE.len() {
         match read(&FIXTURE[..cut]) {

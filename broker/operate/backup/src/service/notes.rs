@@ -4,7 +4,7 @@ use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
-use leveret_queue::internal::{consumed_keys, restore_keys};
+use leveret_queue::internal::{captured_rates, consumed_keys, restore_keys, restore_rates};
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::{refused, temporary};
@@ -20,7 +20,7 @@ pub(super) fn capture(node: &Node, queue: &QueueCapture, now_ms: u64) -> Vec<Not
         let vhost = topology.vhost(&topology.queue_by_id(QueueId(queue.id()))?.vhost)?;
         Some(vhost.dedup_exchanges().get(&id)?.to_string())
     };
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(captured_rates(queue).iter().cloned().map(Note::Rates));
     let mut all = consumed_keys(queue)
         .filter(|(.., expires_ms)| *expires_ms > now_ms)
         .peekable();
@@ -65,7 +65,7 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
             };
             restore_keys(queue.id.0, &Vec::from_iter(keys.into_iter().map(check)))
         }
-        Note::Rates(_) => return Err(malformed()),
+        Note::Rates(piece) => restore_rates(queue.id.0, &piece).ok_or_else(malformed)?,
     };
     match node
         .backup()

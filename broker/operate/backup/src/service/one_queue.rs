@@ -225,6 +225,9 @@ impl Restore<'_> {
         else {
             return Err(malformed(()));
         };
+        if name.len() > usize::from(u8::MAX) {
+            return Err(refused("the name of a queue has at most 255 bytes"));
+        }
         if self.node.topology().vhost(vhost).is_none() {
             return Err(refused(format!(
                 "the target has no vhost {vhost:?}. Create it with `leveret ctl add_vhost`"

@@ -425,3 +425,23 @@ fn remove_default_user(node: &Node, commands: &[Command]) -> Result<(), Failure>
     let name = GUEST.into();
     apply(node, &Command::DeleteUser(DeleteUser { name }))
 }
+
+#[cfg(test)]
+mod tests {
+    use leveret_topology::{DeclareQueue, Given};
+
+    use super::*;
+
+    #[test]
+    fn queue_type_is_logged_behind_the_choices_as_in_release_0_4_0() {
+        let mut declare = NewQueue::from(DeclareQueue::new("/", "q"));
+        (declare.choices.given, declare.choices.rabbitmq_4) = (Some(Given::default()), Some(false));
+        make_classic(&mut declare);
+        let logged = String::from_utf8(Command::DeclareQueue(declare).encode()).unwrap();
+        let names = ["x-internal-given", "x-internal-rabbitmq-4", "x-queue-type"];
+        assert!(
+            names.map(|name| logged.find(name).unwrap()).is_sorted(),
+            "{logged}"
+        );
+    }
+}

@@ -53,7 +53,9 @@ impl EntryBuilder {
         }
         for op in reader.ops() {
             let op = op?;
-            if restores == RESTORES | HAS_STATES && matches!(op.op, Op::Return(_)) {
+            if restores == RESTORES | HAS_STATES
+                && (matches!(op.op, Op::Return(_)) || op.notes().is_some())
+            {
                 continue;
             }
             if op.op != Op::Enqueue {

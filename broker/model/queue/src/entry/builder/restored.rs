@@ -4,6 +4,8 @@
 //! are stored together or not at all. Admission writes the message's sequence number into them. The
 //! number stays 0, which no message has, if the queue does not take the message.
 
+use leveret_bytes::ByteReader;
+
 use super::EntryBuilder;
 use crate::amendment::Amendment;
 use crate::dedup::KeyCheck;
@@ -12,6 +14,7 @@ use crate::entry::keys::NO_MESSAGE;
 use crate::entry::{
     HAS_STATES, HEADER, KIND_ENQUEUE, KIND_RETURN, MESSAGE_HEADER, RESTORES, u16_at, u32_at, u64_at,
 };
+use crate::handover::Notes;
 use crate::message_state::{MessageState, Standing};
 use crate::{NewMessage, QueueId, Seq};
 
@@ -86,6 +89,18 @@ pub fn restore_keys(queue: QueueId, checks: &[KeyCheck]) -> EntryBuilder {
         record.number = number;
     }
     entry
+}
+
+/// An entry that gives a queue the tokens in a piece of a backup. Returns `None` if that is malformed.
+pub fn restore_rates(queue: QueueId, piece: &[u8]) -> Option<EntryBuilder> {
+    let mut entry = EntryBuilder::without_messages();
+    for checked in Notes::decode(&mut ByteReader::new(piece))
+        .ok()?
+        .backup_pieces()
+    {
+        entry.notes(queue, &checked);
+    }
+    Some(entry)
 }
 
 impl EntryBuilder {

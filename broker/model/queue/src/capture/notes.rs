@@ -1,4 +1,4 @@
-//! The deduplication keys of a capture that a restore cannot compute from its messages.
+//! The state of a captured queue that a restore cannot compute from its messages.
 
 use std::ops::Range;
 
@@ -27,4 +27,9 @@ pub fn consumed_keys(capture: &QueueCapture) -> impl Iterator<Item = (Scope, Key
             (has_keys && next.is_none_or(|range| seq < range.start))
                 .then_some((scope, key, expires_ms))
         })
+}
+
+/// The tokens of a queue's delivery rates, in pieces of at most 64 KiB. Most queues have none.
+pub fn captured_rates(capture: &QueueCapture) -> &[Vec<u8>] {
+    &capture.rates
 }
