@@ -385,6 +385,7 @@ impl MessageState {
                 hand_on,
             ),
             failures: amendment.map_or(0, |amendment| amendment.failures),
+            requeues: 0,
             deaths: message.deaths(),
         }
     }

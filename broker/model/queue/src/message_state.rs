@@ -46,6 +46,8 @@ pub struct MessageState {
     pub(crate) standing: Standing,
     /// See [`crate::amendment::Amendment::failures`].
     pub(crate) failures: u32,
+    /// The requeues that the delivery count omits.
+    pub(crate) requeues: u32,
     /// See [`crate::Message::deaths`].
     pub(crate) deaths: u8,
 }
@@ -56,11 +58,12 @@ impl MessageState {
         matches!(self.standing, Standing::DeadLetter { .. })
     }
 
-    /// Appends the state's 18 bytes.
+    /// Appends the state's 22 bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let MessageState {
             standing,
             failures,
+            requeues,
             deaths,
         } = *self;
         let (count, retry_ms, hand_on) = match standing {
@@ -69,18 +72,21 @@ impl MessageState {
         };
         out.extend_from_slice(&count.to_le_bytes());
         out.extend_from_slice(&failures.to_le_bytes());
+        out.extend_from_slice(&requeues.to_le_bytes());
         out.extend_from_slice(&retry_ms.to_le_bytes());
         out.extend_from_slice(&[deaths, hand_on]);
     }
 
     /// Reads a state. Returns `None` if it is truncated or has an unknown flag.
     pub fn decode(input: &mut ByteReader<'_>) -> Option<MessageState> {
-        let (count, failures, retry_ms) = (input.u32().ok()?, input.u32().ok()?, input.u64().ok()?);
+        let (count, failures) = (input.u32().ok()?, input.u32().ok()?);
+        let (requeues, retry_ms) = (input.u32().ok()?, input.u64().ok()?);
         let [deaths, hand_on] = input.array().ok()?;
         let standing = Standing::of(count, retry_ms, hand_on);
         (hand_on & !FLAGS_HAND_ON == 0).then_some(MessageState {
             standing,
             failures,
+            requeues,
             deaths,
         })
     }

@@ -153,6 +153,8 @@ impl Finder {
     }
 
     fn run_here(&self, queue: &QueueInfo, step: &Step) -> Option<Outcome> {
+        // The queue may have moved to another group since the caller found it.
+        let queue = &self.base.topology().queue_by_id(queue.id).cloned()?;
         // A deposed leader would miss the latest changes.
         if self
             .queues

@@ -38,6 +38,7 @@ impl MessageState {
         let MessageState {
             standing,
             failures,
+            requeues: _,
             deaths,
         } = *self;
         let at = entry.buf.len();
