@@ -47,17 +47,6 @@ impl SeenKeys {
         sets.map(|((_, scope), log)| (*scope, log))
     }
 
-    /// The keys of one queue. The result shares their memory.
-    pub(crate) fn only(&self, queue: QueueId) -> SeenKeys {
-        let sets = self
-            .sets
-            .range(sets_of(queue))
-            .map(|(id, log)| (*id, log.clone()));
-        SeenKeys {
-            sets: sets.collect(),
-        }
-    }
-
     /// The scope, sequence number, key and expiry of each key that outlives its message.
     pub(crate) fn lasting(&self) -> impl Iterator<Item = (Scope, Seq, Key, u64)> {
         let sets = self.sets.iter().map(|((_, scope), log)| (*scope, log));
