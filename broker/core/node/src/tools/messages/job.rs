@@ -188,7 +188,8 @@ impl Job {
         if self.task.get().is_some() {
             // Of the nodes that try to resume the job, only one gets past this.
             self.save(&progress)?;
-            if self.removes() {
+            // A removal would also end the reservations of a batch that is to be sent again.
+            if !progress.removals.is_empty() {
                 self.remove(std::mem::take(&mut progress.removals))?;
             }
             if self.plan.caller.is_external {
@@ -433,6 +434,10 @@ impl Job {
             }
             let mut stored = Vec::new();
             let published = self.publish(&found, &mut stored);
+            if stored.is_empty() && self.tools.base.stop().is_requested() {
+                // The copies may still arrive, so the batch stays reserved for the next node.
+                return published;
+            }
             self.status.lock().done += stored.len() as u64;
             left = left.saturating_sub(stored.len() as u64);
             progress.left = Some(left);
