@@ -25,6 +25,7 @@ from typing import Any
 
 import methods
 import stored_amqp10
+import stored_calls
 import stored_delays
 import stored_message_keys
 import stored_mqtt
@@ -387,6 +388,7 @@ class Writer:
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_restore.write(self.nodes)
+        stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_notes.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
@@ -427,6 +429,7 @@ class Writer:
             "paused_queues": KEYS,
             "has_restore": True,
             "queues_with_notes": KEYS,
+            "call_views": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -469,6 +472,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])
+        stored_calls.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")
