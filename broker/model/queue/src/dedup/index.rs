@@ -167,10 +167,10 @@ impl QueueKeys {
         now_ms: u64,
     ) -> Option<Seq> {
         let set = self.sets.get_mut(&check.scope)?;
-        if check.scope.is_of_append() {
+        if check.scope.has_floor() {
             let mut latest = set.log.iter();
             return latest
-                .find(|seen| seen.key.0 >= check.key.0)
+                .find(|seen| check.key.is_below(seen.key))
                 .map(|seen| seen.seq);
         }
         set.find_original(check.key, clock, now_ms)

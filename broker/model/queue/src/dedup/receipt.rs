@@ -1,28 +1,31 @@
 //! Receipts: keys by which a queue recognises the messages that an interrupted task sends again.
 //!
-//! Each task has its own scope. A receipt is stored in the entry of its message, like any key.
-//! Needs cluster version 8.
+//! Each task has its own scopes. A receipt is stored in the entry of its message, like any key. Its
+//! first word is the message's number in the task. The second is 0 or a *floor*: the queue keeps
+//! only the latest floor, and drops every number below it. Needs cluster version 8.
 
 use super::{Key, KeyCheck, Scope};
+use crate::{EntryBuilder, QueueId};
 
 /// The bits of a scope below its kind. They hold the id of the task.
 const TASK_BITS: u32 = 61;
 const KIND_JOB: u64 = 2;
-const KIND_APPEND: u64 = 3;
+const KIND_APPEND_FLOOR: u64 = 3;
+const KIND_JOB_FLOOR: u64 = 4;
 /// The receipts that a queue keeps of one job: several of its largest batches.
 const JOB_RECEIPTS: u32 = 4000;
-/// The last receipt of a restore outlives it, because a node that was cut off resends its batches.
-const APPEND_TTL_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Identifies a message within a task.
 #[derive(Clone, Copy, Debug)]
 pub enum Receipt {
-    /// The queue drops the message if it has the receipt of the same number.
+    /// The queue drops the message if it has had it, or if the job's cursor has passed it.
     Job {
         /// The task's id.
         task: u64,
         /// The message's number in its source queue.
         seq: u64,
+        /// The saved cursor. Only a node that has lost the job still sends lower numbers.
+        cursor: u64,
     },
     /// The queue drops the message if it has had this position or a later one. The sender must
     /// leave no gaps. A restored message with this receipt may enter a queue that is not held.
@@ -35,38 +38,64 @@ pub enum Receipt {
 }
 
 impl Receipt {
-    /// The argument for [`crate::EntryBuilder::check_key`].
-    pub fn check(self) -> KeyCheck {
-        let (kind, task, number, capacity, ttl_ms) = match self {
-            Receipt::Job { task, seq } => (KIND_JOB, task, seq, JOB_RECEIPTS, None),
-            Receipt::Append { task, position } => {
-                (KIND_APPEND, task, position, 1, Some(APPEND_TTL_MS))
-            }
+    /// How long receipts outlive a task of which a node that was cut off may resend a batch.
+    pub const KEPT_MS: u64 = 7 * 24 * 3_600_000;
+
+    /// Adds the receipt to the last message of `entry`, which must be for `queue`.
+    pub fn add_to(self, entry: &mut EntryBuilder, queue: QueueId, is_persistent: bool) {
+        let (Receipt::Job { task, .. } | Receipt::Append { task, .. }) = self;
+        let mut add = |kind: u64, key: [u64; 2], capacity: u32, ttl_ms: Option<u64>| {
+            let (scope, key) = (Scope(kind << TASK_BITS | task), Key(key));
+            entry.check_key(
+                queue,
+                &KeyCheck {
+                    scope,
+                    key,
+                    capacity,
+                    ttl_ms,
+                },
+                is_persistent,
+            );
         };
-        KeyCheck {
-            scope: Scope(kind << TASK_BITS | task),
-            key: Key([number, 0]),
-            capacity,
-            ttl_ms,
+        match self {
+            Receipt::Job { seq, cursor, .. } => {
+                add(KIND_JOB, [seq, 0], JOB_RECEIPTS, None);
+                add(KIND_JOB_FLOOR, [seq, cursor], 1, None);
+            }
+            Receipt::Append { position, .. } => {
+                let key = [position, position.saturating_add(1)];
+                add(KIND_APPEND_FLOOR, key, 1, Some(Self::KEPT_MS));
+            }
         }
+    }
+}
+
+impl Key {
+    /// Whether this receipt's number is below the floor of `latest`.
+    pub(super) fn is_below(self, latest: Key) -> bool {
+        self.0[0] < latest.0[1]
     }
 }
 
 impl Scope {
     pub(crate) fn has_receipts(self) -> bool {
-        matches!(self.0 >> TASK_BITS, KIND_JOB | KIND_APPEND)
+        self.0 >> TASK_BITS == KIND_JOB || self.has_floor()
+    }
+
+    pub(super) fn has_floor(self) -> bool {
+        matches!(self.0 >> TASK_BITS, KIND_APPEND_FLOOR | KIND_JOB_FLOOR)
     }
 
     /// Whether the set holds the latest [`Receipt::Append`] of a task.
     pub(crate) fn is_of_append(self) -> bool {
-        self.0 >> TASK_BITS == KIND_APPEND
+        self.0 >> TASK_BITS == KIND_APPEND_FLOOR
     }
 
-    /// The id of the exchange or the job with which the keys end.
+    /// The id of the exchange or the task with which the keys end.
     pub(super) fn owner(self) -> Option<u64> {
         match self.0 >> TASK_BITS {
-            KIND_JOB => Some(self.0 & ((1 << TASK_BITS) - 1)),
-            KIND_APPEND => None,
+            KIND_JOB | KIND_JOB_FLOOR => Some(self.0 & ((1 << TASK_BITS) - 1)),
+            KIND_APPEND_FLOOR => None,
             _ => self.exchange(),
         }
     }

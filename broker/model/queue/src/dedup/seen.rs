@@ -132,7 +132,7 @@ impl SeenKeys {
             let queue = reader.queue(record.slot);
             let log = queue.and_then(|queue| self.sets.get(&(queue, record.scope)));
             let original = log.and_then(|log| log.get(record.number));
-            original.is_some_and(|seen| seen.key == record.key || record.scope.is_of_append())
+            original.is_some_and(|seen| seen.key == record.key || record.scope.has_floor())
         };
         let mut duplicates = reader.keys().filter(|r| r.action == KeyAction::Duplicate);
         duplicates.all(has_original)

@@ -230,8 +230,8 @@ mod tests {
                     standing: Standing::of(position as u32, 0, 0),
                     ..MessageState::default()
                 };
-                let check = Receipt::Append { task, position }.check();
-                let add_keys = |entry: &mut EntryBuilder| entry.check_key(1, &check, true);
+                let receipt = Receipt::Append { task, position };
+                let add_keys = |entry: &mut EntryBuilder| receipt.add_to(entry, 1, true);
                 assert!(state.restore(
                     &mut entry,
                     &[(1, position)],
@@ -246,6 +246,30 @@ mod tests {
         let get = || machine.get(1, None, NOW_MS, &NoStore, &mut Effects::default());
         let counts = Vec::from_iter(std::iter::from_fn(get).map(|got| got.delivery_count));
         assert_eq!(counts, [1, 2, 3, 4, 1].map(Some));
+    }
+
+    #[test]
+    fn queue_drops_a_jobs_repeated_batch_however_late_it_comes() {
+        let mut machine = Machine::new(1);
+        machine.create(1, Settings::default(), NOW_MS);
+        let mut send = |cursor, seqs: std::ops::Range<Seq>| {
+            let mut entry = EntryBuilder::default();
+            for seq in seqs {
+                entry.enqueue(&[1], &message(&[b"m"], 0, None), false);
+                Receipt::Job {
+                    task: 7,
+                    seq,
+                    cursor,
+                }
+                .add_to(&mut entry, 1, false);
+            }
+            assert!(submit(&mut machine, entry, NOW_MS));
+            ready(&machine)
+        };
+        assert_eq!(send(0, 5..10), 5);
+        assert_eq!(send(0, 0..10), 10, "the first attempt has left a gap");
+        assert_eq!(send(10, 10..5000), 5000);
+        assert_eq!(send(0, 0..10), 5000, "only the floor still covers these");
     }
 
     #[test]

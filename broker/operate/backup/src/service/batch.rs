@@ -93,7 +93,7 @@ pub(super) fn entries(
                     node.backup()
                         .add_restored_keys(entry, by_id[&queue], &message);
                     if let Some(Append { task, .. }) = append {
-                        entry.check_key(queue, &Receipt::Append { task, position }.check(), true);
+                        Receipt::Append { task, position }.add_to(entry, queue, true);
                     }
                 }
             };

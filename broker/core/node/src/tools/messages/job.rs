@@ -66,6 +66,8 @@ pub(super) struct Progress {
     left: Option<u64>,
     /// The numbers and sizes of the last batch, which is copied and may still be in the source.
     removals: Vec<(Seq, u32)>,
+    /// Another node has run the job before, and may still resend a batch.
+    pub has_changed_nodes: bool,
 }
 
 impl Default for Progress {
@@ -74,6 +76,7 @@ impl Default for Progress {
             seqs: 0..Seq::MAX,
             left: None,
             removals: Vec::new(),
+            has_changed_nodes: false,
         }
     }
 }
@@ -165,7 +168,7 @@ impl Job {
             progress: progress.clone(),
         };
         self.tools
-            .change_task(self.plan.number, revision, Some(json!(saved)))
+            .change_task(task_name(self.plan.number), revision, Some(json!(saved)))
     }
 
     /// Gives the job a task, unless it has one or needs none.
@@ -222,6 +225,7 @@ impl Job {
     }
 
     pub fn run(self, progress: Progress, audit: Option<Pending>) {
+        let keeps_receipts = progress.has_changed_nodes;
         let result = self.work(progress);
         if let Err(failure) = &result
             && self.is_interrupted_by(failure)
@@ -237,7 +241,7 @@ impl Job {
             // If this fails, `resume` ends the task later.
             let _ = self
                 .tools
-                .change_task(self.plan.number, version.revision, None);
+                .end_task(self.plan.number, version.revision, keeps_receipts);
         }
         let state = match result {
             Err(_) => "failed",
@@ -381,7 +385,7 @@ impl Job {
     }
 
     /// Publishes copies of a batch. `stored` gets the positions of those that are committed.
-    fn publish(&self, found: &[Found], stored: &mut Vec<usize>) -> Result<()> {
+    fn publish(&self, found: &[Found], cursor: Seq, stored: &mut Vec<usize>) -> Result<()> {
         let Some(publisher) = self.publisher() else {
             stored.extend(0..found.len());
             return Ok(());
@@ -390,6 +394,7 @@ impl Job {
             Some(Receipt::Job {
                 task: self.task.get()?.id,
                 seq: found.seq,
+                cursor,
             })
         };
         let of_messages = Vec::from_iter(found.iter().filter_map(receipt));
@@ -433,7 +438,7 @@ impl Job {
                 continue;
             }
             let mut stored = Vec::new();
-            let published = self.publish(&found, &mut stored);
+            let published = self.publish(&found, progress.seqs.start, &mut stored);
             if stored.is_empty() && self.tools.base.stop().is_requested() {
                 // The copies may still arrive, so the batch stays reserved for the next node.
                 return published;

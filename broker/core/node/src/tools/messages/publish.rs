@@ -100,7 +100,7 @@ impl Batch {
             && let Some((entry, _)) = self.entries.get_mut(&group).and_then(|all| all.last_mut())
         {
             for queue in queues {
-                entry.check_key(queue, &receipt.check(), is_persistent);
+                receipt.add_to(entry, queue, is_persistent);
             }
         }
     }

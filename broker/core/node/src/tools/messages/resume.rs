@@ -1,16 +1,16 @@
 //! Resumes interrupted jobs from their tasks in the metadata.
 //!
-//! A job stays with its node unless that has exited or has left the cluster. A node that is only
-//! unreachable may still resend a batch, after the destination has dropped the batch's receipts.
+//! A job stays with its node unless that is marked down or has left the cluster. Such a node may
+//! still run, but its next save fails, and the destinations drop its last batch by its receipts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_queue::internal::skip_numbers;
-use leveret_topology::internal::{ChangeTask, Command, tasks};
+use leveret_queue::internal::{Receipt, skip_numbers};
+use leveret_topology::internal::{ChangeTask, Command, Task, tasks};
 use leveret_topology::{QueueId, QueueInfo};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::job::{Job, Plan, Progress, TaskVersion};
 use super::jobs::Status;
@@ -34,6 +34,17 @@ pub(super) struct SavedJob {
     pub progress: Progress,
 }
 
+/// The value of a task that only keeps the receipts of a finished job.
+#[derive(Serialize, Deserialize)]
+struct Ended {
+    /// A queue time.
+    ended_ms: u64,
+}
+
+fn is_unfinished_job(task: &Task<'_>) -> bool {
+    task.name.starts_with(TASK_PREFIX) && Ended::deserialize(task.value).is_err()
+}
+
 pub(super) fn task_name(number: u64) -> String {
     format!("{TASK_PREFIX}{number:012x}")
 }
@@ -43,7 +54,7 @@ pub(super) fn task_name(number: u64) -> String {
 pub async fn resume_jobs(tools: Arc<Messages>) {
     loop {
         let index = tools.base.metadata_index();
-        let has_jobs = tasks(&tools.base.topology()).any(|task| task.name.starts_with(TASK_PREFIX));
+        let has_jobs = tasks(&tools.base.topology()).any(|task| is_unfinished_job(&task));
         if has_jobs {
             let tools = Arc::clone(&tools);
             let _ = leveret_host::spawn_blocking(move || tools.resume_due()).await;
@@ -64,11 +75,10 @@ impl Messages {
     /// Replaces or deletes the task of a job, and waits until that is durable or committed.
     pub(super) fn change_task(
         &self,
-        number: u64,
+        name: String,
         revision: u64,
         value: Option<Value>,
     ) -> Result<()> {
-        let name = task_name(number);
         let command = Command::ChangeTask(ChangeTask {
             name,
             revision,
@@ -83,9 +93,23 @@ impl Messages {
         Ok(())
     }
 
+    /// Ends a job's task, and deletes the tasks that have kept their receipts long enough.
+    pub(super) fn end_task(&self, number: u64, revision: u64, keeps_receipts: bool) -> Result<()> {
+        let now_ms = self.base.queue_time.now_ms();
+        let ended = keeps_receipts.then(|| json!(Ended { ended_ms: now_ms }));
+        self.change_task(task_name(number), revision, ended)?;
+        let expired = Vec::from_iter(tasks(&self.base.topology()).filter_map(|task| {
+            let age_ms = now_ms.saturating_sub(Ended::deserialize(task.value).ok()?.ended_ms);
+            (age_ms > Receipt::KEPT_MS).then(|| (task.name.to_owned(), task.revision))
+        }));
+        expired
+            .into_iter()
+            .try_for_each(|(name, revision)| self.change_task(name, revision, None))
+    }
+
     fn saved_jobs(&self) -> Vec<(TaskVersion, SavedJob)> {
         let topology = self.base.topology();
-        let of_jobs = tasks(&topology).filter(|task| task.name.starts_with(TASK_PREFIX));
+        let of_jobs = tasks(&topology).filter(is_unfinished_job);
         let saved = of_jobs.filter_map(|task| {
             let version = TaskVersion {
                 id: task.id,
@@ -136,21 +160,22 @@ impl Messages {
             return;
         }
         for (version, saved) in self.saved_jobs() {
-            let is_member = base.topology().node(saved.node).is_some();
-            let is_orphan =
-                cluster.is_none_or(|cluster| !is_member || cluster.detector.has_exited(saved.node));
-            let is_mine = saved.node == self.own_id()
-                || is_orphan && Assignment::current(base, leadership).is_mine(&[&saved.status.id]);
+            let is_up = base.topology().node(saved.node).is_some_and(|node| node.up);
+            let is_mine = cluster.is_none()
+                || saved.node == self.own_id()
+                || !is_up && Assignment::current(base, leadership).is_mine(&[&saved.status.id]);
+            let has_ended = self.jobs.has_ended(&saved.status.id);
+            if !is_mine || has_ended == Some(false) {
+                continue;
+            }
             // The next poll tries again after a failure.
-            let _ = match (
-                self.jobs.has_ended(&saved.status.id),
-                self.source_of(&saved),
-            ) {
-                (None, Some(queue)) if is_mine => self.resume(version, saved, queue).map(drop),
-                (Some(true), _) | (None, None) => {
-                    self.change_task(saved.plan.number, version.revision, None)
-                }
-                _ => Ok(()),
+            let _ = match self.source_of(&saved).filter(|_| has_ended.is_none()) {
+                Some(queue) => self.resume(version, saved, queue).map(drop),
+                None => self.end_task(
+                    saved.plan.number,
+                    version.revision,
+                    saved.progress.has_changed_nodes,
+                ),
             };
         }
     }
@@ -162,11 +187,12 @@ impl Messages {
         queue: Arc<QueueInfo>,
     ) -> Result {
         let SavedJob {
-            node: _,
+            node,
             plan,
             mut status,
-            progress,
+            mut progress,
         } = saved;
+        progress.has_changed_nodes |= node != self.own_id();
         (status.node, status.state) = (self.base.name().to_owned(), "checking");
         let caller = plan.caller.internal();
         let is_administrator = caller.is_administrator;
