@@ -34,6 +34,7 @@ import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 import stored_restore
+import stored_rabbitmq_43
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -387,6 +388,7 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_restore.write(self.nodes)
@@ -428,6 +430,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "rabbitmq_43_queues": KEYS,
             "histories": KEYS,
             "paused_queues": KEYS,
             "has_restore": True,
@@ -473,6 +476,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])

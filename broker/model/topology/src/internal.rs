@@ -10,6 +10,7 @@ pub use crate::codec::restore_hold::RestoreHold;
 pub use crate::command::{
     ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices,
 };
+pub use crate::compatibility::{Compatibility, QuorumRules, policy_fits};
 pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};

@@ -25,6 +25,7 @@ mod call_view;
 mod codec;
 mod command;
 mod compat;
+mod compatibility;
 mod dedup;
 mod defaults;
 mod definitions;

@@ -31,6 +31,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     #[tuning] "Connections are accepted by one task per listener." => {
         "" ["num_acceptors.ssl" "num_acceptors.tcp"]
     }
+    "A node serves clients only once it has started completely." => {
+        "" ["listeners.startup_delay"]
+    }
+    #[tuning] "Leveret writes no Erlang crash reports, from which this hides passwords." => {
+        "credentials_obfuscation." ["cipher" "enabled" "hash" "iterations"]
+    }
     "Peers are shown by address." => {
         "" ["reverse_dns_lookups"]
     }
@@ -47,6 +53,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "ssl_opts" "ssl_opts.cacerts.$name" "ssl_opts.cert" "ssl_opts.key.$type"
         ]
         "" ["ssl_options" "ssl_options.cacerts.$name" "ssl_options.cert" "ssl_options.key.$type"]
+    }
+    "A certificate is given as a file, and rustls has no DH parameters, PSK identity or log of alerts." => {
+        "web_mqtt.ssl." ["cert" "dh" "dhfile" "log_alert" "psk_identity"]
+        "web_stomp.ssl." ["cert" "dh" "dhfile" "log_alert" "psk_identity"]
     }
     "Changed files are always read again." => {
         "" ["ssl_options.bypass_pem_cache"]

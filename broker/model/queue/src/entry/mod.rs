@@ -10,6 +10,8 @@
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
 //!                                     32: restored messages with their states; see `builder/restored.rs`
 //!                                     4: its settles leave the delivery watermark alone; from version 8 on
+//!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
+//!                                     that the queue gives priority 4 to a message without that property
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -139,6 +141,10 @@ pub(crate) const HAS_REFUSED: u8 = 1;
 pub(crate) const RESTORES: u8 = 2;
 /// Flag of an entry whose Return ops hold the states of its restored messages.
 pub(crate) const HAS_STATES: u8 = 32;
+/// Flag of an entry whose queue ids may have [`DEFAULT_PRIORITY_MARK`].
+pub(crate) const HAS_MARKS: u8 = 16;
+/// Marks a queue that has a default priority. No metadata index reaches this bit.
+pub(crate) const DEFAULT_PRIORITY_MARK: u64 = 1 << 63;
 
 /// Flags and value of an expiration.
 pub(crate) fn expiration_field(expiration_ms: Option<u64>) -> (u8, u32) {
