@@ -21,8 +21,8 @@ import stored_mqtt
 import stored_notes
 import stored_pause
 import stored_rabbitmq_4
-import stored_restore
 import stored_rabbitmq_43
+import stored_restore
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
 from harness.mqtt_wire import MqttWire, Will
@@ -238,8 +238,6 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_message_keys.check(nodes, expected.get("keyed_queues", []))
     if expected.get("has_restore"):
         stored_restore.check(nodes)
-    stored_notes.check(nodes, expected.get("queues_with_notes", []))
-    stored_calls.check(nodes, expected.get("call_views", []))
     stored_notes.check(nodes, expected.get("queues_with_notes", []))
     stored_calls.check(nodes, expected.get("call_views", []))
     stored_history.check(nodes, expected.get("histories", []))

@@ -33,8 +33,8 @@ import stored_mqtt
 import stored_notes
 import stored_pause
 import stored_rabbitmq_4
-import stored_restore
 import stored_rabbitmq_43
+import stored_restore
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys

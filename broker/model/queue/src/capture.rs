@@ -385,7 +385,7 @@ impl MessageState {
                 hand_on,
             ),
             failures: amendment.map_or(0, |amendment| amendment.failures),
-            requeues: 0,
+            requeues: amendment.map_or(0, |amendment| amendment.requeues),
             deaths: message.deaths(),
         }
     }

@@ -1,22 +1,22 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::capture::notes::{captured_rates, consumed_keys};
 pub use crate::activity::{DiscardRun, Totals, WaitTimes};
+pub use crate::capture::notes::{captured_rates, consumed_keys};
 pub use crate::checkpoint::sections::append_notes;
 pub use crate::dedup::receipt::Receipt;
 pub use crate::entry::restored::{restore_keys, restore_rates};
 pub use crate::handover::GroupNotes;
-pub use crate::machine::backup::skip_numbers;
 pub use crate::machine::activity::{QueueMeasures, totals_of};
+pub use crate::machine::backup::skip_numbers;
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::message_state::MessageState;
-pub use crate::queue::with_budgets;
-pub use crate::replica::whole::{WholeQueue, install_piece};
 pub use crate::queue::amend::uncounted_requeues;
 pub use crate::queue::usage::ready_by_priority;
+pub use crate::queue::with_budgets;
+pub use crate::replica::whole::{WholeQueue, install_piece};
 pub use crate::settings::as_rabbitmq_43;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::tenant::{Budgets, Tenant};

@@ -13,12 +13,12 @@ pub use crate::command::{
 pub use crate::compatibility::{Compatibility, QuorumRules, policy_fits};
 pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
-pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
-pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
-pub use crate::tasks::{ChangeTask, Task, task, tasks};
 pub use crate::delay::{belongs_to_exchange, own_queue_of};
 pub use crate::history::{history_of, is_history_queue};
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};
+pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
+pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
+pub use crate::tasks::{ChangeTask, Task, task, tasks};

@@ -16,6 +16,7 @@ impl Queue {
             id,
             settings: _,
             is_paused: _,
+            counts_only_failures: _,
             // The log has these at all times. The notes add the order of `ready`, and which of the
             // `dead` letters a target may have.
             next_seq: _,

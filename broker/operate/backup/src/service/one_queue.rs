@@ -10,7 +10,7 @@ use leveret_ctl::protocol::{Failure, exit};
 use leveret_node::Node;
 use leveret_node::backup::check_not_held;
 use leveret_node::internal::{QueueCensus, RestoreQueues, SubmitCommands};
-use leveret_topology::internal::{ChangeTask, Command, task, tasks};
+use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange, task, tasks};
 use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -247,9 +247,9 @@ impl Restore<'_> {
         appends: bool,
     ) -> Result<bool, Failure> {
         let resource = queue.resource();
-        if queue.is_exclusive() || queue.delayed_exchange().is_some() {
+        if queue.is_exclusive() || belongs_to_exchange(&queue.name) {
             return Err(refused(format!(
-                "{resource} belongs to a connection or a delayed exchange. Choose another queue with --as"
+                "{resource} belongs to a connection or an exchange. Choose another queue with --as"
             )));
         }
         let census = QueueCensus::take(self.node.queue_reports());

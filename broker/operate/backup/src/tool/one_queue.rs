@@ -25,7 +25,7 @@ pub(super) fn find(input: &Input, contents: &Contents, name: &str) -> Result<New
         [Command::DeclareQueue(_), ..] => {
             format!("has a queue {name:?} in several virtual hosts. Choose one with --vhost")
         }
-        _ => format!("has {name:?} as a part of a delayed exchange. Restore its virtual host"),
+        _ => format!("has {name:?} as a part of an exchange. Restore its virtual host"),
     }))
 }
 

@@ -38,7 +38,7 @@ impl MessageState {
         let MessageState {
             standing,
             failures,
-            requeues: _,
+            requeues,
             deaths,
         } = *self;
         let at = entry.buf.len();
@@ -56,7 +56,7 @@ impl MessageState {
         };
         let due_s = message.time_ms.saturating_add(retry_ms).div_ceil(1000);
         let mut amendment = Amendment::default();
-        amendment.failures = failures;
+        (amendment.failures, amendment.requeues) = (failures, requeues);
         let ops = entry.ops;
         for &(queue, _) in positions {
             if count > 0 {
@@ -68,7 +68,7 @@ impl MessageState {
                     &[(RETRY_TIME, u32::try_from(due_s).unwrap_or(u32::MAX))],
                 );
             }
-            if failures > 0 {
+            if amendment != Amendment::default() {
                 entry.amended(queue, 0, amendment);
             }
         }
