@@ -29,6 +29,7 @@ import stored_calls
 import stored_delays
 import stored_history
 import stored_message_keys
+import stored_moves
 import stored_mqtt
 import stored_notes
 import stored_pause
@@ -387,6 +388,7 @@ class Writer:
         self.federation(2)
         write_keys(self.nodes, KEYS[1])
         stored_message_keys.write(self.nodes, KEYS[1])
+        stored_moves.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
@@ -431,11 +433,12 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "rabbitmq_43_queues": KEYS,
+            "has_restore": True,
+            "moved_queues": KEYS,
             "histories": KEYS,
             "paused_queues": KEYS,
-            "has_restore": True,
-            "queues_with_notes": KEYS,
             "call_views": KEYS,
+            "queues_with_notes": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -475,12 +478,13 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_mqtt.listen(nodes)
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
+        stored_moves.write(nodes, KEYS[0])
         stored_rabbitmq_4.write(nodes, KEYS[0])
         stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
-        stored_notes.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
+        stored_notes.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")

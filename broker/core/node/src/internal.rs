@@ -3,6 +3,7 @@
 
 pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use crate::admin::leaders::{hand_over_leadership, keep_leadership};
+pub use crate::admin::moves::{PlannedMove, QueueMoves};
 pub use crate::admin::peers::PeerCalls;
 pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
 pub use crate::base::Configured;

@@ -13,6 +13,7 @@ pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::message_state::MessageState;
+pub use crate::moves::{CopyEntry, MoveMark, select_queues};
 pub use crate::queue::amend::uncounted_requeues;
 pub use crate::queue::usage::ready_by_priority;
 pub use crate::queue::with_budgets;

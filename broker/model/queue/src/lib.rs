@@ -39,6 +39,7 @@ pub mod listing;
 mod machine;
 pub mod memory;
 mod message_state;
+mod moves;
 mod queue;
 mod ready;
 mod replica;

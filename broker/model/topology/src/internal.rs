@@ -20,5 +20,9 @@ pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
+pub use crate::placement::moves::{
+    Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves,
+    OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, requested_replicas,
+};
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
 pub use crate::tasks::{ChangeTask, Task, task, tasks};

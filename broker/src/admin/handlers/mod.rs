@@ -27,6 +27,7 @@ mod leaders;
 mod listing;
 mod message_keys;
 mod messages;
+mod moves;
 pub(crate) mod node;
 pub(crate) mod node_details;
 mod operations;

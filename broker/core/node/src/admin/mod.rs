@@ -15,6 +15,7 @@ mod groups;
 pub(crate) mod leaders;
 mod listeners;
 mod membership;
+pub(crate) mod moves;
 mod overview;
 pub(crate) mod peers;
 mod queues;

@@ -39,6 +39,7 @@ pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
+mod moved;
 pub(crate) mod originals;
 mod output;
 pub(crate) mod own_entries;
@@ -220,6 +221,7 @@ pub struct ClientSession {
     /// their lease.
     has_filtered: bool,
     withheld: withheld::Withheld,
+    moved: moved::Moved,
 }
 
 impl Configured for ClientSession {
@@ -318,6 +320,7 @@ impl ClientSession {
             waits: Default::default(),
             has_filtered: false,
             withheld: Default::default(),
+            moved: Default::default(),
         }
     }
 

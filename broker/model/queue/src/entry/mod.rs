@@ -9,6 +9,7 @@
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
 //!                                     32: restored messages with their states; see `builder/restored.rs`
+//!                                     64: the copy of a moving queue, from cluster version 8 on; see `moves.rs`
 //!                                     4: its settles leave the delivery watermark alone; from version 8 on
 //!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
 //!                                     that the queue gives priority 4 to a message without that property
@@ -135,6 +136,8 @@ impl HandOn {
     }
 }
 
+/// Flag of a [`crate::internal::CopyEntry`].
+pub(crate) const COPIES: u8 = 64;
 /// Entry flag: a queue refused one of the messages.
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.

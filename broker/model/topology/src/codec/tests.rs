@@ -18,6 +18,7 @@ const VERSION_8: &[&str] = &[
     r#"{"v":1,"command":{"ResumeLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
     r#"{"v":1,"command":{"ChangeTask":{"name":"job a","revision":1,"value":null}}}"#,
     r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#,
+    r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
 ];
 
 /// The digests and the bytes of each captured command.
@@ -57,6 +58,7 @@ fn every_variant_has_a_captured_sample() {
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
         KeepNode NodeRemoved SetMaintenance FormGroup NoOp SetClusterVersion ChangePlacement
+        ChangeMoves
         PauseQueue ResumeQueue ChangeSession SetShovelPosition ClearShovelPosition KeepClusterName
         SetImportedHash SetRestoreMarker ClearRestoreMarker
     }

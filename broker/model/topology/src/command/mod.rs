@@ -15,6 +15,7 @@ use crate::codec::parameters::ShovelId;
 use crate::model::{Name, QueueId};
 use crate::paused_links::LinkId;
 use crate::placement::PlacementChange;
+use crate::placement::moves::MoveChange;
 use crate::stored::SessionChange;
 use crate::tasks::ChangeTask;
 
@@ -105,6 +106,8 @@ pub enum Command {
     /// Changes the group table.
     #[serde(skip)]
     ChangePlacement(PlacementChange),
+    /// Requests, starts or ends the move of queues to another group.
+    ChangeMoves(MoveChange),
     /// Pauses a queue's deliveries.
     #[serde(skip)]
     PauseQueue(QueueId),
@@ -192,6 +195,7 @@ impl Command {
                     | Command::NodeRemoved(_)
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
+                    | Command::ChangeMoves(MoveChange::Start { .. } | MoveChange::Widen(_))
             )
     }
 }

@@ -1,6 +1,7 @@
 //! The rules that turn facts into findings.
 
 mod agents;
+mod calls;
 mod clients;
 mod consumers;
 mod damage;
@@ -10,6 +11,7 @@ mod groups;
 mod limits;
 mod membership;
 mod message_keys;
+mod moves;
 mod nodes;
 mod policy;
 mod queues;
@@ -25,12 +27,14 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     let mut findings = Vec::new();
     if scope.nodes {
         nodes::check(facts, more, &mut findings);
+        moves::check(facts, &more.later, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
     federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
     queues::check(facts, more, scope, &mut findings);
     agents::check(facts, more, &mut findings);
+    calls::check(facts, more, scope, &mut findings);
     clients::check(facts, more, scope, &mut findings);
     consumers::check(facts, more, &mut findings);
     dead_letters::check(facts, more, &mut findings);
