@@ -178,6 +178,9 @@ pub(crate) struct Done {
     /// After `Begin`: all messages are restored, and only `Finish` is left.
     pub(crate) is_filled: bool,
     pub(crate) counts: Vec<u64>,
+    /// After [`QueueStep::Begin`]: sentences for the operator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
     /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing_exchanges: Vec<String>,

@@ -10,6 +10,7 @@ use leveret_ctl::protocol::{Failure, exit};
 use leveret_node::Node;
 use leveret_node::backup::check_not_held;
 use leveret_node::internal::{QueueCensus, RestoreQueues, SubmitCommands};
+use leveret_queue::internal::Receipt;
 use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange, task, tasks};
 use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ struct Progress {
     had_messages: bool,
     /// The number of restored messages. The queue may have one batch more.
     done: u64,
+    /// The queue time at which the restore began.
+    began_ms: u64,
 }
 
 /// A restore's task as it was read.
@@ -75,11 +78,13 @@ pub(super) fn run(
             appends,
         } => {
             target::check_message_size(node, totals.body_bytes_max)?;
-            forget_deleted(node)?;
+            forget_abandoned(node)?;
             if restore.current().is_err() {
                 restore.begin(*declare, is_paused, totals, appends)?;
             }
-            done.counts = vec![restore.current()?.0.progress.done];
+            let (stored, queue) = restore.current()?;
+            done.counts = vec![stored.progress.done];
+            done.warnings = warnings(id, &queue, stored.progress, totals);
         }
         QueueStep::Stage { token } => done.token = Some(target::stage(node, token, &data)?),
         QueueStep::Write { token, messages } => restore.write(token, messages, data)?,
@@ -93,6 +98,42 @@ pub(super) fn run(
     }
     target::await_durable(node)?;
     Ok(done)
+}
+
+/// The consequences of a restore that its operator may not expect.
+fn warnings(
+    id: &QueueRestoreId,
+    queue: &QueueInfo,
+    progress: Progress,
+    totals: Totals,
+) -> Vec<String> {
+    let settings = &queue.settings;
+    let overflows = settings
+        .max_length
+        .is_some_and(|limit| totals.messages > limit)
+        || settings
+            .max_length_bytes
+            .is_some_and(|limit| totals.body_bytes > limit);
+    let all = [
+        (
+            progress.done > 0,
+            "This continues an earlier restore, and skips its messages even if you have purged \
+             them. To start over, delete the queue or choose another with --as.",
+        ),
+        (
+            overflows && settings.overflow == Overflow::DropHead,
+            "The messages exceed the queue's length limit, so it will drop the oldest. To keep \
+             all, declare a queue without a limit and restore into it with --as.",
+        ),
+        (
+            id.source != id.target && settings.dead_letter_exchange.is_some(),
+            "The copy has a dead-letter exchange, which will get its owed and expired messages.",
+        ),
+    ];
+    all.into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, text)| text.to_owned())
+        .collect()
 }
 
 fn change_task(
@@ -114,19 +155,21 @@ fn change_task(
         .map_err(|refusal| target::failure("the queue", &refusal))
 }
 
-/// Ends the unfinished restores whose targets have been deleted.
-fn forget_deleted(node: &Node) -> Result<(), Failure> {
+/// Ends the unfinished restores whose targets have been deleted, or whose receipts may have expired.
+fn forget_abandoned(node: &Node) -> Result<(), Failure> {
+    let now_ms = node.queue_time().now_ms();
     let topology = node.topology();
-    let deleted = Vec::from_iter(tasks(&topology).filter_map(|task| {
+    let abandoned = Vec::from_iter(tasks(&topology).filter_map(|task| {
         task.name.strip_prefix(TASK_PREFIX)?;
-        let queue = QueueId(Progress::deserialize(task.value).ok()?.queue?);
-        topology
-            .queue_by_id(queue)
-            .is_none()
-            .then(|| (task.name.to_owned(), task.revision))
+        let progress = Progress::deserialize(task.value).ok()?;
+        let is_deleted = progress
+            .queue
+            .is_some_and(|id| topology.queue_by_id(QueueId(id)).is_none());
+        let is_expired = now_ms.saturating_sub(progress.began_ms) >= Receipt::KEPT_MS;
+        (is_deleted || is_expired).then(|| (task.name.to_owned(), task.revision))
     }));
     drop(topology);
-    deleted
+    abandoned
         .iter()
         .try_for_each(|(name, revision)| change_task(node, name, *revision, None))
 }
@@ -191,6 +234,7 @@ impl Restore<'_> {
             is_new,
             had_messages: false,
             done: 0,
+            began_ms: self.node.queue_time().now_ms(),
         };
         if let Some(queue) = existing {
             progress.had_messages = self.check_existing(&queue, totals, appends)?;

@@ -69,11 +69,11 @@ pub(super) fn run(
             totals,
             appends: options.matches.get_flag("append"),
         };
-        let done = restore
-            .call(begin, &[])?
-            .counts
-            .pop()
-            .ok_or_else(|| malformed(()))?;
+        let mut begun = restore.call(begin, &[])?;
+        let done = begun.counts.pop().ok_or_else(|| malformed(()))?;
+        for warning in begun.warnings.iter().filter(|_| !has_begun) {
+            progress.line(warning);
+        }
         has_begun = true;
         let skip = contents
             .queues

@@ -191,9 +191,9 @@ impl Job {
         if self.task.get().is_some() {
             // Of the nodes that try to resume the job, only one gets past this.
             self.save(&progress)?;
-            // A removal would also end the reservations of a batch that is to be sent again.
+            // A removal under the job's own number would release the batch that it sends again.
             if !progress.removals.is_empty() {
-                self.remove(std::mem::take(&mut progress.removals))?;
+                self.remove(!self.plan.number, std::mem::take(&mut progress.removals))?;
             }
             if self.plan.caller.is_external {
                 return Err(Refusal::access(
@@ -456,7 +456,7 @@ impl Job {
                     .map(|at| (found[*at].seq, found[*at].size))
                     .collect();
                 self.save(&progress)?;
-                self.remove(std::mem::take(&mut progress.removals))?;
+                self.remove(self.plan.number, std::mem::take(&mut progress.removals))?;
             } else if published.is_ok() {
                 self.save(&progress)?;
             }
@@ -467,12 +467,13 @@ impl Job {
         Ok(())
     }
 
-    fn remove(&self, messages: Vec<(u64, u32)>) -> Result<()> {
+    /// Removes messages from the source, and ends the other reservations of the number `job`.
+    fn remove(&self, job: u64, messages: Vec<(u64, u32)>) -> Result<()> {
         let (count, is_move) = (messages.len(), self.plan.destination.is_some());
         let removed = self.tools.finder.remove(
             &self.queue,
             Removal {
-                job: self.plan.number,
+                job,
                 messages,
                 is_move,
             },
