@@ -35,6 +35,7 @@ import stored_notes
 import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
+import stored_restore
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -392,6 +393,7 @@ class Writer:
         stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_restore.write(self.nodes)
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_notes.write(self.nodes, KEYS[1])
@@ -431,6 +433,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "rabbitmq_43_queues": KEYS,
+            "has_restore": True,
             "moved_queues": KEYS,
             "histories": KEYS,
             "paused_queues": KEYS,

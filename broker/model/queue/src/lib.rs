@@ -38,6 +38,7 @@ mod link;
 pub mod listing;
 mod machine;
 pub mod memory;
+mod message_state;
 mod moves;
 mod queue;
 mod ready;

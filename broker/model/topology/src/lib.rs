@@ -42,6 +42,7 @@ mod model;
 mod ops;
 mod outcome;
 mod pattern;
+mod paused_links;
 mod pins;
 mod placement;
 mod policy;
@@ -53,6 +54,7 @@ mod snapshot;
 mod sql;
 mod state;
 mod stored;
+mod tasks;
 mod term;
 #[cfg(test)]
 mod testing;

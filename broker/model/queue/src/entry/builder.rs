@@ -5,6 +5,7 @@ mod large;
 mod moved;
 mod notes;
 mod omitted;
+pub(crate) mod restored;
 
 use std::sync::Arc;
 

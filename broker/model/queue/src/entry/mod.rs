@@ -8,10 +8,11 @@
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
 //!                                     2: restored messages, whose positions are in seq_first; only before admission
-//!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
-//!                                     that the queue gives priority 4 to a message without that property
+//!                                     32: restored messages with their states; see `builder/restored.rs`
 //!                                     64: the copy of a moving queue, from cluster version 8 on; see `moves.rs`
 //!                                     4: its settles leave the delivery watermark alone; from version 8 on
+//!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
+//!                                     that the queue gives priority 4 to a message without that property
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -73,8 +74,8 @@ mod overflowed;
 mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
-pub(crate) use builder::Verdict;
 pub use builder::{BodyBuffer, EntryBuilder, NewMessage};
+pub(crate) use builder::{Verdict, restored};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
@@ -141,6 +142,8 @@ pub(crate) const COPIES: u8 = 64;
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;
+/// Flag of an entry whose Return ops hold the states of its restored messages.
+pub(crate) const HAS_STATES: u8 = 32;
 /// Flag of an entry whose queue ids may have [`DEFAULT_PRIORITY_MARK`].
 pub(crate) const HAS_MARKS: u8 = 16;
 /// Marks a queue that has a default priority. No metadata index reaches this bit.

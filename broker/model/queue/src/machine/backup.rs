@@ -1,13 +1,29 @@
 //! The queue machine's part in backup and restore.
 
-use super::{Machine, Outcome};
+use std::collections::BTreeMap;
+
+use super::handover::Handover;
+use super::{Effects, Machine, Outcome};
 use crate::account::Reason;
 use crate::capture::QueueCapture;
-use crate::entry::EntryBuilder;
+use crate::delay::RETRY_TIME;
+use crate::entry::{EntryBuilder, EntryReader, Op};
 use crate::{QueueId, Seq};
 
 /// Stream offsets are signed 64-bit integers.
 const POSITION_MAX: Seq = i64::MAX as Seq;
+
+/// Keeps a queue from giving new messages a number below `end`. After a restart, a standalone node
+/// would otherwise reuse the numbers of its lost transient messages.
+pub fn skip_numbers(machine: &mut Machine, id: QueueId, end: Seq) {
+    if let Some(queue) = machine
+        .queues
+        .get_mut(&id)
+        .filter(|queue| queue.stream.is_none())
+    {
+        queue.next_seq = queue.next_seq.max(end);
+    }
+}
 
 impl Machine {
     /// Captures a queue's live messages. The work is proportional to its runs and to the messages
@@ -19,6 +35,11 @@ impl Machine {
         let mut capture = QueueCapture::new(id, queue.next_seq, is_stream, ttls, delivered_end);
         capture.marks.clone_from(&queue.inherited.marks);
         capture.amendments.clone_from(&queue.amendments);
+        capture.returns = queue.returns_to_capture();
+        capture.rates = self.backup_pieces(id);
+        if let Some(keys) = &queue.keys {
+            keys.share(id, &mut capture.keys);
+        }
         // A stream's consumers hold only the numbers of messages that are also ready.
         if !is_stream {
             for hot in queue.consumers.iter().flat_map(|(_, c)| c.held()) {
@@ -40,22 +61,34 @@ impl Machine {
 
     /// Admits an entry of [`EntryBuilder::restore`]. A queue refuses its messages unless it is held
     /// and they start at its next position, so an entry that arrives twice is enqueued once.
+    ///
+    /// Messages with receipts need no hold and no position, and enter a queue in spite of its length
+    /// limit. In a stream they keep their offsets unless these are used.
     pub(super) fn admit_restored(&mut self, entry: &mut EntryBuilder, outcome: &mut Outcome) {
+        let appends = entry.keys.iter().any(|key| key.scope.is_of_append());
         let mut accepts = Vec::with_capacity(entry.slots.len());
         for slot in &entry.slots {
             let position = slot.seq_first;
             let queue = self.queues.get_mut(&slot.queue);
-            accepts.push(match queue.filter(|queue| queue.settings.is_held()) {
-                Some(queue) if queue.stream.is_some() => {
-                    let fits = (queue.next_seq..=POSITION_MAX).contains(&position);
-                    if fits {
-                        queue.next_seq = position;
+            accepts.push(
+                match queue.filter(|queue| queue.settings.is_held() != appends) {
+                    Some(queue) if appends => {
+                        if queue.stream.is_some() {
+                            queue.next_seq = queue.next_seq.max(position.min(POSITION_MAX));
+                        }
+                        true
                     }
-                    fits
-                }
-                Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
-                None => false,
-            });
+                    Some(queue) if queue.stream.is_some() => {
+                        let fits = (queue.next_seq..=POSITION_MAX).contains(&position);
+                        if fits {
+                            queue.next_seq = position;
+                        }
+                        fits
+                    }
+                    Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
+                    None => false,
+                },
+            );
             if accepts.last() == Some(&false) {
                 self.count_refusals(slot.queue, Reason::Rejected, slot.enqueues.into());
             }
@@ -68,12 +101,45 @@ impl Machine {
             is_refused
         });
     }
+
+    /// Gives the restored queues and messages of an entry their states, before the queues run.
+    #[cold]
+    pub(super) fn apply_states(&mut self, reader: &EntryReader<'_>, effects: &mut Effects) {
+        let mut returns: BTreeMap<QueueId, Vec<(Seq, u32)>> = BTreeMap::new();
+        for op in reader.ops().map_while(Result::ok) {
+            if let Op::Deliver(slot) = op.op
+                && let Some((id, piece)) = reader.queue(slot).zip(op.notes())
+            {
+                // `restore_rates` has checked the piece.
+                let _ = self.restore_piece(id, piece, effects);
+            }
+            if let Op::Return(slot) = op.op
+                && let Some(queue) = reader.queue(slot).and_then(|id| self.queues.get_mut(&id))
+            {
+                if let Some((seq @ 1.., amendment)) = op.amendment() {
+                    queue.amendments.get_or_insert_default().set(seq, amendment);
+                }
+                let taken = op.seqs().filter(|item| item.seq & !RETRY_TIME != 0);
+                returns
+                    .entry(queue.id)
+                    .or_default()
+                    .extend(taken.map(|item| (item.seq, item.delivery_count)));
+            }
+        }
+        for (id, returns) in returns {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.append_returns(&returns);
+            }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::capture::{CaptureReader, Position};
+    use crate::dedup::receipt::Receipt;
+    use crate::message_state::{MessageState, Standing};
     use crate::{
         BatchBuilder, Effects, Location, NewMessage, NoStore, Overflow, Replica, Settings,
     };
@@ -147,6 +213,63 @@ mod tests {
             effects.unused.is_empty(),
             "x-expires counts from the release"
         );
+    }
+
+    #[test]
+    fn queue_in_use_takes_each_appended_message_once_with_its_own_count() {
+        let settings = Settings {
+            count_deliveries: true,
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, settings, NOW_MS);
+        for (task, positions) in [(7, 1..=2), (7, 1..=2), (7, 2..=4), (7, 1..=1), (8, 1..=1)] {
+            let mut entry = EntryBuilder::default();
+            for position in positions {
+                let state = MessageState {
+                    standing: Standing::of(position as u32, 0, 0),
+                    ..MessageState::default()
+                };
+                let receipt = Receipt::Append { task, position };
+                let add_keys = |entry: &mut EntryBuilder| receipt.add_to(entry, 1, true);
+                assert!(state.restore(
+                    &mut entry,
+                    &[(1, position)],
+                    &message(&[b"m"], 0, None),
+                    true,
+                    add_keys
+                ));
+            }
+            let sent = EntryBuilder::reopen(entry.finish(None).to_vec()).unwrap();
+            assert!(submit(&mut machine, sent, NOW_MS));
+        }
+        let get = || machine.get(1, None, NOW_MS, &NoStore, &mut Effects::default());
+        let counts = Vec::from_iter(std::iter::from_fn(get).map(|got| got.delivery_count));
+        assert_eq!(counts, [1, 2, 3, 4, 1].map(Some));
+    }
+
+    #[test]
+    fn queue_drops_a_jobs_repeated_batch_however_late_it_comes() {
+        let mut machine = Machine::new(1);
+        machine.create(1, Settings::default(), NOW_MS);
+        let mut send = |cursor, seqs: std::ops::Range<Seq>| {
+            let mut entry = EntryBuilder::default();
+            for seq in seqs {
+                entry.enqueue(&[1], &message(&[b"m"], 0, None), false);
+                Receipt::Job {
+                    task: 7,
+                    seq,
+                    cursor,
+                }
+                .add_to(&mut entry, 1, false);
+            }
+            assert!(submit(&mut machine, entry, NOW_MS));
+            ready(&machine)
+        };
+        assert_eq!(send(0, 5..10), 5);
+        assert_eq!(send(0, 0..10), 10, "the first attempt has left a gap");
+        assert_eq!(send(10, 10..5000), 5000);
+        assert_eq!(send(0, 0..10), 5000, "only the floor still covers these");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 mod account;
 pub(crate) mod activity;
 mod amend;
-mod backup;
+pub(crate) mod backup;
 mod damage;
 mod dead_letters;
 mod dedup;

@@ -10,6 +10,7 @@ mod end;
 mod horizon;
 mod mark;
 mod passed_on;
+mod restored;
 mod stuck;
 
 use std::collections::BTreeMap;

@@ -26,6 +26,7 @@ mod purge;
 mod reading;
 mod requeue;
 mod reserved;
+mod restored;
 mod retry;
 mod rules;
 mod stream;

@@ -14,6 +14,9 @@ include!("../../captures/replay.rs");
 
 /// The commands that release 0.4.0 does not have.
 const VERSION_8: &[&str] = &[
+    r#"{"v":1,"command":{"PauseLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
+    r#"{"v":1,"command":{"ResumeLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
+    r#"{"v":1,"command":{"ChangeTask":{"name":"job a","revision":1,"value":null}}}"#,
     r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#,
     r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
 ];
@@ -50,7 +53,7 @@ fn every_variant_has_a_captured_sample() {
     let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
         DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
-        SetCallView
+        SetCallView PauseLink ResumeLink ChangeTask
         DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
