@@ -21,3 +21,14 @@ def test_only_pages_of_an_allowed_origin_use_the_api(launch, chromium):
             refused = api.user(None).delete("/vhosts/new", Origin=allowed)
             assert (refused.status, refused.headers["access-control-allow-origin"], refused.headers["vary"]) == (401, allowed, "origin")
             assert api.send("OPTIONS", "/api/overview", Origin=allowed).headers["access-control-max-age"] == "60"
+
+
+def test_wildcard_does_not_grant_the_credentials_of_the_browser(launch, chromium):
+    server, api, _ = start(launch, **{"management.cors.allow_origins.1": "*"})
+    with server, web_service(lambda _: (200, "<!doctype html>")) as site, chromium.new_page() as tab:
+        tab.goto(site)
+        for credentials, status in ("include", "blocked"), ("same-origin", 201):
+            assert tab.evaluate(PUT.replace("include", credentials), [f"http://127.0.0.1:{api.port}/api/vhosts/new", "guest:guest"]) == status
+        # A browser posts plain text without a preflight.
+        for content_type, status in ("text/plain", 403), ("application/json", 204):
+            assert api.post("/definitions", {"queues": []}, Origin=site, **{"Content-Type": content_type}).status == status

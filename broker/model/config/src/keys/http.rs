@@ -104,7 +104,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.cors.allow_origins.$name",
         "",
         Kind::Text(|c, origin| c.cors.origins.push(origin)),
-        "An origin, such as `https://ops.example.com`, whose pages may use the HTTP API with the browser's credentials. `*` allows all.",
+        "An origin, such as `https://ops.example.com`, whose pages may use the HTTP API with the browser's credentials. `*` allows every page that sends a login of its own.",
     ),
     KeySpec::used(
         "management.cors.allow_origins",
