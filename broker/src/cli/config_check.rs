@@ -131,6 +131,13 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
         || config.target_cluster_size > Some(1)
         || join_file::has_joined(&config.node.data_dir);
     lines.extend(config.altered_values(is_clustered));
+    let possible = leveret_net::internal::connections_at_hard_limit();
+    if let Some(asked) = config.net.connection_max.filter(|asked| *asked > possible) {
+        lines.push(format!(
+            "`connection_max = {asked}` counts as at most {possible} under this command's \
+             open-file limit. Check that the node has a higher limit"
+        ));
+    }
     lines.extend(protocol_warnings(config));
     for (name, term) in &config.behaviour.static_shovels {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {

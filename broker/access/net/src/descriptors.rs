@@ -31,6 +31,11 @@ pub fn for_connections() -> u64 {
     most(getrlimit(Resource::Nofile).current)
 }
 
+/// Like [`for_connections`], for a node that starts with this process's limits and raises them.
+pub fn connections_at_hard_limit() -> u64 {
+    most(getrlimit(Resource::Nofile).maximum)
+}
+
 /// The descriptor that the next socket would get; `None` if the process can open none.
 pub(crate) fn next() -> Option<u64> {
     if leveret_host::is_simulated() {
