@@ -45,6 +45,18 @@ def test_file_of_an_earlier_day_is_rotated(launch, tmp_path):
     assert max(tmp_path.iterdir()).read_text() == "yesterday\n"
 
 
+@pytest.mark.parametrize("count, kept_in", [(1, "log.0"), ("5 files", "log")])
+def test_rotation_keeps_other_files_and_the_mode_and_needs_a_valid_count(launch, tmp_path, count, kept_in):
+    for name in "log", "log.0", "log.1":
+        (tmp_path / name).write_text(f"{name}\n" * 300_000)
+    (tmp_path / "log").chmod(0o600)
+    with launch(kept_in, **{"log.file": tmp_path / "log", "log.file.rotation.size": 1_000_000, "log.file.rotation.count": count}).start() as node:
+        visit(node)
+        until(lambda: subprocess.call(["grep", "-qs", "visitor", tmp_path / "log"]) == 0, "the connection is logged")
+    assert (tmp_path / kept_in).read_text()[:4] == "log\n" and (tmp_path / "log.1").exists()
+    assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
+
+
 def test_categories_have_their_own_files_and_levels(launch, tmp_path):
     settings = {"log.dir": tmp_path, "log.connection.file": "connections", "log.connection.level": "error", "log.channel.level": "debug", "log.queue.file": "no/such"}
     with launch("categories", **settings).start() as node:
@@ -106,9 +118,14 @@ def test_log_exchange_routes_lines_by_level(launch):
         channel = channel_to(node.url())
         channel.queue_declare("lines")
         channel.queue_bind("lines", "amq.rabbitmq.log", "info")
+        # A log line in such a cycle would cause one warning after another.
+        channel.queue_declare("cycle", arguments={"x-max-length": 0, "x-dead-letter-exchange": ""})
+        channel.queue_bind("lines", "amq.rabbitmq.log", "warning")
+        channel.basic_publish("", "cycle", b"")
+        until(lambda: "dead-letter cycle" in node.log(), "the cycle is logged")
         visit(node)
         while b"visitor" not in (got := take(channel, "lines"))[2]:
-            pass
+            assert b"dead-letter cycle" not in got[2]
         assert b" [info] connection opened" in got[2] and got[1].content_type == "text/plain" and "@" in got[1].headers["node"]
         with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="internal"):
             channel.basic_publish("amq.rabbitmq.log", "info", b"forged")
@@ -122,6 +139,10 @@ def test_log_exchange_routes_lines_by_level(launch):
     ("cluster_partition_handling = autoheal", "counts as `pause_minority`"),
     ("management.http_log_dir = /x", "`management.http_log_dir` has no effect"),
     ("log.file.rotation.size = 1000", "no log file"),
+    ("log.file = x\nlog.file.rotation.date = $D0", "deletes the old lines"),
+    ("log.file = x\nlog.file.rotation.date = $D0\nlog.file.rotation.count = 0\nconnection_max = 100", "Warnings: none"),
+    ("log.file.rotation.count = many", "No log file is rotated"),
+    ("connection_max = 4000000000", "open-file limit"),
     ("log.conection.file = x", "no such category"),
     ("management.cors.allow_origin.1 = x", "ignoring the unknown key"),
     ("log.syslog.transport = ssl", "Nothing is sent to syslog"),

@@ -21,8 +21,12 @@ pub(super) struct LogFile {
     has_failed: bool,
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+fn append_to(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(mode & 0o777)
+        .open(path)
 }
 
 /// The first time of a schedule after `time`.
@@ -47,7 +51,7 @@ impl LogFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<LogFile> {
         Ok(LogFile {
             path: path.to_owned(),
-            file: append_to(path)?,
+            file: append_to(path, 0o666)?,
             rotation,
             has_failed: false,
         })
@@ -62,7 +66,7 @@ impl LogFile {
             return Ok(open);
         }
         // If the new file cannot be opened, keep writing to the old one.
-        if let Ok(new) = append_to(&self.path) {
+        if let Ok(new) = append_to(&self.path, open.mode()) {
             self.file = new;
         }
         self.file.metadata()
@@ -91,16 +95,18 @@ impl LogFile {
             })
         };
         let is_free = |number: &u32| !names(*number).iter().any(|name| name.exists());
-        for number in (0..(0..u32::MAX).find(is_free).unwrap_or(0)).rev() {
+        // Files with higher numbers may be those of logrotate.
+        let count = self.rotation.count;
+        for number in (0..(0..count).find(is_free).unwrap_or(count)).rev() {
             let moves = names(number).into_iter().zip(names(number + 1));
             for (from, to) in moves.filter(|(from, _)| from.exists()) {
-                match number + 1 < self.rotation.count {
+                match number + 1 < count {
                     true => fs::rename(from, to)?,
                     false => fs::remove_file(from)?,
                 }
             }
         }
-        if self.rotation.count == 0 {
+        if count == 0 {
             return fs::remove_file(&self.path);
         }
         let [plain, compressed] = names(0);

@@ -52,6 +52,9 @@ const OPENRAFT_CAUSES: [&str; 2] = [
     "openraft::replication::stream_state",
 ];
 
+/// This module warns about single messages. A published warning could cause the next one.
+const DEAD_LETTER_CYCLES: &str = "leveret_node::queues::dead_letter::cycles";
+
 /// The filter of each output, for changing its level at run time.
 static FILTERS: Mutex<Vec<(Selection, reload::Handle<Targets, Registry>)>> = Mutex::new(Vec::new());
 
@@ -91,6 +94,9 @@ impl Selection {
         let mut targets = Targets::new().with_default(level_of(DEFAULT));
         for (category, modules) in MODULES {
             targets.extend(modules.iter().map(|module| (*module, level_of(category))));
+        }
+        if self.is_published {
+            targets = targets.with_target(DEAD_LETTER_CYCLES, LevelFilter::OFF);
         }
         // openraft logs every step, so it is limited to the causes, or to info at debug level.
         match level_of("ra") {

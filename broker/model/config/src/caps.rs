@@ -26,6 +26,8 @@ impl Configuration {
             let words = Vec::from_iter(key.split('.'));
             let what = match self.effective_value(&words, value, is_clustered) {
                 Some(effective) => format!("`{key} = {value}` counts as {effective}"),
+None if self.discards_log(&words) => format!(
+"`{key}` deletes the old lines at each rotation. Set `rotation.count` to keep them"),
                 None => format!(
                     "`{key}` has no effect. {}",
                     self.why_useless(&words, value)?
@@ -67,6 +69,25 @@ impl Configuration {
             _ => return None,
         };
         (asked > max).then(|| format!("{max} {unit}"))
+    }
+
+    /// Whether `key` rotates a log file for which no `count` is given.
+    fn discards_log(&self, key: &[&str]) -> bool {
+        let ["log", name, "rotation", trigger] = *key else {
+            return false;
+        };
+        let (rotation, count) = (
+            self.logging.rotation(name),
+            format!("log.{name}.rotation.count"),
+        );
+        let rotates = match trigger {
+            "size" => rotation.size_bytes > 0,
+            "date" => rotation.schedule.is_some(),
+            _ => false,
+        };
+        rotates
+            && self.why_useless(key, "").is_none()
+            && self.given.iter().all(|(given, _)| *given != count)
     }
 
     fn why_useless(&self, key: &[&str], value: &str) -> Option<&'static str> {

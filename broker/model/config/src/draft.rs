@@ -40,6 +40,13 @@ impl Draft {
             config.event_exchange.vhost = config.access.default_vhost.clone();
         }
         config.logging.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
+        if Fallback::NoRotation
+            .causes(&config.ignored)
+            .next()
+            .is_some()
+        {
+            config.logging.rotations = crate::named::Named::default();
+        }
         let offers_anonymous = self.lists_anonymous_mechanism || !config.explicit.mechanisms;
         config
             .protocols

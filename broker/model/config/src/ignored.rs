@@ -27,6 +27,8 @@ pub enum Fallback {
     NoAnonymous,
     /// No line goes to syslog, because a default could send it to another host or without TLS.
     NoSyslog,
+    /// No log file is rotated, because the default count would delete its lines.
+    NoRotation,
     /// The key has its default.
     DefaultApplies,
 }
@@ -46,6 +48,7 @@ impl Fallback {
                 "host" | "ip" | "port" | "transport" | "ssl_options",
                 ..,
             ] => Some(Self::NoSyslog),
+            ["log", _, "rotation", "count"] => Some(Self::NoRotation),
             [
                 "deprecated_features"
                 | "link_max_per_session"
@@ -69,6 +72,7 @@ impl Fallback {
             }
             Self::NoAnonymous => "Anonymous logins are refused until the setting is corrected.",
             Self::NoSyslog => "Nothing is sent to syslog until the setting is corrected.",
+            Self::NoRotation => "No log file is rotated until the setting is corrected.",
             Self::DefaultApplies => "The default applies until the setting is corrected.",
         }
     }
