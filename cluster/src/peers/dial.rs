@@ -24,7 +24,8 @@ use crate::wire::{ReadHalf, WriteHalf, tls};
 
 /// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
-/// The socket send buffer of `raft` connections. A heartbeat may queue behind this much data.
+/// The socket send buffer of `raft` connections, if the system cannot limit their unsent bytes. A
+/// heartbeat may queue behind this much data.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// Why a node was not reached.
@@ -208,11 +209,14 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
         _ => inner.timing.unacknowledged,
     })?;
     if purpose == Purpose::Raft {
-        socket.configure(|it| it.set_send_buffer_size(SEND_BUFFER_BYTES))?;
         /// A frame cannot overtake data that the kernel has taken.
         const UNSENT_BYTES_MAX: u32 = 256 << 10;
-        // Some sandboxes lack the option, and the connection works without it.
-        let _ = socket.configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX));
+        // Other systems and some sandboxes lack the option. With it, the kernel may size the buffer
+        // by rate and round trip.
+        let limited = socket.configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX));
+        if limited.is_err() || !cfg!(target_os = "linux") {
+            socket.configure(|socket| socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
+        }
     }
     Ok(())
 }

@@ -122,6 +122,7 @@ impl BodyStore {
             other_bytes: AtomicU64::new(0),
             watermark_bytes: AtomicU64::new(u64::MAX),
             is_critical: AtomicBool::new(false),
+            lent_credit: 0.into(),
         });
         let tenants = Arc::new(Tenants::new(Arc::clone(&budget)));
         BodyStore {

@@ -1,7 +1,7 @@
 //! The node's memory budget.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use leveret_queue::entry::MemoryGauge;
 
@@ -15,6 +15,8 @@ pub struct MemoryBudget {
     pub(crate) other_bytes: AtomicU64,
     pub(crate) watermark_bytes: AtomicU64,
     pub(crate) is_critical: AtomicBool,
+    /// The bytes of deliveries that this node's leaders have in flight beyond the consumers' pools.
+    pub(crate) lent_credit: AtomicUsize,
 }
 
 impl MemoryBudget {
@@ -53,6 +55,14 @@ impl MemoryBudget {
     /// The limit on the key indexes, which cannot move to disk: a third of the watermark.
     pub(crate) fn key_indexes_limit(&self) -> u64 {
         (self.watermark() / 3).max(16 << 20)
+    }
+
+    /// The limit on `lent_credit`: a 32nd of the watermark, and nothing while memory is critical.
+    pub(crate) fn lent_credit_limit(&self) -> usize {
+        match self.is_critical() {
+            true => 0,
+            false => (self.watermark() / 32).min(64 << 20) as usize,
+        }
     }
 
     /// Whether the process uses more memory than the budget.

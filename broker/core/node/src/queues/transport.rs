@@ -318,6 +318,12 @@ impl LeaderHost for ClusterTransport {
         self.ends()?.clocks.ahead_ms(of)
     }
 
+    fn round_trip(&self, node: u64) -> std::time::Duration {
+        let ends = self.ends().filter(|ends| node != ends.groups.id());
+        let timing = ends.and_then(|ends| ends.rpc.peers()?.timings().nodes.remove(&node));
+        timing.unwrap_or_default().round_trip
+    }
+
     fn node_name(&self, node: u64) -> String {
         let ends = self.ends();
         ends.map_or_else(|| format!("node {node}"), |ends| ends.rpc.peer_name(node))

@@ -56,6 +56,11 @@ pub trait LeaderHost: Send + Sync {
     fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
         None
     }
+    /// The round trip to a node; zero if it is this one or unknown. Called with the group's lock
+    /// held.
+    fn round_trip(&self, _node: u64) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
     /// A node's name for the log. Called with the group's lock held.
     fn node_name(&self, node: u64) -> String {
         format!("node {node}")

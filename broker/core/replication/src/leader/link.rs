@@ -35,7 +35,7 @@ impl Link for ConsumerLink {
     }
 
     fn room(&self) -> usize {
-        let own = usize::try_from(self.credit.load(Ordering::Acquire)).unwrap_or(0);
+        let own = self.own_credit();
         self.pool
             .as_ref()
             .map_or(own, |pool| own.min(pool.credit()))
@@ -81,7 +81,7 @@ impl Link for ConsumerLink {
             return false;
         }
         match &self.pool {
-            Some(pool) if self.credit.load(Ordering::Acquire) > 0 => pool.wait(waiter),
+            Some(pool) if self.own_credit() > 0 => pool.wait(waiter),
             _ => *self.waiter.lock() = Some(waiter),
         }
         true
@@ -103,6 +103,12 @@ impl Link for ConsumerLink {
 }
 
 impl ConsumerLink {
+    /// The consumer's credit, with the loan of its pool.
+    fn own_credit(&self) -> usize {
+        let lent = self.pool.as_ref().map_or(0, Member::lent);
+        usize::try_from(self.credit.load(Ordering::Acquire) + lent as i64).unwrap_or(0)
+    }
+
     /// Gives up to `bytes` back to the connection's pool.
     pub(super) fn refund(&self, bytes: usize) {
         if let Some(pool) = &self.pool {

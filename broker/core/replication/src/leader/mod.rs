@@ -32,6 +32,7 @@ mod handover;
 pub(crate) mod host;
 mod link;
 mod loading;
+mod loan;
 mod lookup;
 mod memory;
 mod node_events;

@@ -4,11 +4,14 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use leveret_queue::Waiter;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use super::loan::Loan;
+use crate::MemoryBudget;
 use crate::credit::POOL_BYTES;
 use crate::protocol::SessionId;
 
@@ -27,8 +30,26 @@ pub(super) struct Pools {
 #[derive(Default)]
 struct Pool {
     used: AtomicUsize,
+    /// The bytes by which the pool, and each of its consumers, may overdraw its credit.
+    lent: AtomicUsize,
+    /// Set once the session has returned credit.
+    loan: Mutex<Option<Box<Loan>>>,
     waiters: Mutex<Waiters>,
     refilled: Arc<Refilled>,
+}
+
+impl Pool {
+    fn free(&self) -> usize {
+        (POOL_BYTES + self.lent.load(Relaxed)).saturating_sub(self.used.load(Relaxed))
+    }
+
+    /// Adjusts the loan to a change of `used`, to at most `lent_max`.
+    fn review_loan(&self, lent_max: usize) {
+        if let Some(loan) = &mut *self.loan.lock() {
+            let allowed = loan.review(self.used.load(Relaxed), self.lent.load(Relaxed));
+            self.lent.store(allowed.min(lent_max), Relaxed);
+        }
+    }
 }
 
 /// Consumers in arrival order, each once.
@@ -75,7 +96,7 @@ impl Pools {
         let mut refilled = self.refilled.lock();
         loop {
             let pool = refilled.last()?.upgrade();
-            if let Some(pool) = pool.filter(|pool| pool.used.load(Relaxed) < POOL_BYTES) {
+            if let Some(pool) = pool.filter(|pool| pool.free() > 0) {
                 let mut waiters = pool.waiters.lock();
                 if let Some(waiter) = waiters.order.pop_front() {
                     waiters.known.remove(&waiter);
@@ -91,21 +112,44 @@ impl Member {
     /// The bytes that the consumer may get before it asks again. A queue asks several consumers
     /// before it charges any, so each is promised only its fraction.
     pub(super) fn credit(&self) -> usize {
-        let free = POOL_BYTES.saturating_sub(self.pool.used.load(Relaxed));
+        // The budget for loans is checked with each charge, so a promise is small.
+        let free = self.pool.free().min(POOL_BYTES);
         free.div_ceil(Arc::strong_count(&self.pool))
+    }
+
+    /// The bytes by which the consumer may overdraw its own credit.
+    pub(super) fn lent(&self) -> usize {
+        self.pool.lent.load(Relaxed)
     }
 
     pub(super) fn charge(&self, bytes: usize) {
         self.used.fetch_add(bytes, Relaxed);
         self.pool.used.fetch_add(bytes, Relaxed);
+        // Only a refund raises the loan, because it also resumes the consumers.
+        if let lent @ 1.. = self.lent() {
+            self.pool.review_loan(lent);
+        }
+    }
+
+    /// Records that the session returns `bytes`. The refund must follow.
+    pub(super) fn measure(
+        &self,
+        bytes: usize,
+        budget: &Arc<MemoryBudget>,
+        round_trip: impl FnOnce() -> Duration,
+    ) {
+        let mut loan = self.pool.loan.lock();
+        let loan = loan.get_or_insert_with(|| Box::new(Loan::new(budget)));
+        loan.measure(bytes, leveret_host::now(), round_trip);
     }
 
     /// Gives back up to `bytes` of what the consumer was charged.
     pub(super) fn refund(&self, bytes: usize) {
-        let bytes = bytes.min(self.used.load(Relaxed));
+        let (bytes, was_full) = (bytes.min(self.used.load(Relaxed)), self.pool.free() == 0);
         self.used.fetch_sub(bytes, Relaxed);
-        let before = self.pool.used.fetch_sub(bytes, Relaxed);
-        if before >= POOL_BYTES && before - bytes < POOL_BYTES {
+        self.pool.used.fetch_sub(bytes, Relaxed);
+        self.pool.review_loan(usize::MAX);
+        if was_full && self.pool.free() > 0 {
             self.pool.refilled.lock().push(Arc::downgrade(&self.pool));
         }
     }

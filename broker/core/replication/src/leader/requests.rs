@@ -209,6 +209,10 @@ impl ReplicatedGroup {
                     return;
                 };
                 link.credit.fetch_add(i64::from(bytes), Ordering::AcqRel);
+                if let Some(pool) = &link.pool {
+                    let round_trip = || self.host.round_trip(session.node);
+                    pool.measure(bytes as usize, store.memory_budget(), round_trip);
+                }
                 link.refund(bytes as usize);
                 // The consumers that wait for the pool go first.
                 leading.resume_pooled(store, now_ms);
