@@ -1,6 +1,8 @@
 //! Runs the commands of a CLI on another host, which arrive over HTTP or the inter-node port.
 
 use std::io;
+use std::iter::once;
+use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
 use leveret_ctl::commands::{Property, describe};
@@ -40,6 +42,18 @@ pub(crate) fn encode_remote(
         failed => json = serde_json::to_vec(&dispatch::reply(node, failed))?,
     }
     Ok(json)
+}
+
+/// Like [`encode_remote`], for the JSON of a request that has arrived over HTTP. The rows of a list
+/// are rendered as the client takes them.
+pub(crate) fn stream_remote(
+    node: &Arc<Node>,
+    request: &[u8],
+) -> Option<Box<dyn Iterator<Item = String> + Send>> {
+    let request = serde_json::from_slice(request).ok()?;
+    Some(Box::new(once(
+        String::from_utf8(encode_remote(node, &request, "HTTP").ok()?).ok()?,
+    )))
 }
 
 fn run(node: &Node, request: &Request, transport: &str) -> Result<(String, Handled), Failure> {

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::{set_call_source, set_command_sink, set_connection_source};
+use leveret_management::internal::{
+    set_call_source, set_command_sink, set_command_stream, set_connection_source, set_queue_source,
+};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
 use leveret_node::internal::{Configured, calls_of};
@@ -80,6 +82,12 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));
     node.extension::<leveret_management::ApiSlot>().set(&api);
+    set_queue_source(&api, Box::new(status::selected::Leaders(Arc::clone(node))));
+    let source = Arc::clone(node);
+    set_command_stream(
+        &api,
+        Box::new(move |request| crate::admin::stream_remote(&source, request)),
+    );
     // From here on an early return shuts the runtime down in the background. A plain drop would
     // block, which is not allowed on a thread of another runtime.
     let mut management = Management {

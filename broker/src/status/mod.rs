@@ -5,6 +5,7 @@ pub(crate) mod details;
 pub(crate) mod queries;
 pub(crate) mod query;
 pub(crate) mod report;
+pub(crate) mod selected;
 
 use leveret_node::internal::Configured;
 

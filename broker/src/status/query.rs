@@ -33,6 +33,10 @@ pub(crate) enum StatusQuery {
     /// Closes this connection with this reason. Returns whether the node has the connection.
     #[serde(rename = "Close")]
     CloseConnection(OwnerId, String),
+    /// Returns the `GroupChanges` of each group that the node leads.
+    QueueChanges(leveret_management::internal::Cursors),
+    /// Returns a `QueueRow` for each of these queues that the node leads.
+    QueueRows(Vec<u64>),
     /// Returns a list of `ShovelReport`.
     Shovels,
     /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
@@ -87,6 +91,8 @@ mod tests {
             },
             StatusQuery::Trace(TracePoll::default()),
             StatusQuery::CloseConnection(OwnerId(u128::MAX - 5), "why".into()),
+            StatusQuery::QueueChanges([(1, (2, 3))].into()),
+            StatusQuery::QueueRows(vec![7]),
             StatusQuery::Shovels,
             StatusQuery::RestartShovel("/".into(), "mover".into()),
             StatusQuery::Logins { by_source: true },
@@ -129,6 +135,9 @@ mod tests {
                 StatusQuery::CloseConnection(..) => {
                     r#"{"Close":["fffffffffffffffffffffffffffffffa","why"]}"#
                 }
+                // These two are sent from cluster version 8 on.
+                StatusQuery::QueueChanges(..) => r#"{"QueueChanges":{"1":[2,3]}}"#,
+                StatusQuery::QueueRows(..) => r#"{"QueueRows":[7]}"#,
                 StatusQuery::Shovels => r#""Shovels""#,
                 StatusQuery::RestartShovel(..) => r#"{"RestartShovel":["/","mover"]}"#,
                 StatusQuery::Logins { .. } => r#"{"Logins":{"by_source":true}}"#,

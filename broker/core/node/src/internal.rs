@@ -13,6 +13,7 @@ pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
 pub use crate::metadata::submit::SubmitCommands;
 pub use crate::queues::reports::contents::{QueueCensus, QueueCounts};
+pub use crate::queues::reports::selected::{ChangedViews, changed_views, queue_rows};
 pub use crate::replicas::group_majorities::risk::name_queues;
 pub use crate::replicas::rpc::{AdminRequest, NodeQuery};
 pub use crate::session::channel::late::LateResponses;

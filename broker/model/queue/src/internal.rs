@@ -1,8 +1,10 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::machine::changes::{BacklogBytes, ChangedQueues};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::queue::with_budgets;
 pub use crate::settled::{SettleCause, SettledRange};
+pub use crate::table::{Changed, Cursor};
 pub use crate::tenant::{Budgets, Tenant};

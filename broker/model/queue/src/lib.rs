@@ -43,6 +43,7 @@ mod runs;
 mod settings;
 mod settled;
 mod state;
+mod table;
 mod tags;
 mod tenant;
 mod ttl;

@@ -11,14 +11,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use leveret_bytes::ByteReader;
-use rustc_hash::FxHashMap;
 
 use crate::amendment::Amendments;
 use crate::checkpoint::{Format, Load, Sections, StateReader};
 use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader};
+use crate::machine::changes::BacklogBytes;
 use crate::state::{self, Keeps, Target, Targets};
+use crate::table::{QueueTable, Tracked};
 use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
 
 /// The result of applying one part of a batch.
@@ -55,6 +56,8 @@ impl Applied {
 /// A replicated queue.
 #[derive(Clone, Debug)]
 struct Mirrored {
+    /// See [`Tracked`]. It is local to this node.
+    changed_in: u64,
     max_priority: u8,
     /// It has had a consumer ([`Part::Used`]).
     used: bool,
@@ -81,7 +84,7 @@ impl Mirrored {
 /// One node's copy of a queue group's replicated state.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    queues: FxHashMap<QueueId, Mirrored>,
+    queues: QueueTable<Mirrored>,
     sessions: BTreeMap<SessionId, u64>,
     keys: SeenKeys,
     amendments: Amendments,
@@ -95,11 +98,7 @@ pub struct Replica {
 }
 
 /// The queues, whether their settled messages stay live, and their amendments.
-struct Queues<'a>(
-    &'a mut FxHashMap<QueueId, Mirrored>,
-    bool,
-    &'a mut Amendments,
-);
+struct Queues<'a>(&'a mut QueueTable<Mirrored>, bool, &'a mut Amendments);
 
 impl Targets for Queues<'_> {
     #[inline]
@@ -121,6 +120,25 @@ impl Targets for Queues<'_> {
     }
 }
 
+impl Tracked for Mirrored {
+    #[inline]
+    fn changed_in(&mut self) -> &mut u64 {
+        &mut self.changed_in
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        /// Estimated journal bytes of a message besides its body.
+        const OVERHEAD_BYTES: u64 = 128;
+        self.state.bytes + self.state.messages() * OVERHEAD_BYTES
+    }
+}
+
+impl BacklogBytes for Replica {
+    fn backlog_bytes(&mut self) -> u64 {
+        self.queues.backlog_bytes()
+    }
+}
+
 /// `LVRP` in front of a replica's checkpoint.
 const MAGIC: u32 = u32::from_le_bytes(*b"LVRP");
 
@@ -135,6 +153,7 @@ impl Replica {
     /// it.
     pub fn create(&mut self, id: QueueId, max_priority: u8) {
         self.queues.entry(id).or_insert_with(|| Mirrored {
+            changed_in: 0,
             max_priority,
             used: false,
             leaving: None,
@@ -519,6 +538,7 @@ impl Replica {
             replica.queues.insert(
                 id,
                 Mirrored {
+                    changed_in: 0,
                     max_priority,
                     used: flags & FLAG_USED != 0,
                     leaving,

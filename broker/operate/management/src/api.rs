@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::broker::{Broker, Reach};
 use crate::call_source::CallSource;
+use crate::queue_source::QueueSource;
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
 use crate::trace_request::TraceRequest;
@@ -40,6 +41,20 @@ pub fn set_connection_source(api: &Api, source: ConnectionSource) {
     api.connection_source.get_or_init(|| source);
 }
 
+/// Makes an API ask `source` where it needs only some queues, and not [`Broker::queues`].
+pub fn set_queue_source(api: &Api, source: Box<dyn QueueSource>) {
+    api.queue_source.get_or_init(|| source);
+}
+
+/// Runs a CLI request, and returns its reply's JSON in pieces; `None` if the request is malformed.
+pub type CommandStream =
+    Box<dyn Fn(&[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>> + Send + Sync>;
+
+/// Makes an API give CLI requests to `stream`, and not to [`Broker::command_json`].
+pub fn set_command_stream(api: &Api, stream: CommandStream) {
+    api.command_stream.get_or_init(|| stream);
+}
+
 /// Applies a metadata command, and waits until it is durable.
 pub type CommandSink = Box<dyn Fn(&Command) -> Result<(), Refusal> + Send + Sync>;
 
@@ -57,6 +72,8 @@ pub fn set_call_source(api: &Api, source: Box<dyn CallSource>) {
 pub struct Api {
     broker: Arc<dyn Broker>,
     samples: Mutex<Samples>,
+    pub(crate) queue_source: std::sync::OnceLock<Box<dyn QueueSource>>,
+    pub(crate) command_stream: std::sync::OnceLock<CommandStream>,
     traces: Arc<Traces>,
     connection_source: std::sync::OnceLock<ConnectionSource>,
     pub(crate) command_sink: std::sync::OnceLock<CommandSink>,
@@ -82,6 +99,8 @@ impl Api {
         Arc::new(Api {
             broker,
             samples: Mutex::default(),
+            queue_source: Default::default(),
+            command_stream: Default::default(),
             traces: Arc::default(),
             connection_source: Default::default(),
             command_sink: Default::default(),
@@ -131,15 +150,33 @@ impl Api {
         self.samples().past(age_ms)
     }
 
+    /// Samples the statistics once. The samples are not locked together with the topology.
+    fn take_sample(&self) {
+        let cursors = self.samples().cursors();
+        let changes = self
+            .queue_source
+            .get()
+            .and_then(|source| source.changes(cursors));
+        let seen = Samples::look(self.broker(), changes);
+        let mut deleted = self.samples().find_unreported(&seen);
+        let topology = self.broker.topology();
+        deleted.retain(|id| {
+            topology
+                .queue_by_id(leveret_topology::QueueId(*id))
+                .is_none()
+        });
+        drop(topology);
+        self.samples().take(seen, &deleted);
+    }
+
     /// Samples the broker's statistics every five seconds, for rates. Never returns.
     pub async fn sample(self: Arc<Self>) {
         loop {
             let api = Arc::clone(&self);
-            let take_sample = move || {
-                let seen = Samples::look(api.broker());
-                api.samples().take(seen);
-            };
-            if leveret_host::spawn_blocking(take_sample).await.is_err() {
+            if leveret_host::spawn_blocking(move || api.take_sample())
+                .await
+                .is_err()
+            {
                 tracing::warn!(
                     "cannot sample statistics; the rates lack one sample. Report a bug if this \
                      repeats"

@@ -14,3 +14,6 @@ pub use crate::operations::replicas::{check_membership, grows_only_even};
 pub use crate::operations::users::UserHandle;
 pub use crate::operations::vhosts::{VhostChange, VhostHandle};
 pub use crate::operations::{Backend, OperationError, Operations, named_limits};
+pub use crate::queue_source::{Cursors, GroupChanges, QueueRow, QueueSource, SampledFigures};
+
+pub use crate::api::{CommandStream, set_command_stream, set_queue_source};

@@ -39,6 +39,7 @@ mod operations;
 mod page;
 mod pattern;
 mod phash2;
+mod queue_source;
 mod rates;
 mod reply;
 mod restrictions;

@@ -36,11 +36,11 @@ const FILTERED: [&str; 3] = [
 ];
 
 impl Filter {
-    /// Keeps the names that match.
-    fn retain(&self, names: &mut Vec<(usize, String)>) -> Result<()> {
+    /// Keeps the rows whose `name` matches.
+    fn retain<T>(&self, rows: &mut Vec<T>, name: impl Fn(&T) -> &str) -> Result<()> {
         match self {
-            Filter::Part(part) => names.retain(|(_, name)| name.to_lowercase().contains(part)),
-            Filter::Pattern(pattern) => pattern.retain(names, |(_, name)| name)?,
+            Filter::Part(part) => rows.retain(|row| name(row).to_lowercase().contains(part)),
+            Filter::Pattern(pattern) => pattern.retain(rows, name)?,
         }
         Ok(())
     }
@@ -110,6 +110,84 @@ impl View {
         })
     }
 
+    /// Whether the query asks for one page.
+    pub fn is_paged(&self) -> bool {
+        self.page.is_some()
+    }
+
+    /// Like [`View::select`] with the order of virtual host and name, which `names` returns. Unless
+    /// the query sorts by another column, it renders no row, and sorts only those of the page.
+    ///
+    /// # Errors
+    /// 400 for a page that is out of range.
+    pub fn select_named<T>(
+        self,
+        mut rows: Vec<T>,
+        names: fn(&T) -> (&str, &str),
+        item: impl FnMut(&T) -> Value,
+    ) -> Result<Selection<T>> {
+        let is_by_name = match self.sort.as_deref() {
+            None | Some("vhost") => false,
+            Some("name") => true,
+            Some(_) => return self.select(rows, &["vhost", "name"], item),
+        };
+        let total = rows.len();
+        if let Some(filter) = self.page.as_ref().and_then(|page| page.name.as_ref()) {
+            filter.retain(&mut rows, |row| names(row).1)?;
+        }
+        let (page, open, close) = self.frame(total, rows.len())?;
+        let order = |a: &T, b: &T| {
+            let (a, b) = if self.reverse {
+                (names(b), names(a))
+            } else {
+                (names(a), names(b))
+            };
+            if is_by_name {
+                (a.1, a.0).cmp(&(b.1, b.0))
+            } else {
+                a.cmp(&b)
+            }
+        };
+        if page.end < rows.len() {
+            rows.select_nth_unstable_by(page.end, order);
+            rows.truncate(page.end);
+        }
+        if page.start > 0 {
+            rows.select_nth_unstable_by(page.start, order);
+            rows.drain(..page.start);
+        }
+        rows.sort_unstable_by(order);
+        Ok(Selection {
+            rows,
+            open,
+            close,
+            columns: self.columns,
+        })
+    }
+
+    /// The positions of the page among the `filtered` rows, and the JSON before and after its rows.
+    fn frame(
+        &self,
+        total: usize,
+        filtered: usize,
+    ) -> Result<(std::ops::Range<usize>, String, String)> {
+        let Some(Page { number, size, .. }) = self.page else {
+            return Ok((0..filtered, "[".to_owned(), "]".to_owned()));
+        };
+        let start = size.saturating_mul(number - 1);
+        if start > 0 && start >= filtered {
+            let reason =
+                format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
+            return Err(Failure::new(400, "page_out_of_range", reason));
+        }
+        let (count, pages) = (size.min(filtered - start), filtered.div_ceil(size));
+        let open = format!(r#"{{"filtered_count":{filtered},"item_count":{count},"items":["#);
+        let close = format!(
+            r#"],"page":{number},"page_count":{pages},"page_size":{size},"total_count":{total}}}"#
+        );
+        Ok((start..start + count, open, close))
+    }
+
     /// The part of [`View::select`] that is compiled once for all types of rows.
     fn select_indexes(
         self,
@@ -130,7 +208,7 @@ impl View {
         }
         let mut sorted: Vec<usize> = match filter {
             Some(filter) => {
-                filter.retain(&mut names)?;
+                filter.retain(&mut names, |(_, name)| name)?;
                 names.into_iter().map(|(at, _)| at).collect()
             }
             None => (0..total).collect(),
@@ -141,23 +219,9 @@ impl View {
         if self.reverse {
             sorted.reverse();
         }
-        let (mut open, mut close) = ("[".to_owned(), "]".to_owned());
-        if let Some(Page { number, size, .. }) = self.page {
-            let (filtered, start) = (sorted.len(), size.saturating_mul(number - 1));
-            if start > 0 && start >= filtered {
-                let reason =
-                    format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
-                return Err(Failure::new(400, "page_out_of_range", reason));
-            }
-            sorted = sorted.into_iter().skip(start).take(size).collect();
-            let (count, pages) = (sorted.len(), filtered.div_ceil(size));
-            open = format!(r#"{{"filtered_count":{filtered},"item_count":{count},"items":["#);
-            close = format!(
-                r#"],"page":{number},"page_count":{pages},"page_size":{size},"total_count":{total}}}"#
-            );
-        }
+        let (page, open, close) = self.frame(total, sorted.len())?;
         Ok(Selection {
-            rows: sorted,
+            rows: sorted.drain(page).collect(),
             open,
             close,
             columns: self.columns,
@@ -431,6 +495,41 @@ mod tests {
         let items = items.map(|(name, value)| json!({"name": name, "v": value}));
         let list = view("sort=v").unwrap().list(items.to_vec(), &["name"]);
         assert_eq!(names(&list.unwrap()), ["a", "b", "c", "d", "e"]);
+    }
+
+    #[test]
+    fn selection_by_names_renders_no_row_and_equals_the_general_one() {
+        let rows = Vec::from_iter(
+            (0..101).map(|at| (format!("v{}", at % 3), format!("Q{}", at * 7 % 50))),
+        );
+        let item = |(vhost, name): &(String, String)| json!({"vhost": vhost, "name": name});
+        for page in [
+            "",
+            "page=1",
+            "page=2",
+            "page=3&page_size=7",
+            "page=2&page_size=5&name=q1",
+            "page=1&name=z",
+        ] {
+            for sort in [
+                "",
+                "sort=name",
+                "sort=vhost&sort_reverse=true",
+                "sort=name&sort_reverse=true",
+            ] {
+                let view = || view(&format!("{page}&{sort}")).unwrap();
+                let named = view()
+                    .select_named(rows.clone(), |row| (&row.0, &row.1), |_| unreachable!())
+                    .unwrap();
+                let general = view()
+                    .select(rows.clone(), &["vhost", "name"], item)
+                    .unwrap();
+                assert_eq!(
+                    (named.rows, named.open, named.close),
+                    (general.rows, general.open, general.close)
+                );
+            }
+        }
     }
 
     #[test]

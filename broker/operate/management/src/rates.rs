@@ -5,17 +5,21 @@
 //! share [`QUEUE_SAMPLES_MAX`] samples, so ten thousand idle queues cost next to nothing. The
 //! traffic of channels and exchanges is kept by the nodes that have them.
 
+mod queues;
+
 use std::collections::BTreeMap;
 
 use leveret_stats::{
     Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeDetails,
-    NodeReport, Numbers, QueueReport, Range, Ranges, Series, Window,
+    NodeReport, Numbers, Range, Ranges, Series, Window,
 };
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
+use self::queues::Histories;
 use crate::broker::{Broker, Reach};
+use crate::queue_source::{Cursors, GroupChanges};
 
 /// Samples of all queues together: some 25 MB. That is a day for 600 queues that change all the
 /// time; with more of them, each history is shorter.
@@ -187,9 +191,7 @@ fn details<const N: usize>(series: Option<&Series<N>>, at: usize, range: Option<
 #[derive(Debug)]
 pub struct Seen {
     now_ms: u64,
-    /// The ids of all queues, including those that no leader reported.
-    declared: FxHashSet<u64>,
-    queues: FxHashMap<u64, QueueReport>,
+    groups: BTreeMap<u32, GroupChanges>,
     nodes: Vec<NodeReport>,
     details: BTreeMap<String, NodeDetails>,
 }
@@ -229,13 +231,6 @@ pub struct Past {
     pub entries_behind: FxHashMap<String, u64>,
 }
 
-#[derive(Debug)]
-struct QueueSamples {
-    series: Messages,
-    /// When the queue's leader last reported it.
-    reported_ms: Option<u64>,
-}
-
 /// Counters summed over all nodes. They never decrease, even when a node stops or restarts.
 #[derive(Debug)]
 struct Sums<const N: usize> {
@@ -272,7 +267,7 @@ pub struct Samples {
     message_sums: Sums<STATS>,
     churn: Series<CHURN>,
     churn_sums: Sums<CHURN>,
-    queues: FxHashMap<u64, QueueSamples>,
+    queues: Histories,
     /// The time of the latest sampling; 0 before the first.
     sampled_ms: u64,
     /// The sums of [`DISK`] over all nodes.
@@ -296,25 +291,44 @@ impl Samples {
         }
     }
 
-    /// Takes a statistics snapshot. This may be slow, so hold no lock meanwhile.
-    pub fn look(broker: &dyn Broker) -> Seen {
+    /// The cursors for the changes of the next snapshot.
+    pub fn cursors(&self) -> Cursors {
+        self.queues.cursors.clone()
+    }
+
+    /// Takes a statistics snapshot. Without `changes` it reads all queues, as if they were in one
+    /// group. This may be slow, so hold no lock meanwhile.
+    pub fn look(broker: &dyn Broker, changes: Option<BTreeMap<u32, GroupChanges>>) -> Seen {
         broker.sample();
-        let declared = broker.topology().queues().map(|q| q.id.0).collect();
+        let all = || {
+            let reports = broker.queues(Reach::Everywhere);
+            let queues = reports
+                .iter()
+                .map(|(id, report)| (*id, Some(report.into())));
+            GroupChanges {
+                cursor: (0, 0),
+                is_complete: true,
+                queues: queues.collect(),
+            }
+        };
         Seen {
             now_ms: broker.now_ms(),
-            declared,
-            queues: broker.queues(Reach::Everywhere),
+            groups: changes.unwrap_or_else(|| [(0, all())].into()),
             nodes: broker.nodes(),
             details: broker.node_details(Reach::Everywhere, false),
         }
     }
 
-    /// Records a snapshot.
-    pub fn take(&mut self, seen: Seen) {
+    /// Precedes [`Samples::take`]. Returns the queues that no leader reports any more.
+    pub fn find_unreported(&mut self, seen: &Seen) -> Vec<u64> {
+        self.queues.find_unreported(&seen.groups)
+    }
+
+    /// Records a snapshot. An unreported queue keeps its last values, unless it is `deleted`.
+    pub fn take(&mut self, seen: Seen, deleted: &[u64]) {
         let Seen {
             now_ms,
-            declared,
-            queues,
+            groups,
             nodes,
             details,
         } = seen;
@@ -333,7 +347,8 @@ impl Samples {
             series.push(now_ms, values, DAY_SAMPLES_MAX);
         }
         self.disk.push(now_ms, disk_sums(&details), DAY_SAMPLES_MAX);
-        let (ready, unacked) = self.take_queues(now_ms, &declared, &queues);
+        let since_ms = self.messages.known_since_ms().unwrap_or(0);
+        let (ready, unacked) = self.queues.take(since_ms, now_ms, groups, deleted);
         let values = with_depths(self.message_sums.sums, ready, unacked);
         self.messages.push(now_ms, values, DAY_SAMPLES_MAX);
         self.churn
@@ -341,55 +356,14 @@ impl Samples {
         self.sampled_ms = now_ms;
     }
 
-    /// Samples the declared queues and returns their ready and unacknowledged messages. A queue
-    /// whose leader did not report keeps its last values.
-    fn take_queues(
-        &mut self,
-        now_ms: u64,
-        declared: &FxHashSet<u64>,
-        reports: &FxHashMap<u64, QueueReport>,
-    ) -> (u64, u64) {
-        self.queues.retain(|id, _| declared.contains(id));
-        if self.queues.capacity() > 4 * self.queues.len().max(8) {
-            self.queues.shrink_to(2 * self.queues.len());
-        }
-        let changing = self.queues.values().filter(|q| q.series.has_history());
-        let samples_max = (QUEUE_SAMPLES_MAX / changing.count().max(1)).min(DAY_SAMPLES_MAX);
-        let since_ms = self.messages.known_since_ms();
-        let (mut ready, mut unacked) = (0, 0);
-        for id in declared {
-            // A queue that is first seen after the first sampling was empty until then.
-            let queue = self.queues.entry(*id).or_insert_with(|| QueueSamples {
-                series: Series::zero(since_ms.unwrap_or(0), self.sampled_ms),
-                reported_ms: None,
-            });
-            let values = match reports.get(id) {
-                Some(report) => {
-                    queue.reported_ms = Some(now_ms);
-                    with_depths(report.stats.values(), report.ready, report.unacked)
-                }
-                None if queue.reported_ms.is_some() => queue.series.all_at(now_ms),
-                None => continue,
-            };
-            queue.series.push(now_ms, values, samples_max);
-            let sample = QueueSample::of(values);
-            ready += sample.ready;
-            unacked += sample.unacked;
-        }
-        (ready, unacked)
-    }
-
     /// A queue's samples.
-    pub fn queue(&self, id: u64) -> Option<&Messages> {
-        self.queues.get(&id).map(|queue| &queue.series)
+    pub fn queue(&mut self, id: u64) -> Option<&Messages> {
+        self.queues.current(id)
     }
 
     /// A queue's last reported values, and the time of that report.
     pub fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
-        let queue = self.queues.get(&id)?;
-        let reported_ms = queue.reported_ms?;
-        let values = queue.series.all_at(reported_ms);
-        Some((QueueSample::of(values), reported_ms))
+        self.queues.last_reported(id)
     }
 
     /// The state at the sampling `age_ms` before the latest one.
@@ -399,13 +373,13 @@ impl Samples {
         let lookup_ms = at_ms + INTERVAL_MS / 2;
         let is_known = |since_ms: Option<u64>| since_ms.is_some_and(|ms| ms <= lookup_ms);
         let queues = self.queues.iter();
-        let queues = queues.filter(|(_, queue)| is_known(queue.series.known_since_ms()));
+        let queues = queues.filter(|(_, series)| is_known(series.known_since_ms()));
         let nodes = self.standings.iter();
         let nodes = nodes.filter(|(_, series)| is_known(series.known_since_ms()));
         Past {
             at_ms: is_known(self.messages.known_since_ms()).then_some(at_ms),
             queues: queues
-                .map(|(id, queue)| (*id, QueueSample::of(queue.series.all_at(lookup_ms))))
+                .map(|(id, series)| (id, QueueSample::of(series.all_at(lookup_ms))))
                 .collect(),
             entries_behind: nodes
                 .map(|(name, series)| (name.clone(), series.all_at(lookup_ms)[1]))
@@ -414,8 +388,8 @@ impl Samples {
     }
 
     /// The summed samples of these queues.
-    pub fn queues(&self, ids: &[u64], ranges: Ranges) -> Messages {
-        let series = ids.iter().filter_map(|id| self.queue(*id));
+    pub fn queues(&mut self, ids: &[u64], ranges: Ranges) -> Messages {
+        let series = self.queues.current_of(ids);
         let ranges = [ranges.messages, ranges.lengths];
         Series::sum(series, ranges.into_iter().flatten())
     }
@@ -518,36 +492,85 @@ mod tests {
     use super::*;
     use leveret_stats::SAMPLES_MAX;
 
-    /// A sampling of queues `0..declared`. `ready` gives the length of those that are reported.
-    fn seen(step: u64, declared: u64, ready: impl Fn(u64) -> Option<u64>) -> Seen {
-        let report = |id| {
-            let report = QueueReport {
-                id,
-                ready: ready(id)?,
-                ..QueueReport::default()
-            };
-            Some((id, report))
-        };
+    use crate::queue_source::SampledFigures;
+
+    /// A sampling of one group, with the length of each queue that has not left it.
+    fn changes(step: u64, is_complete: bool, lengths: &[(u64, Option<u64>)]) -> Seen {
+        let figures = |ready| SampledFigures([0; STATS], ready, 0);
+        let queues = lengths
+            .iter()
+            .map(|(id, ready)| (*id, ready.map(figures)))
+            .collect();
         Seen {
             now_ms: step * INTERVAL_MS,
-            declared: (0..declared).collect(),
-            queues: (0..declared).filter_map(report).collect(),
+            groups: [(
+                1,
+                GroupChanges {
+                    cursor: (1, step),
+                    is_complete,
+                    queues,
+                },
+            )]
+            .into(),
             nodes: Vec::new(),
             details: BTreeMap::new(),
+        }
+    }
+
+    /// A sampling of queues `0..declared`. `ready` gives the length of those that are reported.
+    fn seen(step: u64, declared: u64, ready: impl Fn(u64) -> Option<u64>) -> (Seen, u64) {
+        let lengths = Vec::from_iter((0..declared).map(|id| (id, ready(id))));
+        (changes(step, true, &lengths), declared)
+    }
+
+    impl Samples {
+        fn record(&mut self, (seen, declared): (Seen, u64)) {
+            let mut deleted = self.find_unreported(&seen);
+            deleted.retain(|id| *id >= declared);
+            self.take(seen, &deleted);
+        }
+    }
+
+    #[test]
+    fn changes_give_the_same_history_as_complete_reports() {
+        let (mut complete, mut partial) = (Samples::default(), Samples::default());
+        let range = Range::of(
+            &crate::text::query("lengths_age=60&lengths_incr=5"),
+            "lengths",
+        )
+        .unwrap();
+        for step in 100..140 {
+            // Each step deletes one queue, and the others change at intervals of up to 9 steps.
+            let (declared, length) = (600 - step, |id: u64, step: u64| step / (1 + id % 9));
+            complete.record(seen(step, declared, |id| Some(length(id, step))));
+            let changed = (0..declared)
+                .filter(|id| step == 100 || length(*id, step) != length(*id, step - 1));
+            let mut lengths = Vec::from_iter(changed.map(|id| (id, Some(length(id, step)))));
+            lengths.push((declared, None));
+            partial.record((changes(step, step == 100, &lengths), declared));
+            let [expected, found] = [&mut complete, &mut partial].map(|samples| {
+                let of_queue = samples.queue(step).unwrap().details(STATS, range);
+                (
+                    of_queue,
+                    samples.messages.details(STATS, range),
+                    samples.last_reported(8).unwrap().1,
+                )
+            });
+            assert_eq!(found, expected, "step {step}");
         }
     }
 
     #[test]
     fn queue_without_a_leader_keeps_its_last_length() {
         let mut samples = Samples::default();
-        samples.take(seen(1, 2, |id| (id == 0).then_some(5)));
-        samples.take(seen(2, 2, |_| None));
+        samples.record(seen(1, 2, |id| (id == 0).then_some(5)));
+        samples.record(seen(2, 2, |_| None));
         let (last, reported_ms) = samples.last_reported(0).unwrap();
         assert_eq!((last.ready, reported_ms), (5, INTERVAL_MS));
         assert!(samples.last_reported(1).is_none());
         assert_eq!(QueueSample::of(samples.messages.all_at(u64::MAX)).ready, 5);
         // A deleted queue is forgotten.
-        samples.take(seen(3, 0, |_| None));
+        samples.record(seen(3, 0, |_| None));
         assert!(samples.last_reported(0).is_none());
     }
 
@@ -555,7 +578,7 @@ mod tests {
     fn past_is_known_only_as_far_as_the_samples_reach() {
         let mut samples = Samples::default();
         for step in 100..=104 {
-            samples.take(seen(step, 1 + u64::from(step > 103), |_| Some(step)));
+            samples.record(seen(step, 1 + u64::from(step > 103), |_| Some(step)));
         }
         let past = samples.past(10_000);
         assert_eq!(past.at_ms, Some(102 * INTERVAL_MS));
@@ -568,12 +591,12 @@ mod tests {
     fn busy_queues_share_the_sample_budget() {
         let mut samples = Samples::default();
         for step in 1..=25 {
-            samples.take(seen(step, 10_000, |_| Some(step)));
+            samples.record(seen(step, 10_000, |_| Some(step)));
         }
         let kept = (QUEUE_SAMPLES_MAX / 10_000) as u64;
         let since_ms = Some((25 - kept + 1) * INTERVAL_MS);
-        let mut all = samples.queues.values();
-        assert!(all.all(|queue| queue.series.known_since_ms() == since_ms));
+        let mut all = samples.queues.iter();
+        assert!(all.all(|(_, series)| series.known_since_ms() == since_ms));
         assert_eq!(samples.messages.known_since_ms(), Some(INTERVAL_MS));
     }
 
@@ -637,13 +660,15 @@ mod tests {
             let mut follower = named("b", step < 3);
             follower.groups = vec![GroupReport::default()];
             let nodes = vec![leader, follower];
-            samples.take(Seen {
-                now_ms: step * 5_000,
-                declared: FxHashSet::default(),
-                queues: FxHashMap::default(),
-                nodes,
-                details: BTreeMap::new(),
-            });
+            samples.take(
+                Seen {
+                    now_ms: step * 5_000,
+                    groups: BTreeMap::new(),
+                    nodes,
+                    details: BTreeMap::new(),
+                },
+                &[],
+            );
         }
         let range = Range::of(
             &crate::text::query("node_stats_age=10&node_stats_incr=5"),

@@ -5,14 +5,18 @@
 //! memory to disk. Each has its own thread, because eviction waits for group locks and the disk,
 //! and the memory alarm must not.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_host::machine::anonymous_bytes;
+use leveret_queue::internal::{ChangedQueues, Cursor};
 use leveret_queue::{Shed, Store};
 
 use crate::base::resources::allocator;
 use crate::base::resources::incoming::IncomingBodies;
+use crate::queues::changes::changed_queues;
 use crate::{Base, ResourceMonitor, Storage};
 
 /// The sampling interval while memory use is steady, and while it grows.
@@ -98,12 +102,17 @@ impl Sampler {
 /// The state of the eviction thread.
 pub(super) struct Evictor {
     shrunk: Instant,
+    /// The changes of each group that the passes have seen: those that shrink, and those that evict.
+    shrunk_to: BTreeMap<GroupId, Cursor>,
+    evicted_to: BTreeMap<GroupId, Cursor>,
 }
 
 impl Evictor {
     pub(super) fn new() -> Evictor {
         Evictor {
             shrunk: leveret_host::now(),
+            shrunk_to: BTreeMap::new(),
+            evicted_to: BTreeMap::new(),
         }
     }
 
@@ -115,26 +124,33 @@ impl Evictor {
         is_stopped: &dyn Fn() -> bool,
     ) -> Option<Duration> {
         if storage.base.bodies().memory_tight() {
-            return match shed(storage, Shed::Messages, is_stopped) {
+            return match shed(storage, Shed::Messages, &mut self.evicted_to, is_stopped) {
                 0 => Some(FRUITLESS_INTERVAL),
                 _ => Some(EVICT_INTERVAL),
             };
         }
         if self.shrunk.age() >= SHRINK_INTERVAL {
-            shed(storage, Shed::Capacity, is_stopped);
+            shed(storage, Shed::Capacity, &mut self.shrunk_to, is_stopped);
             self.shrunk = leveret_host::now();
         }
         None
     }
 }
 
-/// Frees memory in all queues that this node serves. Returns how many messages were evicted.
-fn shed(storage: &Storage, how: Shed, is_stopped: &dyn Fn() -> bool) -> usize {
+/// Frees memory in the queues that this node serves and that have changed since `cursors`. Returns
+/// how many messages were evicted.
+fn shed(
+    storage: &Storage,
+    how: Shed,
+    cursors: &mut BTreeMap<GroupId, Cursor>,
+    is_stopped: &dyn Fn() -> bool,
+) -> usize {
     let (store, pager) = (&*storage.base.bodies, storage.base.store.pager());
     let mut evicted = 0;
     for group in storage.queues.group_handles() {
-        let queues = group.with_machine(|machine| machine.begin_shed());
-        let mut queues = queues.unwrap_or_default();
+        group.with_machine(|machine| machine.shrink_tables());
+        let changed = changed_queues(group, cursors.entry(group.id()).or_default());
+        let mut queues = changed.unwrap_or_default().ids;
         while !queues.is_empty() && !is_stopped() {
             if how != Shed::Capacity && pager.pending_bytes() > PAGER_PENDING_MAX {
                 pager.write_soon();

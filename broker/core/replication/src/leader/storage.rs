@@ -7,15 +7,13 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_cluster::reclaim::{Live, ReclaimError};
+use leveret_queue::internal::BacklogBytes;
 use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
 use crate::staging::Staging;
 use crate::{BodyStore, RELOCATE_SLICE, Relocate};
-
-/// Estimated journal bytes of a message besides its body.
-const OVERHEAD_BYTES: u64 = 128;
 
 /// Copies the locations of all messages in a replica, for work outside the group's lock.
 fn filled_queues(replica: &Replica) -> Vec<(QueueId, QueueState)> {
@@ -73,11 +71,7 @@ impl ReplicatedGroup {
 
     /// An estimate of the bytes of the group's messages, counted once for each queue.
     pub fn journaled_bytes(&self) -> u64 {
-        let state = self.state.lock();
-        let queues = state.replica.queues();
-        queues
-            .map(|(_, queue)| queue.bytes + queue.messages() * OVERHEAD_BYTES)
-            .sum()
+        self.state.lock().replica.backlog_bytes()
     }
 
     /// The queues that have messages, sorted by id.

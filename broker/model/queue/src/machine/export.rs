@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 64 << 10;
 /// Limit on messages per read.
 const READ_MAX: u32 = 256;
 /// Estimated journal bytes per message besides its body.
-const OVERHEAD_BYTES: u64 = 128;
+pub(super) const OVERHEAD_BYTES: u64 = 128;
 
 /// Appends an entry to the journal and returns its location.
 type Append<'a> = &'a mut dyn FnMut(Bytes) -> Result<Location, StoreError>;
@@ -82,9 +82,10 @@ impl Machine {
 
     /// An estimate of the bytes of the journaled messages, counted once for each queue.
     pub fn journaled_bytes(&self) -> u64 {
-        let queues = self.queues.values();
-        let bytes = queues.map(|q| q.journaled_bytes + q.journaled_messages * OVERHEAD_BYTES);
-        bytes.sum()
+        self.queues
+            .values()
+            .map(crate::table::Tracked::backlog_bytes)
+            .sum()
     }
 
     /// An estimate of the bytes that [`Machine::export`] appends for all queues.

@@ -7,6 +7,7 @@
 mod account;
 mod amend;
 mod backup;
+pub(crate) mod changes;
 mod damage;
 mod dead_letters;
 mod dedup;
@@ -215,7 +216,7 @@ enum Lead {
 pub struct Machine {
     group: u32,
     lead: Lead,
-    queues: FxHashMap<QueueId, Box<Queue>>,
+    queues: crate::table::QueueTable<Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
     replay_keys: SeenKeys,
     replay_amendments: Amendments,
@@ -248,7 +249,7 @@ impl Machine {
         Machine {
             group,
             lead: Lead::Local,
-            queues: FxHashMap::default(),
+            queues: Default::default(),
             replay: FxHashMap::default(),
             replay_keys: SeenKeys::default(),
             replay_amendments: Amendments::default(),

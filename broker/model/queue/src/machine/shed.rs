@@ -5,6 +5,7 @@
 //! until it is settled or becomes part of a run.
 
 use super::Machine;
+use super::changes::ChangedQueues;
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::{QueueId, Store};
@@ -34,6 +35,8 @@ struct Slice {
     paged: u64,
     paged_bytes: usize,
     evicted: usize,
+    /// Messages that the pager did not take.
+    refused: usize,
 }
 
 impl Slice {
@@ -48,6 +51,7 @@ impl Slice {
             let Ok(location) = store.page_out(queue, hot.seq, message) else {
                 // The disk is full. A copy at least frees the rest of the message's entry.
                 self.evicted += usize::from(hot.unpin());
+                self.refused += 1;
                 return;
             };
             self.paged += 1;
@@ -93,7 +97,8 @@ impl Machine {
                 queues.push(id);
                 return slice.evicted + shared;
             }
-            let Some(queue) = self.queues.get_mut(&id) else {
+            let before = (slice.evicted, slice.refused);
+            let Some(queue) = self.queues.get_unrecorded(id) else {
                 continue;
             };
             if how != Shed::Capacity {
@@ -103,6 +108,10 @@ impl Machine {
             queue.consumers.iter_mut().for_each(|c| c.shrink());
             if queue.returns.is_empty() {
                 queue.returns.shrink_to_fit();
+            }
+            if (slice.evicted, slice.refused) != before {
+                // The next pass may free more.
+                self.queues.record(id);
             }
             if slice.paged_bytes >= SLICE_BYTES {
                 queues.push(id);
@@ -115,10 +124,7 @@ impl Machine {
     /// Frees the capacity that deleted queues left behind, and lists the queues for
     /// [`Machine::shed`].
     pub fn begin_shed(&mut self) -> Vec<QueueId> {
-        if self.queues.capacity() > 4 * self.queues.len().max(16) {
-            self.queues.shrink_to(2 * self.queues.len());
-            self.timers.shrink_to_fit();
-        }
+        self.shrink_tables();
         self.queues.keys().copied().collect()
     }
 

@@ -131,6 +131,8 @@ pub(crate) struct Queue {
     pub ahead: Ahead,
     /// The timer's deadline; `u64::MAX` if unset.
     pub timer_ms: u64,
+    /// See [`crate::table::Tracked`].
+    pub changed_in: u64,
     /// Numbers from here on came with the entry that is being applied; `u64::MAX` otherwise.
     pub fresh_from: Seq,
     /// The value of `turn` when the queue was last congested.
@@ -268,6 +270,7 @@ impl Queue {
             fresh_from: Seq::MAX,
             waiting: Waiting::NONE,
             timer_ms: u64::MAX,
+            changed_in: 0,
             tally: Tally::default(),
             counters: Counters::default(),
         }

@@ -66,8 +66,15 @@ pub fn run(call: &Call) -> Result {
         true => confined(call, body)?.into(),
         false => call.body.clone(),
     };
-    match call.broker().command_json(&request) {
-        Some(reply) => Ok(Reply::Stream(Pieces::new(std::iter::once(reply)))),
+    let reply = match call.api.command_stream.get() {
+        Some(stream) => stream(&request).map(Pieces::new),
+        None => call
+            .broker()
+            .command_json(&request)
+            .map(|json| Pieces::new(std::iter::once(json))),
+    };
+    match reply {
+        Some(pieces) => Ok(Reply::Stream(pieces)),
         None => Err(Failure::bad_request("not a request of the command line")),
     }
 }

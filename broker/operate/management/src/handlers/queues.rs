@@ -162,7 +162,7 @@ fn put_figures(
     queue: &QueueInfo,
     report: Option<&QueueReport>,
     details: &Details,
-    samples: &Samples,
+    samples: &mut Samples,
     ranges: Ranges,
 ) {
     let Some(report) = report else {
@@ -283,15 +283,15 @@ impl Places {
 
 pub fn list(call: &Call) -> Result {
     let (view, ranges) = (call.view()?, call.ranges()?);
+    let user = call.optional("user");
     let queues: Vec<Arc<QueueInfo>> = {
         let topology = call.topology();
         let vhosts = call.visible(&topology)?;
         vhosts
             .into_iter()
-            .flat_map(|vhost| vhost.queues())
+            .flat_map(|vhost| vhost.unsorted_queues().cloned())
             .filter(|queue| {
                 let declared_by = queue.declared_by.as_deref();
-                let user = call.optional("user");
                 user.is_none() || user == declared_by
             })
             .collect()
@@ -301,31 +301,29 @@ pub fn list(call: &Call) -> Result {
     let shows_stats = has_stats && !view.shows_within(BASIC);
     let mut items = Items {
         shows_settings: !view.shows_within(BASIC) || !view.sorts_within(BASIC),
-        details: match sorts_by_stats || shows_stats {
-            true => Details::of(call.broker(), None),
-            false => Details::default(),
-        },
+        details: Details::default(),
         api: Arc::clone(&call.api),
         places: Places::default(),
-        reports: match sorts_by_stats || shows_stats {
-            true => call.broker().queues(Reach::Everywhere),
-            false => FxHashMap::default(),
-        },
-        stuck: match sorts_by_stats || shows_stats {
-            true => call.broker().stuck_reports(Reach::Everywhere),
-            false => FxHashMap::default(),
-        },
-        ages: match sorts_by_stats || shows_stats {
-            true => call.broker().oldest_ages(Reach::Everywhere, None),
-            false => FxHashMap::default(),
-        },
-        retrying: match sorts_by_stats || shows_stats {
-            true => call.broker().retry_reports(Reach::Everywhere),
-            false => FxHashMap::default(),
-        },
+        reports: FxHashMap::default(),
+        stuck: FxHashMap::default(),
+        ages: FxHashMap::default(),
+        retrying: FxHashMap::default(),
     };
-    let for_sorting = sorts_by_stats.then(|| ranges.for_each(queues.len()));
-    let selection = view.select(queues, &["vhost", "name"], |q| items.of(q, for_sorting))?;
+    if sorts_by_stats {
+        items.fetch_figures(None);
+    }
+    let (for_sorting, is_paged) = (
+        sorts_by_stats.then(|| ranges.for_each(queues.len())),
+        view.is_paged(),
+    );
+    let selection = view.select_named(
+        queues,
+        |queue| (queue.vhost.as_str(), queue.name.as_str()),
+        |queue| items.of(queue, for_sorting),
+    )?;
+    if shows_stats && !sorts_by_stats {
+        items.fetch_figures(is_paged.then_some(&selection.rows));
+    }
     let ranges = shows_stats.then(|| ranges.for_each(selection.rows.len()));
     Ok(selection.reply(move |queue| items.of(&queue, ranges)))
 }
@@ -343,6 +341,42 @@ struct Items {
 }
 
 impl Items {
+    /// Asks the leaders for the figures of the queues on a `page`, or of all queues.
+    fn fetch_figures(&mut self, page: Option<&[Arc<QueueInfo>]>) {
+        let is_fetched = page.is_some_and(|page| self.fetch_page(page));
+        let broker = self.api.broker();
+        if !is_fetched {
+            self.details = Details::of(broker, None);
+            self.reports = broker.queues(Reach::Everywhere);
+            self.ages = broker.oldest_ages(Reach::Everywhere, None);
+        }
+        self.stuck = broker.stuck_reports(Reach::Everywhere);
+        self.retrying = broker.retry_reports(Reach::Everywhere);
+    }
+
+    /// Returns `false` if a queue that still exists has no figures. The query for all queues then
+    /// waits for its next leader.
+    fn fetch_page(&mut self, page: &[Arc<QueueInfo>]) -> bool {
+        let ids = Vec::from_iter(page.iter().map(|queue| queue.id.0));
+        let rows = self
+            .api
+            .queue_source
+            .get()
+            .and_then(|source| source.rows(&ids));
+        for row in rows.unwrap_or_default() {
+            let id = row.report.id;
+            self.reports.insert(id, row.report);
+            self.details.queues.insert(id, row.details);
+            self.ages.extend(row.age_ms.map(|age_ms| (id, age_ms)));
+        }
+        let broker = self.api.broker();
+        self.details.consumers = broker.sole_consumers(&self.details.queues);
+        let topology = broker.topology();
+        page.iter().all(|queue| {
+            self.reports.contains_key(&queue.id.0) || topology.queue_by_id(queue.id).is_none()
+        })
+    }
+
     /// The item of a queue; with its statistics if there are `ranges`.
     fn of(&mut self, queue: &QueueInfo, ranges: Option<Ranges>) -> Value {
         let broker = self.api.broker();
@@ -358,7 +392,7 @@ impl Items {
                 queue,
                 report,
                 &self.details,
-                &self.api.samples(),
+                &mut self.api.samples(),
                 ranges,
             );
             put_retry(&mut item, &broker.topology(), queue, &self.retrying);
@@ -391,7 +425,7 @@ pub fn get(call: &Call) -> Result {
             &queue,
             report.as_ref(),
             &details,
-            &call.api.samples(),
+            &mut call.api.samples(),
             ranges,
         );
         let stuck = match queue.passes_messages_on() {

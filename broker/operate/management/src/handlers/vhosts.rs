@@ -246,6 +246,6 @@ pub fn start(call: &Call) -> Result {
 }
 
 /// Runs `work` with the rate samples.
-pub(super) fn with_samples<T>(call: &Call, work: impl FnOnce(&Samples) -> T) -> T {
-    work(&call.api.samples())
+pub(super) fn with_samples<T>(call: &Call, work: impl FnOnce(&mut Samples) -> T) -> T {
+    work(&mut call.api.samples())
 }

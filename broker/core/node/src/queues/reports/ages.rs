@@ -23,11 +23,16 @@ impl QueueReports {
     /// The age in milliseconds of the oldest message of each queue that this node serves, or of
     /// `only` one. Blocks, so runtime threads must not call it.
     pub fn oldest_ages(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
+        self.oldest_ages_among(only.as_ref().map(std::slice::from_ref))
+    }
+
+    /// Like [`Self::oldest_ages`], for several queues.
+    pub(super) fn oldest_ages_among(&self, only: Option<&[QueueId]>) -> FxHashMap<QueueId, u64> {
         let (now_ms, clock) = (self.base.now_ms(), self.base.queue_time.clock());
         let (mut ages, mut reading) = (FxHashMap::default(), Duration::ZERO);
         let oldest = |queue: QueueRef<'_>| Some((queue.id(), queue.oldest()?));
         let of_group = |machine: &mut Machine| match only {
-            Some(id) => Vec::from_iter(machine.queue(id).and_then(oldest)),
+            Some(ids) => Vec::from_iter(ids.iter().filter_map(|id| oldest(machine.queue(*id)?))),
             None => machine.queues().filter_map(oldest).collect(),
         };
         for group in self.queues.group_handles() {

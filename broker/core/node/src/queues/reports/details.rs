@@ -51,12 +51,17 @@ impl QueueReports {
     /// The details of each queue that this node serves, or of `only` one. Blocks, so runtime
     /// threads must not call it.
     pub fn details(&self, only: Option<QueueId>) -> FxHashMap<QueueId, QueueDetails> {
+        self.details_among(only.as_ref().map(std::slice::from_ref))
+    }
+
+    /// Like [`Self::details`], for several queues.
+    pub(super) fn details_among(
+        &self,
+        only: Option<&[QueueId]>,
+    ) -> FxHashMap<QueueId, QueueDetails> {
         let (mut all, mut reading) = (FxHashMap::default(), Duration::ZERO);
         for group in self.queues.group_handles() {
-            let ids = group.with_machine(|machine| match only {
-                Some(id) => vec![id],
-                None => machine.queues().map(|queue| queue.id()).collect(),
-            });
+            let ids = group.with_machine(|machine| super::selected::ids_in(machine, only));
             let mut ids = ids.unwrap_or_default();
             while !ids.is_empty() {
                 let now_ms = self.base.now_ms();

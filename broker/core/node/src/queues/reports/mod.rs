@@ -9,6 +9,7 @@ mod length;
 pub(crate) mod message_keys;
 mod peers;
 mod retries;
+pub(crate) mod selected;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

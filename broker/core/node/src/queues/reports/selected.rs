@@ -1,0 +1,91 @@
+//! Reports on some of the queues: on those that have changed, or on the rows of a page.
+
+use std::collections::BTreeMap;
+
+use leveret_cluster::GroupId;
+use leveret_queue::internal::Cursor;
+use leveret_queue::{Machine, QueueId, QueueView};
+use leveret_stats::QueueDetails;
+
+use crate::QueueReports;
+use crate::queues::changes::changed_queues;
+
+/// The queues that are read under one hold of their group's lock.
+const SLICE_QUEUES: usize = 1024;
+
+/// The ids of the queues of a machine that are among `only`, or of all.
+pub(super) fn ids_in(machine: &Machine, only: Option<&[QueueId]>) -> Vec<QueueId> {
+    match only {
+        Some(ids) => ids
+            .iter()
+            .copied()
+            .filter(|id| machine.queue(*id).is_some())
+            .collect(),
+        None => machine.queues().map(|queue| queue.id()).collect(),
+    }
+}
+
+/// The changed queues of one group.
+#[derive(Debug)]
+pub struct ChangedViews {
+    /// The cursor for the next query.
+    pub cursor: Cursor,
+    /// The group has no other queues.
+    pub is_complete: bool,
+    /// The stats snapshot of each queue, or `None` if it has left the group.
+    pub views: Vec<(QueueId, Option<QueueView>)>,
+}
+
+/// The queues that have changed since `cursor_of` their group, for each group that this node serves.
+pub fn changed_views(
+    reports: &QueueReports,
+    cursor_of: &dyn Fn(GroupId) -> Cursor,
+) -> BTreeMap<GroupId, ChangedViews> {
+    let groups = reports.queues.group_handles().filter_map(|group| {
+        let (mut cursor, mut views) = (cursor_of(group.id()), Vec::new());
+        let changed = changed_queues(group, &mut cursor)?;
+        for ids in changed.ids.chunks(SLICE_QUEUES) {
+            group.with_machine(|machine| {
+                views.extend(
+                    ids.iter()
+                        .map(|id| (*id, machine.queue(*id).map(|queue| queue.view()))),
+                );
+            })?;
+        }
+        Some((
+            group.id(),
+            ChangedViews {
+                cursor,
+                is_complete: changed.is_complete,
+                views,
+            },
+        ))
+    });
+    groups.collect()
+}
+
+/// The stats snapshot, the details and the age of the oldest message of each of these queues that
+/// this node serves. Blocks, so runtime threads must not call it.
+pub fn queue_rows(
+    reports: &QueueReports,
+    ids: &[QueueId],
+) -> Vec<(QueueView, QueueDetails, Option<u64>)> {
+    let (mut details, ages) = (
+        reports.details_among(Some(ids)),
+        reports.oldest_ages_among(Some(ids)),
+    );
+    let mut rows = Vec::new();
+    for group in reports.queues.group_handles() {
+        group.with_machine(|machine| {
+            let row = |id: &QueueId| {
+                Some((
+                    machine.queue(*id)?.view(),
+                    details.remove(id)?,
+                    ages.get(id).copied(),
+                ))
+            };
+            rows.extend(ids.iter().filter_map(row));
+        });
+    }
+    rows
+}

@@ -1,0 +1,55 @@
+//! Queries on some of the queues, whose cost does not grow with the number of the others.
+
+use std::collections::BTreeMap;
+
+use leveret_stats::{MessageStats, QueueDetails, QueueReport};
+use serde::{Deserialize, Serialize};
+
+/// How far the changes of each group have been read. Only a group's leader interprets its value.
+pub type Cursors = BTreeMap<u32, (u64, u64)>;
+
+/// A queue's message counters, and its ready and unacknowledged messages.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SampledFigures(
+    pub(crate) [u64; MessageStats::NAMES.len()],
+    pub(crate) u64,
+    pub(crate) u64,
+);
+
+impl From<&QueueReport> for SampledFigures {
+    fn from(report: &QueueReport) -> Self {
+        SampledFigures(report.stats.values(), report.ready, report.unacked)
+    }
+}
+
+/// The queues of a group that have changed since a cursor. It travels between nodes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GroupChanges {
+    /// The cursor for the next query.
+    pub cursor: (u64, u64),
+    /// The group has no other queues.
+    pub is_complete: bool,
+    /// The figures of each queue, or `None` if it has left the group.
+    pub queues: Vec<(u64, Option<SampledFigures>)>,
+}
+
+/// The figures of a queue's leader for one row of a list. It travels between nodes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct QueueRow {
+    /// The queue's statistics.
+    pub report: QueueReport,
+    /// Its details.
+    pub details: QueueDetails,
+    /// The age of its oldest message.
+    pub age_ms: Option<u64>,
+}
+
+/// Asks the leaders of the queues. The methods block, and return `None` while a node may not
+/// understand the query.
+pub trait QueueSource: Send + Sync {
+    /// The changes of each group whose leader answers.
+    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>>;
+
+    /// The rows of those of these queues whose leaders answer.
+    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>>;
+}
