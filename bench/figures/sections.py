@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench import threads
-from bench.figures import keys
+from bench.figures import keys, scale
 from bench.figures.brokers import MIRRORED, RABBITMQ
 from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
 
@@ -213,6 +213,21 @@ KEYS = [
     Load("backlog of one key", keys.backlog(LONG_BACKLOG_MESSAGES, 1, keys.FIFO), KEY_FAILOVER),
     Load("backlog of a million keys", keys.backlog(LONG_BACKLOG_MESSAGES, 1_000_000, keys.FIFO), KEY_FAILOVER),
 ]
+DISTANT = [rate("fill", "fill, msg/s"), rate("near", "drain, msg/s"), Figure("remote drain, %", "far", 100, True), rate("calls", "calls/s")]
+MANY_QUEUES = [
+    Figure("idle, % of a core", "idle", 100),
+    Figure("the same without queues", "empty", 100),
+    Figure("first page of the list, ms", "page", 1e3),
+    Figure("wait during `set_policy`, ms", "policy", 1e3),
+    Figure("wait during `delete_vhost`, ms", "vhost", 1e3),
+]
+SCALE = [
+    *(
+        Load(f"round trip of {ms} ms{', TLS' * has_tls}", scale.distance(ms, has_tls), DISTANT)
+        for ms, has_tls in ((0, False), (0, True), (2, False), (10, False), (10, True))
+    ),
+    Load("150,000 queues", scale.many_queues(150_000), MANY_QUEUES),
+]
 THREADS = [
     Load(
         f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
@@ -232,5 +247,6 @@ SECTIONS = {
     "failover": Section(3, RABBITMQ, FAILOVER),
     "oslo": Section(0, None, OSLO),
     "keys": Section(0, None, KEYS),
+    "scale": Section(0, None, SCALE),
     "threads": Section(0, None, THREADS),
 }

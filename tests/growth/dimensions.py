@@ -130,7 +130,7 @@ class Queues(Declared):
 
     methods = "queue.declare", "queue.delete"
     exchange_type = "fanout"
-    grows = "set_policy", "route"
+    grows: tuple[str, ...] = "set_policy", "route"
     bulk: tuple[str, ...] = ("delete_vhost",)
 
     def identity(self, i: int) -> Fields:
@@ -139,6 +139,15 @@ class Queues(Declared):
     def add(self, ids: range) -> None:
         super().add(ids)
         self.client.each("queue.bind", ({"queue": f"q{i}", "exchange": "x", "routing_key": "1"} for i in ids))
+
+
+class LimitedQueues(Queues):
+    """Queues in a virtual host with the limit `max-bytes`. A node lists them again after each change of the metadata."""
+
+    grows = (*Queues.grows, "replace_oldest", "connect", "declare_queue", "declare_exchange", "bind", "use_mqtt", "add_vhost", "add_user")
+
+    def prepare(self) -> None:
+        self.broker.http("PUT", "/vhost-limits/%2F/max-bytes", {"value": 1 << 30})
 
 
 class ExclusiveQueues(Queues):
@@ -468,7 +477,7 @@ class Shovels(Defined):
 
 
 DIMENSIONS: list[type[Dimension]] = [
-    *(DirectBindings, TopicBindings, HeaderBindings, Exchanges, Queues, ExclusiveQueues),
+    *(DirectBindings, TopicBindings, HeaderBindings, Exchanges, Queues, LimitedQueues, ExclusiveQueues),
     *(Consumers, StandbyConsumers, RankedConsumers, StreamConsumers, ConsumedQueues, Channels, Connections),
     *(Unacked, UnackedOfManyConsumers, UnackedOfManyQueues, MessageKeys),
     *(MqttSessions, MqttSubscriptions, StompSubscriptions, Amqp10Links, Amqp10Sessions),

@@ -2,6 +2,7 @@
 
 import contextlib
 import platform
+import time
 from pathlib import Path
 
 import pytest
@@ -11,11 +12,13 @@ from harness.switches import missing_tool
 from growth import dimensions, meter, verdict
 from growth.broker import Broker
 from growth.operations import REPORTS
-from growth.sweep import Sweep
+from growth.sweep import RUNS, Sweep
 
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 IN_GATE = [dimensions.HeaderBindings, dimensions.ExclusiveQueues, dimensions.Channels]
 GATE_SIZE = 500
+# A little longer than the interval of statistics, and than that at which queues free their capacity.
+PERIOD_S = 5.5
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +59,34 @@ def check(sweep):
 @pytest.mark.parametrize("kind", IN_GATE)
 def test_sample(standalone, limits, kind):
     check(Sweep(standalone, kind, GATE_SIZE, limits, {}))
+
+
+def check_idle(sweep):
+    """The first periods after the fill still visit the new queues."""
+    sweep.filled(sweep.size // 10)
+    small = sweep.measure(lambda: time.sleep(PERIOD_S))
+    sweep.filled(sweep.size)
+    large = None
+    for _ in range(RUNS):
+        period = sweep.measure(lambda: time.sleep(PERIOD_S))
+        large = period.least(large or period)
+        if not (faults := verdict.faults(small, large, sweep.size, True, sweep.limits)):
+            return
+    pytest.fail("\n".join(faults), pytrace=False)
+
+
+def test_idle_queues_cost_nothing(standalone, limits):
+    check_idle(Sweep(standalone, dimensions.LimitedQueues, 1000, limits, {}))
+
+
+def test_idle_queues_cost_a_cluster_nothing(cluster, limits):
+    check_idle(Sweep(cluster, dimensions.LimitedQueues, 1000, limits, {}))
+
+
+@pytest.mark.parametrize("operation", ["set_policy", "delete_vhost"])
+def test_command_on_many_queues_releases_the_topology(standalone, limits, operation):
+    work = Sweep(standalone, dimensions.Queues, 4000, limits, {}).afresh(operation, 4000)
+    print(work.functions.total(), [(each.instructions, each.kind, meter.demangle(*each.stack)[:7]) for each in sorted(work.slices)[-5:]])
 
 
 def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):

@@ -17,8 +17,6 @@ LARGE = 300_000
 
 @pytest.fixture(scope="module")
 def three(pytestconfig, tmp_path_factory):
-    if not shutil.which("ss"):
-        missing_tool("ss of iproute2 is not installed")
     settings = {"cluster.queue_groups": 1, "cluster.silence_ms": 5000}
     with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("bytes"), **settings)) as cluster:
         balance_leaders(cluster.start().nodes)
@@ -26,18 +24,20 @@ def three(pytestconfig, tmp_path_factory):
         equal_mirrors(cluster.nodes)
 
 
+def received_bytes(node):
+    if not shutil.which("ss"):
+        missing_tool("ss of iproute2 is not installed")
+    sockets = subprocess.check_output(["ss", "-Htin", "src", node.settings["cluster.listen"]], text=True)
+    return sum(map(int, re.findall(r"bytes_received:(\d+)", sockets)))
+
+
 @contextmanager
 def receiving_less(node, limit):
     """Yields a channel of a node, which must receive fewer than `limit` bytes from its peers meanwhile."""
-
-    def received():
-        sockets = subprocess.check_output(["ss", "-Htin", "src", node.settings["cluster.listen"]], text=True)
-        return sum(map(int, re.findall(r"bytes_received:(\d+)", sockets)))
-
     with connect(node) as connection:
-        before = received()
+        before = received_bytes(node)
         yield connection.channel()
-        assert 0 < received() - before < limit
+        assert 0 < received_bytes(node) - before < limit
 
 
 def declare(cluster, queues, arguments=None):

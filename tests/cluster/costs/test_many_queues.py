@@ -1,0 +1,112 @@
+"""Thousands of queues: what statistics and lists cost between nodes, and commands that are applied in slices."""
+
+import json
+import subprocess
+import time
+from contextlib import closing
+
+import pytest
+from harness.cluster import Cluster, balance_leaders, ctl, equal_mirrors, name_of, rows
+from harness.federation import until
+from harness.management import Api
+from harness.servers import free_port
+from test_peer_bytes import received_bytes
+from test_total_bounds import ONE_GROUP, channel_of, length, send
+
+pytestmark = pytest.mark.leveret_only
+
+NAMES = [f"q{number:04}" for number in range(3000)]
+# A report of all queues takes 160 bytes for each.
+BYTES_MAX = 80 * len(NAMES)
+
+
+def api(node):
+    return Api(node.settings["management.tcp.port"])
+
+
+def get(node, path):
+    return api(node).send("GET", "/api" + path).json
+
+
+def fill(node, vhost):
+    queues = [{"vhost": vhost, "name": name, "durable": True, "auto_delete": False, "arguments": {}} for name in NAMES]
+    assert api(node).send("POST", "/api/definitions", {"vhosts": [{"name": vhost}], "queues": queues}).status < 300
+
+
+@pytest.fixture(scope="module")
+def cluster(pytestconfig, tmp_path_factory):
+    with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("many"), **ONE_GROUP)) as cluster:
+        for node in cluster.nodes:
+            node.settings |= {"management.tcp.ip": "127.0.0.1", "management.tcp.port": free_port()}
+        balance_leaders(cluster.start().nodes)
+        for node in cluster.nodes:
+            api(node).eventually("/whoami", bool)
+        fill(cluster.nodes[0], "/")
+        yield cluster
+        equal_mirrors(cluster.nodes)
+
+
+@pytest.fixture
+def follower(cluster):
+    leader = until(lambda: get(cluster.nodes[0], "/queues/%2F/q0000")["leader"], "a leader")
+    return next(node for node in cluster.nodes if name_of(node) != leader)
+
+
+def cost(node, action):
+    before = received_bytes(node)
+    action()
+    return received_bytes(node) - before
+
+
+def test_sampling_asks_only_for_the_queues_that_changed(follower):
+    channel = channel_of(follower)
+
+    def samples():
+        # Each query costs bytes too.
+        time.sleep(1)
+        return get(follower, "/queues/%2F/q0001?lengths_age=1&lengths_incr=1")["messages_details"]["samples"]
+
+    def await_sampling():
+        before = samples()
+        until(lambda: samples() != before, "the next sampling")
+
+    send(channel, "", "q0001", 2)
+    # The first sampling after the import has all queues.
+    until(lambda: [sample["sample"] for sample in samples()] == [2, 2], "the length is sampled")
+    until(lambda: cost(follower, await_sampling) < BYTES_MAX, "a sampling omits the idle queues")
+
+
+def test_page_asks_only_for_its_rows(follower):
+    send(channel_of(follower), "", "q0013", 3)
+
+    def read_page():
+        page = get(follower, "/queues/%2F?page=2&page_size=10")
+        assert [(queue["name"], queue["messages"]) for queue in page["items"]] == [(name, 3 * (name == "q0013")) for name in NAMES[10:20]]
+        assert page["total_count"] == len(NAMES) and page["items"][3]["memory"] and "oldest_message_age_ms" in page["items"][3]
+
+    until(lambda: cost(follower, read_page) < BYTES_MAX, "a page without the other queues")
+
+
+def test_remote_list_equals_the_local_one(follower):
+    uri, columns = f"http://guest:guest@127.0.0.1:{follower.settings['management.tcp.port']}", ("name", "messages", "members")
+    remote = subprocess.check_output([follower.binary, "ctl", "--uri", uri, "--quiet", "--formatter", "json", "list_queues", *columns])
+    assert json.loads(remote) == rows(follower, "list_queues", *columns)
+
+
+def test_policy_has_reached_every_queue_when_it_is_answered(cluster):
+    channel = channel_of(cluster.nodes[1])
+    ctl(cluster.nodes[0], "set_policy", "short", "9$", '{"max-length": 1}')
+    for name in NAMES[9], NAMES[-1]:
+        send(channel, "", name, 2)
+        assert length(channel, name) == 1
+    assert [row["name"] for row in rows(cluster.nodes[2], "list_queues", "name", "policy") if row["policy"]] == NAMES[9::10]
+    ctl(cluster.nodes[0], "clear_policy", "short")
+    send(channel, "", NAMES[-1], 2)
+    assert length(channel, NAMES[-1]) == 3
+
+
+def test_deleted_virtual_host_leaves_no_queue(cluster):
+    fill(cluster.nodes[0], "other")
+    ctl(cluster.nodes[0], "delete_vhost", "other")
+    for node in cluster.nodes:
+        assert json.loads(ctl(node, "status", "--formatter", "json"))["totals"]["queue_count"] == len(NAMES)
