@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use broker::NodeBroker;
 use leveret_management::internal::{
-    set_call_source, set_command_sink, set_command_stream, set_connection_source, set_queue_source,
+    set_activity_source, set_call_source, set_command_sink, set_command_stream,
+    set_connection_source, set_queue_source,
 };
 use leveret_management::{Api, Http};
 use leveret_node::Node;
@@ -76,6 +77,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
+    set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
     set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
     let source = Arc::clone(node);
@@ -103,7 +105,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path),
+            service: leveret_management::internal::with_cors(
+                Http::api(&api, &config.management.path),
+                &config.cors,
+            ),
         },
         Endpoint {
             family: "prometheus",

@@ -33,12 +33,15 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+mod history;
 mod holds;
 pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
+pub(crate) mod originals;
 mod output;
+pub(crate) mod own_entries;
 mod owned_body;
 mod parts;
 mod pauses;
@@ -180,6 +183,8 @@ pub struct ClientSession {
     is_migration: bool,
     /// See [`ClientSession::carries_originals`].
     carries_originals: bool,
+    /// Deliveries keep their originals.
+    gets_originals: bool,
     /// Submits the batch to the node.
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -294,6 +299,7 @@ impl ClientSession {
             is_mover: false,
             is_migration: false,
             carries_originals: false,
+            gets_originals: false,
             tap_epoch: 0,
             calls: None,
             calls_epoch: 0,
@@ -504,6 +510,15 @@ impl ClientSession {
     /// Whether the node is connected to a majority of its cluster, or is standalone.
     pub fn has_quorum(&self) -> bool {
         self.parts.peers.has_quorum()
+    }
+
+    /// The name that the client gave to itself.
+    fn client_name(&self) -> Option<&str> {
+        self.info
+            .as_ref()?
+            .client_name
+            .as_deref()
+            .or(self.session.client_id.as_deref())
     }
 
     /// The connection's name in log lines.

@@ -77,7 +77,11 @@ fn put_settings(
     let definition = definition(&broker.topology(), queue);
     set(out, "effective_policy_definition", definition);
     put_delivery_limit(out, queue, broker.rabbitmq_version());
-    set(out, "internal", queue.delayed_exchange().is_some());
+    set(
+        out,
+        "internal",
+        leveret_topology::internal::belongs_to_exchange(&queue.name),
+    );
     set(
         out,
         "state",
@@ -464,6 +468,22 @@ pub fn get(call: &Call) -> Result {
         }
     }
     call.one(Value::Object(item))
+}
+
+/// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
+pub fn activity(call: &Call) -> Result {
+    let (queue, source) = find(call)
+        .zip(call.api.activity.get())
+        .ok_or_else(Failure::missing)?;
+    let mut activity = source.of_queue(queue.id.0);
+    let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
+    activity
+        .connections
+        .retain(|client| is_visible(&client.publishes.user));
+    activity
+        .users
+        .retain(|publishes| is_visible(&publishes.user));
+    call.one(activity.to_json())
 }
 
 pub fn put(call: &Call) -> Result {
