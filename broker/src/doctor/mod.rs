@@ -6,6 +6,7 @@
 mod clients;
 mod deployment;
 mod message_keys;
+mod moves;
 pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
@@ -82,6 +83,7 @@ pub(crate) fn diagnose(
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
     startup::gather(node, later_facts(&mut more));
+    moves::gather(&node.topology(), later_facts(&mut more));
     symptoms::gather(node, &facts, later_facts(&mut more));
     if scope.nodes && facts.not_started.is_none() {
         later_facts(&mut more).stalled_calls = calls_of(node).stalls(window_s);

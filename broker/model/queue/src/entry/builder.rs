@@ -2,6 +2,8 @@
 
 mod admission;
 mod large;
+mod moved;
+mod notes;
 mod omitted;
 
 use std::sync::Arc;

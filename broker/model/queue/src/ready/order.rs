@@ -2,8 +2,8 @@
 //!
 //! Requeued messages go first, in the order of their requeues. Then two messages of high priority
 //! go for each normal one. The levels store messages as in any priority queue, and this module only
-//! chooses among them. Its state is not logged: under a new leader, requeued messages are at their
-//! original positions.
+//! chooses among them. Only a planned handover keeps its state: after a failure, requeued messages
+//! are at their original positions.
 
 use std::collections::VecDeque;
 
@@ -143,6 +143,27 @@ impl Ready {
     pub fn prefer_requeues(&mut self, from: usize) {
         if let Some(order) = &mut self.order {
             order.requeued.rotate_left(from.min(order.requeued.len()));
+        }
+    }
+
+    /// The position in the cycle of priorities, and the first `max` requeued messages.
+    pub fn turns(&self, max: usize) -> (u8, Vec<Seq>) {
+        let Some(order) = &self.order else {
+            return Default::default();
+        };
+        let requeued = order.requeued.iter().take(max);
+        let ready = requeued.filter(|requeued| is_ready(&self.levels, **requeued));
+        (order.turn, ready.map(|(seq, _)| *seq).collect())
+    }
+
+    /// Continues from [`Ready::turns`]. The requeued messages must be [loaded](Ready::load).
+    pub fn resume_turns(&mut self, turn: u8, requeued: &[Seq]) {
+        let Some(order) = &mut self.order else { return };
+        order.turn = turn.min(HIGH_SHARE);
+        for &seq in requeued.iter().rev() {
+            if let Some(level) = self.levels.iter().position(|level| level.has_requeued(seq)) {
+                order.requeued.push_front((seq, level as u8));
+            }
         }
     }
 
