@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
 use leveret_ctl::commands::{Property, describe};
-use leveret_ctl::long_output::write_reply;
+use leveret_ctl::long_output::{write_reply, write_rows};
 use leveret_ctl::protocol::{Failure, Reply, Request, exit};
 use leveret_node::Node;
+use leveret_node::panic_scope::read_only;
 
-use super::handlers::Handled;
+use super::handlers::{Handled, Stream};
 use super::{audit, dispatch};
 
 /// Whether a user with read-only access (the `monitoring` tag) may run this command.
@@ -36,8 +37,12 @@ pub(crate) fn encode_remote(
     request: &Request,
     transport: &str,
 ) -> io::Result<Vec<u8>> {
+    encode(node, run(node, request, transport))
+}
+
+fn encode(node: &Node, result: Result<(String, Handled), Failure>) -> io::Result<Vec<u8>> {
     let mut json = Vec::new();
-    match run(node, request, transport) {
+    match result {
         Ok((name, handled)) => write_reply(&mut json, &name, |out| handled.write(node, out))?,
         failed => json = serde_json::to_vec(&dispatch::reply(node, failed))?,
     }
@@ -51,9 +56,37 @@ pub(crate) fn stream_remote(
     request: &[u8],
 ) -> Option<Box<dyn Iterator<Item = String> + Send>> {
     let request = serde_json::from_slice(request).ok()?;
-    Some(Box::new(once(
-        String::from_utf8(encode_remote(node, &request, "HTTP").ok()?).ok()?,
-    )))
+    let (name, columns, mut next) = match run(node, &request, "HTTP") {
+        Ok((
+            name,
+            Handled {
+                stream: Some(Stream::Rows(columns, next)),
+                ..
+            },
+        )) => (name, columns, next),
+        other => {
+            return Some(Box::new(once(
+                String::from_utf8(encode(node, other).ok()?).ok()?,
+            )));
+        }
+    };
+    // The rows go into the last array of the reply for an empty table.
+    let mut empty = Vec::new();
+    write_reply(&mut empty, &name, |out| {
+        write_rows(out, &columns, std::iter::empty())
+    })
+    .ok()?;
+    let mut head = String::from_utf8(empty).ok()?;
+    let (tail, node) = (head.split_off(head.rfind(']')?), Arc::clone(node));
+    let rows = std::iter::from_fn(move || read_only(|| next(&node))).enumerate();
+    let rows = rows.map(|(at, row)| {
+        format!(
+            "{}{}",
+            if at > 0 { "," } else { "" },
+            serde_json::Value::from(row)
+        )
+    });
+    Some(Box::new(once(head).chain(rows).chain(once(tail))))
 }
 
 fn run(node: &Node, request: &Request, transport: &str) -> Result<(String, Handled), Failure> {

@@ -229,7 +229,7 @@ fn write_streamed(
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     let mut out = std::io::BufWriter::with_capacity(64 << 10, stream);
-    write_reply(&mut out, name, |out| output(node, out))?;
+    write_reply(&mut out, name, |out| output.write(node, out))?;
     out.write_all(b"\n")?;
     out.flush()
 }

@@ -1,7 +1,6 @@
 //! Lists of queues, exchanges and bindings, and the column selection that all lists use.
 
 use leveret_ctl::columns::selected_columns;
-use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 pub(super) use leveret_ctl::table_cell::arguments;
 use leveret_management::Reach;
@@ -12,7 +11,7 @@ use leveret_stats::QueueDetails;
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
 use serde_json::{Value, json};
 
-use super::{Handled, Result};
+use super::{Handled, Result, Stream};
 use crate::status::{details, report};
 
 /// Builds a table of `items` with the requested columns. `value` computes one cell.
@@ -30,14 +29,21 @@ pub(super) fn pick<T>(
 /// Like [`pick`], but each row is rendered when the client is ready for it.
 pub(super) fn stream<T>(
     request: &Request,
-    items: impl IntoIterator<Item = T> + Send + 'static,
+    items: impl IntoIterator<Item = T, IntoIter: Send + 'static>,
     value: impl Fn(&Node, &T, &str) -> Value + Send + 'static,
 ) -> Result {
     let columns = columns(request)?;
-    Ok(Handled::streamed(move |node, out| {
-        let row = |item: T| columns.iter().map(|c| value(node, &item, c)).collect();
-        write_rows(out, &columns, items.into_iter().map(row))
-    }))
+    let (names, mut items) = (columns.clone(), items.into_iter());
+    let next = move |node: &Node| {
+        let item = items.next()?;
+        Some(Vec::from_iter(
+            names.iter().map(|name| value(node, &item, name)),
+        ))
+    };
+    Ok(Handled {
+        stream: Some(Stream::Rows(columns, Box::new(next))),
+        ..Output::Done.into()
+    })
 }
 
 pub(super) fn columns(request: &Request) -> Result<Vec<String>> {

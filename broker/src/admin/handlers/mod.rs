@@ -71,8 +71,32 @@ pub struct Handled {
     pub stream: Option<Stream>,
 }
 
-/// A function that writes the JSON of an [`Output`]. It blocks.
-pub type Stream = Box<dyn FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send>;
+/// A function that writes the JSON of an [`Output`].
+type WriteOutput = Box<dyn FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send>;
+/// A function that renders the next row of a table.
+type NextRow = Box<dyn FnMut(&Node) -> Option<Vec<Value>> + Send>;
+
+/// A long output. Its functions block.
+pub enum Stream {
+    /// Any output.
+    Written(WriteOutput),
+    /// A table with these columns.
+    Rows(Vec<String>, NextRow),
+}
+
+impl Stream {
+    /// Writes the JSON of the output.
+    pub(super) fn write(self, node: &Node, out: &mut dyn Write) -> io::Result<()> {
+        match self {
+            Stream::Written(write) => write(node, out),
+            Stream::Rows(columns, mut next) => leveret_ctl::long_output::write_rows(
+                out,
+                &columns,
+                std::iter::from_fn(|| next(node)),
+            ),
+        }
+    }
+}
 
 impl Handled {
     /// The result of a command after which the process exits or restarts.
@@ -87,7 +111,7 @@ impl Handled {
         write: impl FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> Handled {
         Handled {
-            stream: Some(Box::new(write)),
+            stream: Some(Stream::Written(Box::new(write))),
             ..Output::Done.into()
         }
     }
@@ -95,16 +119,18 @@ impl Handled {
     /// Writes the JSON of the output, without building a streamed one in memory.
     pub(super) fn write(self, node: &Node, out: &mut dyn Write) -> io::Result<()> {
         match self.stream {
-            Some(write) => read_only(|| write(node, out)),
+            Some(stream) => read_only(|| stream.write(node, out)),
             None => Ok(serde_json::to_writer(out, &self.output)?),
         }
     }
 
     /// Builds a streamed output in memory, for a transport that sends replies whole.
     pub fn collected(mut self, node: &Node) -> Result {
-        if let Some(write) = self.stream.take() {
+        if let Some(stream) = self.stream.take() {
             let mut json = Vec::new();
-            let output = write(node, &mut json).and_then(|()| Ok(serde_json::from_slice(&json)?));
+            let output = stream
+                .write(node, &mut json)
+                .and_then(|()| Ok(serde_json::from_slice(&json)?));
             self.output = output.map_err(|e| Failure::new(exit::SOFTWARE, e.to_string()))?;
         }
         Ok(self)
