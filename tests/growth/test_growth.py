@@ -85,8 +85,12 @@ def test_idle_queues_cost_a_cluster_nothing(cluster, limits):
 
 @pytest.mark.parametrize("operation", ["set_policy", "delete_vhost"])
 def test_command_on_many_queues_releases_the_topology(standalone, limits, operation):
-    work = Sweep(standalone, dimensions.Queues, 4000, limits, {}).afresh(operation, 4000)
-    print(work.functions.total(), [(each.instructions, each.kind, meter.demangle(*each.stack)[:7]) for each in sorted(work.slices)[-5:]])
+    """Only the metadata lock is held for the whole command, and clients that publish do not take it."""
+    work = Sweep(standalone, dimensions.Queues, 2000, limits, {}).afresh(operation, 2000)
+    holds = sorted((each.instructions for each in work.slices if "metadata" in "".join(each.stack)), reverse=True)
+    # The policy is set and deleted.
+    commands = 2 if operation == "set_policy" else 1
+    assert max(holds[commands:], default=0) < holds[0] / 5, holds
 
 
 def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):

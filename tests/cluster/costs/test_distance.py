@@ -36,8 +36,9 @@ def test_fast_connection_gets_more_than_its_pool_in_one_round_trip(distant, name
         channel.send("basic.consume", queue=name, consumer_tag=str(number), nowait=True)
     while True:
         assert sorted(number_of(channel.next(DEADLINE_S)) for _ in range(COUNT)) == list(range(COUNT))
-        # Each consumer may exceed its credit by one message.
-        if proxies.most_bytes > 1.25 * POOL_BYTES:
+        # The margin covers the messages that cross the limit.
+        if proxies.most_bytes > 1.5 * POOL_BYTES:
+            channel.wire.sock.close()
             return
         assert time.monotonic() < deadline, f"at most {proxies.most_bytes} bytes were in flight"
         channel.send("basic.nack", multiple=True, requeue=True)

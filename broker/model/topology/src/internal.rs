@@ -17,6 +17,7 @@ pub use crate::history::{history_of, is_history_queue};
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};
+pub use crate::ops::unfinished::Unfinished;
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
 pub use crate::placement::moves::{
     Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves,

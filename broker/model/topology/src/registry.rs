@@ -141,6 +141,22 @@ impl<T> Registry<T> {
 
     /// The entries whose names may meet one of `requirements`, in no particular order.
     pub fn candidates(&self, requirements: &[Requirement]) -> Vec<&T> {
+        self.candidate_slots(requirements)
+            .into_iter()
+            .filter_map(|slot| self.at(slot))
+            .collect()
+    }
+
+    /// The slots of all entries.
+    pub fn slots(&self) -> Vec<Slot> {
+        (0..)
+            .zip(&self.entries)
+            .filter_map(|(slot, entry)| entry.as_ref().map(|_| slot))
+            .collect()
+    }
+
+    /// The slots of [`Self::candidates`].
+    pub fn candidate_slots(&self, requirements: &[Requirement]) -> Vec<Slot> {
         let mut slots: Vec<Slot> = Vec::new();
         for requirement in requirements {
             match (requirement, &self.by_gram) {
@@ -150,12 +166,12 @@ impl<T> Registry<T> {
                     let rarest = sets.min_by_key(|set| set.map_or(0, FxHashSet::len));
                     slots.extend(rarest.flatten().into_iter().flatten());
                 }
-                _ => return self.iter().collect(),
+                _ => return self.slots(),
             }
         }
         slots.sort_unstable();
         slots.dedup();
-        slots.into_iter().filter_map(|slot| self.at(slot)).collect()
+        slots
     }
 
     /// Number of entries.

@@ -44,6 +44,8 @@ pub struct Topology {
     /// The exclusive queues of each connection, in ascending order.
     pub(crate) queues_by_owner: FxHashMap<OwnerId, Vec<QueueId>>,
     pub(crate) stored: crate::stored::StoredTotals,
+    /// Set only while a command is applied.
+    pub(crate) unfinished: Option<crate::ops::unfinished::Unfinished>,
     pub(crate) version: u64,
     pub(crate) access_version: u64,
 }

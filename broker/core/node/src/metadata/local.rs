@@ -14,10 +14,11 @@ use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, Unfinished};
 use leveret_topology::{Outcome, Refusal};
 
 use super::internal;
+use super::slices::slice_objects;
 use crate::base::topology::log::payload;
 use crate::clients::pending_reply::Proposed;
 use crate::{FollowUp, MetadataLog};
@@ -33,7 +34,7 @@ impl MetadataLog {
         &self,
         command: &Command,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
-        self.submit_local_if(command, || Ok(()))
+        self.off_worker_if_long(command, || self.submit_local_if(command, || Ok(())))
     }
 
     /// Like [`Self::submit_local`], but first calls `check` under the topology's write lock, where no
@@ -57,7 +58,8 @@ impl MetadataLog {
         check()?;
         let durable = command.is_durable(&topology);
         let before = self.base.events.before(command, &topology);
-        let outcome = command.apply(&mut topology, index)?;
+        let (mut outcome, rest) =
+            Unfinished::begin(command, &mut topology, index, slice_objects())?;
         if outcome.changed {
             self.set_version_after(command, &outcome, &topology);
             let may_be_unsynced = &self.base.topology.may_be_unsynced;
@@ -75,6 +77,9 @@ impl MetadataLog {
         }
         self.follow(&outcome, &mut follow_up, now_ms);
         drop(topology_guard);
+        if let Some(rest) = rest {
+            self.apply_slices(command, rest, &mut outcome, &mut follow_up);
+        }
         self.count_churn(&outcome);
         self.base.events.applied(before, command, &outcome);
         drop(metadata);

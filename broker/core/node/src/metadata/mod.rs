@@ -20,6 +20,7 @@ pub mod replicated;
 pub(crate) mod restore_hold;
 pub(crate) mod restrictions;
 mod retries;
+mod slices;
 pub(crate) mod submit;
 
 use std::sync::atomic::{AtomicBool, Ordering};

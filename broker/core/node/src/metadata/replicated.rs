@@ -5,10 +5,11 @@ use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::internal::Tenants;
 use leveret_replication::proposals::{Applied, NumberedCommand};
-use leveret_topology::internal::Moves;
+use leveret_topology::internal::{Moves, Unfinished};
 use leveret_topology::{Refusal, Topology};
 
 use super::lost_groups::LostGroup;
+use super::slices::slice_objects;
 use crate::FollowUp;
 use crate::MetadataLog;
 use crate::clients::outbox::ConsumerCheck;
@@ -98,6 +99,10 @@ impl MetadataHost for MetadataLog {
 impl MetadataLog {
     /// Applies a committed command. Returns `false` if it was refused.
     pub(crate) fn try_apply_command(&self, index: u64, numbered: &CommittedCommand) -> bool {
+        self.off_worker_if_long(&numbered.command, || self.apply_committed(index, numbered))
+    }
+
+    fn apply_committed(&self, index: u64, numbered: &CommittedCommand) -> bool {
         let mut follow_up = FollowUp::default();
         let now_ms = self.base.now_ms();
         let mut metadata = self.base.topology.lock_metadata();
@@ -108,7 +113,11 @@ impl MetadataLog {
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
         let revision = Moves::of(&topology).revision;
-        let result = numbered.command.apply(&mut topology, index);
+        let (mut result, rest) =
+            match Unfinished::begin(&numbered.command, &mut topology, index, slice_objects()) {
+                Ok((outcome, rest)) => (Ok(outcome), rest),
+                Err(refusal) => (Err(refusal), None),
+            };
         let moving = self
             .cluster()
             .filter(|_| Moves::of(&topology).revision != revision);
@@ -132,8 +141,11 @@ impl MetadataLog {
         if let Some(switches) = switches {
             switches.finish();
         }
-        if let Ok(outcome) = &result {
+        if let Ok(outcome) = &mut result {
             self.follow(outcome, &mut follow_up, now_ms);
+            if let Some(rest) = rest {
+                self.apply_slices(&numbered.command, rest, outcome, &mut follow_up);
+            }
             if is_own {
                 self.count_churn(outcome);
             }

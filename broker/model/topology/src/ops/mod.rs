@@ -14,6 +14,7 @@ pub(crate) mod policies;
 pub(crate) mod queues;
 mod rabbitmq_4;
 mod regroup;
+pub(crate) mod unfinished;
 mod users;
 mod vhosts;
 
@@ -34,11 +35,15 @@ impl Command {
     /// # Errors
     /// A refusal changes nothing.
     pub fn apply(&self, topology: &mut Topology, index: u64) -> Result<Outcome, Refusal> {
+        unfinished::Unfinished::begin(self, topology, index, usize::MAX).map(|(outcome, _)| outcome)
+    }
+
+    /// Checks and applies the command, except for the work that it leaves in `topology.unfinished`.
+    fn apply_first_step(&self, topology: &mut Topology, index: u64) -> Result<Outcome, Refusal> {
         topology.check_pattern_version(self)?;
         topology.check_plugin_version(self)?;
         let resolved = codec::parameters::resolve(self, topology)?;
-        let mut outcome = topology.apply_resolved(index, &resolved)?;
-        topology.note(&mut outcome);
+        let outcome = topology.apply_resolved(index, &resolved)?;
         Ok(outcome)
     }
 }
@@ -66,16 +71,8 @@ impl Topology {
             Command::ClearPermissions(command) => self.apply_clear_permissions(command),
             Command::SetTopicPermissions(command) => self.apply_set_topic_permissions(command),
             Command::ClearTopicPermissions(command) => self.apply_clear_topic_permissions(command),
-            Command::SetPolicy(command) => {
-                self.moving_queues((&command.vhost, &command.name), Some(command), |topology| {
-                    topology.apply_set_policy(command)
-                })
-            }
-            Command::DeletePolicy(command) => {
-                self.moving_queues((&command.vhost, &command.name), None, |topology| {
-                    topology.apply_delete_policy(command)
-                })
-            }
+            Command::SetPolicy(command) => self.apply_set_policy(command),
+            Command::DeletePolicy(command) => self.apply_delete_policy(command),
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),

@@ -9,11 +9,14 @@ use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueI
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::plugin_version::needs_version;
 use crate::ops::queues::is_mirrored;
+use crate::ops::unfinished::{Unfinished, Work, take_last};
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::pattern::{Pattern, Requirement};
+use crate::placement::ReplicaRequest;
 use crate::policy::{ApplyTo, Effective, Policy, PolicySet, validate_definition};
 use crate::refusal::Refusal;
+use crate::registry::Slot;
 use crate::state::{Topology, VHost};
 use crate::{dedup, delay, dispatch};
 
@@ -71,7 +74,6 @@ impl Topology {
             false => self.cluster_version(),
         };
         check_policy_count(self, set, 0, version)?;
-        let keeps_priorities = self.keeps_given();
         let vhost = self
             .vhosts
             .get_mut(&set.vhost)
@@ -93,43 +95,100 @@ impl Topology {
             apply_to: set.apply_to,
         };
         let previous = vhost.policies_mut(set.operator).insert(policy);
-        let mut outcome = Outcome {
+        self.unfinished = vhost.begin_update(&set.name, set.operator, previous);
+        Ok(Outcome {
             changed: true,
             ..Outcome::default()
-        };
-        vhost.follow_policy(
-            &set.name,
-            set.operator,
-            previous.as_deref(),
-            keeps_priorities,
-            &mut outcome,
-        );
-        Ok(outcome)
+        })
     }
 
     pub(super) fn apply_delete_policy(
         &mut self,
         delete: &DeletePolicy,
     ) -> Result<Outcome, Refusal> {
-        let keeps_priorities = self.keeps_given();
         let vhost = self
             .vhosts
             .get_mut(&delete.vhost)
             .ok_or_else(|| no_such_vhost(&delete.vhost))?;
         let previous = vhost.policies_mut(delete.operator).remove(&delete.name);
         let previous = previous.ok_or_else(no_such_parameter)?;
-        let mut outcome = Outcome {
+        self.unfinished = vhost.begin_update(&delete.name, delete.operator, Some(previous));
+        Ok(Outcome {
             changed: true,
             ..Outcome::default()
-        };
-        vhost.follow_policy(
-            &delete.name,
-            delete.operator,
-            Some(&*previous),
-            keeps_priorities,
-            &mut outcome,
+        })
+    }
+}
+
+/// The queues and exchanges that have yet to follow a policy which was set or deleted.
+#[derive(Debug)]
+pub(super) struct PolicyUpdate {
+    vhost: Name,
+    name: Name,
+    is_operator: bool,
+    previous: Option<Arc<Policy>>,
+    queues: Vec<Slot>,
+    exchanges: Vec<Slot>,
+    /// The names whose rules for deduplication may change. They follow in the last slice.
+    deduplicated: Option<Vec<Requirement>>,
+}
+
+impl PolicyUpdate {
+    /// Updates up to `max` objects. Returns whether there was work.
+    pub(super) fn advance(
+        &mut self,
+        topology: &mut Topology,
+        max: usize,
+        outcome: &mut Outcome,
+    ) -> bool {
+        let queues = take_last(&mut self.queues, max);
+        let exchanges = take_last(&mut self.exchanges, max - queues.len());
+        let (requests, keeps_priorities) = (
+            self.earlier_requests(topology, &queues),
+            topology.keeps_given(),
         );
-        Ok(outcome)
+        let Some(vhost) = topology.vhosts.get_mut(&self.vhost) else {
+            return false;
+        };
+        vhost.follow_policy(self, (&queues, &exchanges), keeps_priorities, outcome);
+        let is_last = self.queues.is_empty() && self.exchanges.is_empty();
+        if let Some(affected) = self.deduplicated.take_if(|_| is_last) {
+            vhost.follow_dedup_policy(&self.name, &affected, outcome);
+        }
+        topology.move_if_changed(requests);
+        queues.len() + exchanges.len() > 0
+    }
+
+    /// The replicas that these queues asked for under the previous policy.
+    fn earlier_requests(
+        &self,
+        topology: &mut Topology,
+        queues: &[Slot],
+    ) -> Vec<(Arc<QueueInfo>, Option<ReplicaRequest>)> {
+        // The hold of a restore displaces operator policies only for a while.
+        if queues.is_empty() || !topology.has_moves() || crate::is_restore_policy(&self.name) {
+            return Vec::new();
+        }
+        let current = self.replace(topology, self.previous.clone());
+        let vhost = topology.vhost(&self.vhost);
+        let queues = queues.iter().filter_map(|slot| vhost?.queues.at(*slot));
+        let requests = queues
+            .map(|queue| (Arc::clone(queue), topology.policy_request(queue)))
+            .collect();
+        self.replace(topology, current);
+        requests
+    }
+
+    /// Stores or removes the policy without updating any object, and returns the one that was there.
+    fn replace(&self, topology: &mut Topology, policy: Option<Arc<Policy>>) -> Option<Arc<Policy>> {
+        let policies = topology
+            .vhosts
+            .get_mut(&self.vhost)?
+            .policies_mut(self.is_operator);
+        match policy {
+            Some(policy) => policies.insert(policy),
+            None => policies.remove(&self.name),
+        }
     }
 }
 
@@ -289,27 +348,49 @@ impl VHost {
         self.effective(name, |policy| policy.matches_exchange(name))
     }
 
-    /// Updates the queues and exchanges after the policy `name` was set or deleted.
-    fn follow_policy(
+    /// The work that follows after the policy `name` was set or deleted.
+    fn begin_update(
         &mut self,
         name: &Name,
         is_operator: bool,
-        previous: Option<&Policy>,
+        previous: Option<Arc<Policy>>,
+    ) -> Option<Unfinished> {
+        let versions = self
+            .policy(name, is_operator)
+            .into_iter()
+            .chain(previous.as_deref());
+        let deduplicates = versions.clone().any(dedup::has_keys);
+        let affected = Vec::from_iter(versions.flat_map(|policy| policy.pattern.requirements()));
+        self.adjust_gram_index(&affected);
+        if self.policy(name, is_operator) == previous.as_deref() {
+            return None;
+        }
+        Some(Unfinished(Work::Policy(PolicyUpdate {
+            vhost: self.name.clone(),
+            name: name.clone(),
+            is_operator,
+            previous,
+            queues: self.queues.candidate_slots(&affected),
+            exchanges: self.exchanges.candidate_slots(&affected),
+            deduplicated: deduplicates.then_some(affected),
+        })))
+    }
+
+    /// Updates these queues and exchanges.
+    fn follow_policy(
+        &mut self,
+        update: &PolicyUpdate,
+        (queues, exchanges): (&[Slot], &[Slot]),
         keeps_priorities: bool,
         outcome: &mut Outcome,
     ) {
-        let versions = self.policy(name, is_operator).into_iter().chain(previous);
-        let affected = Vec::from_iter(versions.flat_map(|policy| policy.pattern.requirements()));
-        self.adjust_gram_index(&affected);
+        let (name, is_operator, previous) =
+            (&update.name, update.is_operator, update.previous.as_deref());
         let (rivals, others) = match is_operator {
             true => (&self.operator_policies, &self.policies),
             false => (&self.policies, &self.operator_policies),
         };
         let policy = rivals.get(name);
-        if policy == previous {
-            return;
-        }
-        let deduplicates = policy.into_iter().chain(previous).any(dedup::has_keys);
         // A queue's record does not hold these keys, so an equal record hides their change.
         let dispatches = policy.into_iter().chain(previous).any(|policy| {
             dispatch::has_keys(&policy.definition) || delay::has_retry_keys(&policy.definition)
@@ -323,7 +404,7 @@ impl VHost {
             rivals,
             others,
         };
-        let queues = self.queues.candidates(&affected).into_iter();
+        let queues = queues.iter().filter_map(|slot| self.queues.at(*slot));
         let queues = queues.filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
             let matches = |policy: &Policy| {
@@ -338,7 +419,7 @@ impl VHost {
             (dispatches || after != **before).then(|| (before.clone(), after))
         });
         let queues: Vec<_> = queues.collect();
-        let exchanges = self.exchanges.candidates(&affected).into_iter();
+        let exchanges = exchanges.iter().filter_map(|slot| self.exchanges.at(*slot));
         let exchanges = exchanges.filter_map(|entry| {
             let before = &*entry.info;
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
@@ -348,20 +429,16 @@ impl VHost {
                 .exchange(before);
             (after != *before).then(|| Arc::new(after))
         });
-        let mut exchanges: Vec<_> = exchanges.collect();
+        let exchanges: Vec<_> = exchanges.collect();
         for (before, after) in queues {
             let after = self.with_shared_settings(after);
             self.replace_queue(before, after, outcome);
         }
-        exchanges.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         for after in exchanges {
             if let Some(entry) = self.exchanges.get_mut(&after.name) {
                 entry.info = after.clone();
             }
             outcome.exchanges_changed.push(after);
-        }
-        if deduplicates {
-            self.follow_dedup_policy(name, &affected, outcome);
         }
     }
 

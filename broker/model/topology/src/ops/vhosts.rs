@@ -3,14 +3,15 @@
 use leveret_protocol::ReplyCode;
 use serde_json::{Map, Value};
 
+use super::unfinished::{Unfinished, Work};
 use crate::access::UserPermissions;
 use crate::command::{DeleteVhost, PutVhost, SetVhostLimits};
 use crate::limits::AllVhostLimits;
 use crate::model::QueueType;
 use crate::ops::parameters::validation_failed;
-use crate::outcome::{BindingChange, Outcome};
+use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::state::{Topology, VHost, in_order};
+use crate::state::{Topology, VHost};
 
 impl Topology {
     pub(super) fn apply_put_vhost(&mut self, put: &PutVhost) -> Result<Outcome, Refusal> {
@@ -67,28 +68,14 @@ impl Topology {
             return Err(no_such_vhost(&delete.name));
         };
         self.stored.subtract(&vhost);
-        let mut outcome = Outcome {
+        let outcome = Outcome {
             vhost_deleted: Some(vhost.name.clone()),
             access_changed: true,
             changed: true,
             ..Outcome::default()
         };
-        outcome.queues_deleted.extend(vhost.queues.iter().cloned());
-        let mut exchanges: Vec<_> = vhost
-            .exchanges
-            .iter()
-            .map(|entry| entry.info.clone())
-            .collect();
-        exchanges.sort_by(|a, b| a.name.cmp(&b.name));
-        outcome.exchanges_deleted = exchanges;
-        let bindings = vhost.exchanges.iter().flat_map(|entry| &entry.bindings);
-        outcome.bindings_deleted = in_order(bindings.map(|binding| binding.0.clone()))
-            .into_iter()
-            .map(|binding| BindingChange {
-                vhost: vhost.name.clone(),
-                binding,
-            })
-            .collect();
+        let queues = vhost.queues.slots();
+        self.unfinished = Some(Unfinished(Work::Deletion(Box::new(vhost), queues)));
         Ok(outcome)
     }
 

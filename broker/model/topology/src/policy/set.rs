@@ -58,8 +58,9 @@ impl PolicySet {
     }
 
     /// Adds a policy, and returns the one that it replaces.
-    pub fn insert(&mut self, policy: Policy) -> Option<Arc<Policy>> {
-        let (previous, policy) = (self.remove(&policy.name), Arc::new(policy));
+    pub fn insert(&mut self, policy: impl Into<Arc<Policy>>) -> Option<Arc<Policy>> {
+        let policy: Arc<Policy> = policy.into();
+        let previous = self.remove(&policy.name);
         for requirement in policy.pattern.requirements() {
             let size = |bucket: &Bucket| self.buckets.get(bucket).map_or(0, Vec::len);
             if let Some(smallest) = buckets_for(requirement).into_iter().min_by_key(size) {

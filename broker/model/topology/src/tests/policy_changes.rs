@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use crate::command::{Command, DeletePolicy, SetPolicy};
+use crate::ops::unfinished::Unfinished;
 use crate::pattern::MATCHES;
 use crate::policy::ApplyTo;
 use crate::state::Topology;
@@ -86,6 +87,33 @@ fn change() -> impl Strategy<Value = Command> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn slices_give_the_result_of_one_step(changes in prop::collection::vec(change(), 20), max in 1..5_usize) {
+        let [mut whole, mut sliced] = [(); 2].map(|()| {
+            let mut state = State::new();
+            for name in ["a", "ab", "b", "bb", "ba"] {
+                state.apply(queue(name));
+                state.apply(exchange(name, "direct"));
+            }
+            state.topology
+        });
+        let delete = Command::DeleteVhost(crate::DeleteVhost { name: "/".into() });
+        for (index, command) in (1000..).zip(changes.into_iter().chain([delete])) {
+            let Ok(expected) = command.apply(&mut whole, index) else { continue };
+            let (mut outcome, rest) = Unfinished::begin(&command, &mut sliced, index, max).unwrap();
+            if let Some(mut rest) = rest {
+                let slices = Vec::from_iter(std::iter::from_fn(|| rest.next_slice(&mut sliced, max)));
+                for slice in slices.iter().chain([&outcome]) {
+                    prop_assert!(slice.queues_changed.len() + slice.queues_deleted.len() <= max);
+                }
+                rest.finish(&mut outcome, slices);
+            }
+            sliced.check_invariants();
+            prop_assert_eq!(format!("{outcome:?}"), format!("{expected:?}"));
+            prop_assert_eq!(sliced.snapshot(), whole.snapshot());
+        }
+    }
 
     /// Restoring a snapshot matches every name against every policy, as release 0.1.0 does for each
     /// change. Replicas of both releases must agree.

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::internal::Command;
 use leveret_topology::{NodeInfo, Outcome, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -50,6 +51,8 @@ fn session_id(node: &NodeInfo) -> SessionId {
 /// The topology behind its read-write lock.
 pub(crate) struct SharedTopology {
     metadata: WaitMutex<Metadata>,
+    /// The commands that hold the metadata lock for long, or are about to.
+    long_commands: AtomicU64,
     topology: RwLock<Topology>,
     /// No other lock is taken while this one is held.
     route_changes: RwLock<RouteChanges>,
@@ -72,6 +75,7 @@ impl SharedTopology {
     pub(crate) fn new(metadata: Metadata, topology: Topology) -> Self {
         SharedTopology {
             metadata: WaitMutex::new(metadata),
+            long_commands: AtomicU64::new(0),
             route_changes: RwLock::new(RouteChanges::new(&topology)),
             shovel_changes: Mutex::default(),
             topology: RwLock::new(topology),
@@ -86,7 +90,20 @@ impl SharedTopology {
 
     /// Takes the metadata lock, which orders commands. It comes before the topology's lock.
     pub(crate) fn lock_metadata(&self) -> MutexGuard<'_, Metadata> {
-        self.metadata.lock()
+        if self.long_commands.load(Ordering::Acquire) == 0 {
+            return self.metadata.lock();
+        }
+        let wait = || run_blocking(LONG_BYTES, || self.metadata.lock());
+        self.metadata.try_lock().unwrap_or_else(wait)
+    }
+
+    /// Runs `apply`, which holds the metadata lock for long. A worker that runs it, or waits for it,
+    /// hands its other tasks to a spare thread.
+    pub(crate) fn run_long_command<R>(&self, apply: impl FnOnce() -> R) -> R {
+        self.long_commands.fetch_add(1, Ordering::AcqRel);
+        let result = run_blocking(LONG_BYTES, apply);
+        self.long_commands.fetch_sub(1, Ordering::AcqRel);
+        result
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Topology> {
@@ -118,7 +135,7 @@ impl SharedTopology {
     /// The index that the next metadata command will have at least. It increases with every command
     /// applied here.
     pub(crate) fn metadata_index(&self) -> u64 {
-        self.metadata.lock().next_index
+        self.lock_metadata().next_index
     }
 
     /// Index of the last replicated metadata command that is visible in the topology.
@@ -133,7 +150,7 @@ impl SharedTopology {
         group: GroupId,
         lead: impl FnOnce(GroupMetadata) -> R,
     ) -> R {
-        let metadata = self.metadata.lock();
+        let metadata = self.lock_metadata();
         let topology = self.read();
         let queues = topology.queues().filter(|q| q.group == group);
         // An inherited log still says which auto-delete queues have had a consumer. Counting all as

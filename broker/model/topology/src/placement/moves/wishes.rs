@@ -6,13 +6,9 @@ use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::Wish;
-use crate::command::SetPolicy;
-use crate::model::{Arguments, Name, QueueId, QueueInfo};
-use crate::outcome::Outcome;
-use crate::pattern::requirements;
+use crate::model::{Arguments, QueueId, QueueInfo};
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
-use crate::refusal::Refusal;
 use crate::state::Topology;
 
 const TARGET_SIZE: &str = "target-group-size";
@@ -92,7 +88,7 @@ impl Topology {
             .map(ReplicaRequest::Count)
     }
 
-    fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
+    pub(crate) fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
         let vhost = self.vhost(&queue.vhost)?;
         if queue.arguments.marks().has_strict_policies {
             // As at the declare, a policy chooses the replicas even if the queue ignores its other keys.
@@ -111,41 +107,18 @@ impl Topology {
             .or_else(|| queue.requested_replicas())
     }
 
-    /// Runs `change` of the policy `name`, and moves the queues whose request it changes. `set` is
-    /// the new policy, unless it is deleted.
-    pub(crate) fn moving_queues(
+    /// Moves the queues whose request a policy has changed. `before` has their earlier requests.
+    pub(crate) fn move_if_changed(
         &mut self,
-        (vhost, name): (&Name, &Name),
-        set: Option<&SetPolicy>,
-        change: impl FnOnce(&mut Topology) -> Result<Outcome, Refusal>,
-    ) -> Result<Outcome, Refusal> {
-        // The hold of a restore displaces operator policies only for a while.
-        if !self.has_moves() || crate::is_restore_policy(name) {
-            return change(self);
-        }
-        let mut affected = set.map_or_else(Vec::new, |set| requirements(&set.pattern));
-        let mut before = Vec::new();
-        if let Some(vhost) = self.vhost(vhost) {
-            for policies in [&vhost.policies, &vhost.operator_policies] {
-                affected.extend(
-                    policies
-                        .get(name)
-                        .into_iter()
-                        .flat_map(|old| old.pattern.requirements()),
-                );
-            }
-            let matching = vhost.queues.candidates(&affected).into_iter();
-            before.extend(matching.map(|queue| (Arc::clone(queue), self.policy_request(queue))));
-        }
-        let outcome = change(self)?;
+        before: Vec<(Arc<QueueInfo>, Option<ReplicaRequest>)>,
+    ) {
         for (queue, request) in before {
-            if let Some(queue) = self.queue(vhost, &queue.name).cloned()
+            if let Some(queue) = self.queue(&queue.vhost, &queue.name).cloned()
                 && self.policy_request(&queue) != request
             {
                 self.choose_replicas(&queue, ReplicaChoice::Policy);
             }
         }
-        Ok(outcome)
     }
 
     pub(super) fn choose_replicas(&mut self, queue: &QueueInfo, choice: ReplicaChoice) {
