@@ -19,6 +19,7 @@ pub use crate::metadata::submit::SubmitCommands;
 pub use crate::queues::amended::count_headers;
 pub use crate::queues::reports::activity::ActivityReports;
 pub use crate::queues::reports::contents::{QueueCensus, QueueCounts};
+pub use crate::queues::reports::selected::{ChangedViews, changed_views, queue_rows};
 pub use crate::replicas::group_majorities::risk::name_queues;
 pub use crate::replicas::rpc::{AdminRequest, NodeQuery};
 pub use crate::session::access::name_dynamic_queue;

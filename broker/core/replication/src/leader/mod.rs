@@ -32,6 +32,7 @@ pub(crate) mod handover;
 pub(crate) mod host;
 mod link;
 mod loading;
+mod loan;
 mod lookup;
 mod memory;
 pub(crate) mod moves;

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod activity;
 mod amend;
 pub(crate) mod backup;
+pub(crate) mod changes;
 mod damage;
 mod dead_letters;
 mod dedup;
@@ -228,7 +229,7 @@ enum Lead {
 pub struct Machine {
     group: u32,
     lead: Lead,
-    queues: FxHashMap<QueueId, Box<Queue>>,
+    queues: crate::table::QueueTable<Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
     replay_keys: SeenKeys,
     replay_notes: GroupNotes,
@@ -263,7 +264,7 @@ impl Machine {
         Machine {
             group,
             lead: Lead::Local,
-            queues: FxHashMap::default(),
+            queues: Default::default(),
             replay: FxHashMap::default(),
             replay_keys: SeenKeys::default(),
             replay_notes: GroupNotes::default(),

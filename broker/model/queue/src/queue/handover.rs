@@ -56,6 +56,7 @@ impl Queue {
             waiting: _,
             expired: _,
             timer_ms: _,
+            changed_in: _,
             has_horizon: _,
             // Work in progress, which commits first or starts again.
             admitted: _,

@@ -93,6 +93,7 @@ impl WholeQueue {
         } = self;
         // The caller creates the queue and copies its messages.
         let Mirrored {
+            changed_in: _,
             max_priority: _,
             used,
             leaving,
@@ -169,6 +170,7 @@ impl Replica {
 
     fn install(&mut self, id: QueueId, piece: &[u8]) -> Result<(), EntryError> {
         let Some(Mirrored {
+            changed_in: _,
             max_priority: _,
             used,
             leaving,
