@@ -502,7 +502,9 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer.channel.declare("exclusive", durable=True, exclusive=True)
         if count > 1:
             assert equal_mirrors(nodes.nodes)
-        assert before and checkpoints(folder) == before, "the second run must be in the journal only"
+        # A move's new group adds its first checkpoint, which is empty.
+        changed = [file for file, content in before.items() if file.read_bytes() != content]
+        assert before and not changed, f"the second run must be in the journal only: {changed}"
         if killed:
             nodes.kill()
         else:
