@@ -41,6 +41,7 @@ def check(nodes: Nodes) -> None:
         assert channel.get(queue) is None, queue
     channel.declare("failed", durable=True)
     api.eventually(f"/queues/{VHOST}/failed", lambda queue: queue.get("messages") == 2)
+    assert api.delete(f"/queues/{VHOST}/failed").status == 204
     assert [row["name"] for row in rows(nodes.nodes[0], "resume_links", "--global")] == ["far"]
 
     (before,) = api.get(JOBS).json
