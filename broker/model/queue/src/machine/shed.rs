@@ -109,7 +109,7 @@ impl Machine {
             queue.ready.shrink();
             queue.consumers.iter_mut().for_each(|c| c.shrink());
             if queue.returns.is_empty() {
-                queue.returns.shrink_to_fit();
+                queue.returns = Default::default();
             }
             if (slice.evicted, slice.refused) != before {
                 // The next pass may free more.

@@ -12,6 +12,7 @@
 mod ahead;
 pub(crate) mod amend;
 mod consumers;
+mod counts;
 mod dead;
 mod delay_queue;
 mod deliver;
@@ -32,8 +33,6 @@ mod rules;
 mod stream;
 pub(crate) mod usage;
 mod waiting;
-
-use rustc_hash::FxHashMap;
 
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
@@ -206,7 +205,7 @@ pub(crate) struct Queue {
     /// Pending dead letters, which stay live until they arrive. Allocated on first use.
     pub dead: Option<Box<Dead>>,
     /// Delivery counts of restored messages.
-    pub returns: FxHashMap<Seq, u32>,
+    pub returns: counts::RestoredCounts,
     pub inherited: Inherited,
     /// The state from a planned handover, until the queue has resumed its turns.
     pub planned: Option<Box<Planned>>,
@@ -279,7 +278,7 @@ impl Queue {
             has_unlogged_counters: false,
             has_horizon: false,
             restored_below: 0,
-            returns: FxHashMap::default(),
+            returns: Default::default(),
             last_used_ms: now_ms,
             expired: false,
             had_consumer: false,
