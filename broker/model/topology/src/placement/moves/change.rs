@@ -46,7 +46,7 @@ pub enum MoveChange {
     Abort(u64, MoveObstacle),
 }
 
-fn is_durable(group: u32) -> bool {
+pub(super) fn is_durable(group: u32) -> bool {
     group < PLACED_DURABLE.end
 }
 

@@ -6,6 +6,7 @@ use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::Wish;
+use super::change::is_durable;
 use crate::model::{Arguments, QueueId, QueueInfo};
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
@@ -48,10 +49,17 @@ pub fn requested_replicas(topology: &Topology, queue: &QueueInfo) -> Option<Repl
 /// Where a queue is to be.
 pub fn destination(topology: &Topology, queue: &QueueInfo) -> Destination {
     let wish = topology.table.moves.wishes.get(&queue.id);
+    // If `shrink` has vacated every node, the queue goes to a base group, as a new queue does.
+    let can_have_group = |class: &ReplicaClass| {
+        let mut groups = topology.groups_of(class, is_durable(queue.group));
+        topology.eligible_nodes().next().is_some()
+            || groups.any(|(id, group)| id == queue.group || !group.is_reduced())
+    };
     match wish.and_then(|wish| wish.group) {
         Some(group) => Destination::Group(group),
         None => topology
             .class_for(requested_replicas(topology, queue))
+            .filter(can_have_group)
             .map_or(Destination::Everywhere, Destination::Class),
     }
 }
