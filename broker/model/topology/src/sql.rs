@@ -104,7 +104,9 @@ impl Operator {
             (Self::Add, ..) => Float(left.float()? + right.float()?),
             (Self::Subtract, ..) => Float(left.float()? - right.float()?),
             (Self::Multiply, ..) => Float(left.float()? * right.float()?),
-            (Self::Divide, ..) => Float(left.float()? / right.float().filter(|it| *it != 0.0)?),
+            (Self::Divide, ..) => {
+                Float(left.float()? / right.float().filter(|divisor| *divisor != 0.0)?)
+            }
             _ => return None,
         })
     }

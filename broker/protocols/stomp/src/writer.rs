@@ -188,7 +188,7 @@ impl Writer {
     /// the message is already settled.
     pub fn take_unacked(&mut self, command: &str, id: &[u8]) -> Result<Vec<u64>> {
         let Some((tag, last)) = self.split_message_id(id) else {
-            if self.mode.stomp_parses_unknown_ids && id.split(|it| *it == b'@').count() == 5 {
+            if self.mode.stomp_parses_unknown_ids && id.split(|byte| *byte == b'@').count() == 5 {
                 let detail = format!("Message with id {:?} has no subscription", shown(id));
                 return Err(fatal("Subscription not found", detail));
             }

@@ -31,7 +31,8 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
     let (service, is_stomp) = (protocol.settings(settings), protocol == Service::WebStomp);
     let request = read_request(&mut stream).await;
-    let checked = request.and_then(|it| Ok((respond(&it, service, protocol)?, basic_login(&it))));
+    let checked = request
+        .and_then(|request| Ok((respond(&request, service, protocol)?, basic_login(&request))));
     let (response, login) = match checked {
         Ok(checked) => checked,
         Err((status, why)) => {

@@ -81,7 +81,7 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
         detector,
         ..
     } = leadership;
-    let pause = |it: &Mirrored| DeadLetterPause::begin(&it.group);
+    let pause = |mirrored: &Mirrored| DeadLetterPause::begin(&mirrored.group);
     let mut pauses: Vec<_> = groups.all_groups().filter_map(pause).collect();
     // The node's timers have stopped, so nothing else proposes the settlements.
     let propose = || {
@@ -92,7 +92,7 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    let pause = |it: &Mirrored| begin_handover(&it.group);
+    let pause = |mirrored: &Mirrored| begin_handover(&mirrored.group);
     let deliveries: Vec<_> = groups.all_groups().filter_map(pause).collect();
     commit_notes(&deliveries, || {
         propose();
