@@ -167,6 +167,9 @@ features! {
         ForeignOriginals = 8,
         /// The exchange `amq.rabbitmq.log` may exist.
         LogExchange = 8,
+        /// Streams may keep stored offsets, publisher sequences and consumer groups, so clients of
+        /// the stream protocol may connect.
+        StreamProtocol = 8,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that
@@ -222,5 +225,7 @@ features! {
         ForgottenUse = 7,
         /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
         LeaderState = 8,
+        /// A body crosses a link once for several groups.
+        SharedBodies = 8,
     }
 }

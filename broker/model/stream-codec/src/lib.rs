@@ -1,0 +1,1 @@
+//! Frames, chunks and batches of RabbitMQ's stream protocol.

@@ -1,0 +1,1 @@
+//! Connections of RabbitMQ's stream protocol.
