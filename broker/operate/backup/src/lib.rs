@@ -17,6 +17,9 @@
 pub mod check;
 mod definitions;
 mod format;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod positions;
 mod protocol;
 mod service;

@@ -19,6 +19,9 @@ mod backlog;
 mod connection;
 mod error;
 mod filter;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod link;
 mod management;
 mod report;

@@ -9,6 +9,9 @@
 
 mod connection;
 mod failure;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod message;
 mod note;
 mod packet;

@@ -11,6 +11,9 @@ mod connection;
 mod destination;
 mod error;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod headers;
 mod writer;
 

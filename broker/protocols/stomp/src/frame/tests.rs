@@ -1,38 +1,16 @@
-use leveret_protocol::PropertiesRef;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::destination::Destination;
-use crate::headers;
+use crate::fuzzing::{LIMIT, check, frames, samples};
 
-const LIMIT: usize = 200;
-
-/// Parses `input` as it arrives in reads of `step` bytes. Also returns whether it was refused.
-fn frames(input: &[u8], version: Version, step: usize) -> (Vec<Frame>, bool) {
-    let (mut all, mut kept, mut incoming) = (Vec::new(), Vec::new(), None::<Frame>);
-    let fed = input.chunks(step).try_for_each(|read| -> Result {
-        kept.extend_from_slice(read);
-        while !kept.is_empty() {
-            if let Some(frame) = &mut incoming {
-                let (used, is_complete) = frame.read_body(&kept)?;
-                assert!(frame.body.len() <= LIMIT);
-                kept.drain(..used);
-                all.extend(incoming.take_if(|_| is_complete));
-                continue;
-            }
-            kept.drain(..padding(&kept));
-            let Some((frame, size)) = Frame::parse_head(&kept, version, LIMIT)? else {
-                break;
-            };
-            kept.drain(..size);
-            incoming = Some(frame);
-        }
-        assert!(kept.len() < LIMIT);
-        Ok(())
-    });
-    (all, fed.is_err())
+#[test]
+fn samples_are_valid() {
+    for sample in samples() {
+        let (all, is_refused) = frames(&sample, Version::V1_2, 1);
+        assert_eq!((all.len(), is_refused), (1, false));
+    }
 }
 
 #[test]
@@ -95,19 +73,8 @@ proptest! {
     #[test]
     fn fuzzed_input_is_bounded_and_parses_alike_for_any_read_size(
         input in prop_oneof![9 => damaged_input(), 1 => vec(any::<u8>(), 0..300)],
-        (version, _) in select(Version::ALL.to_vec()),
-        step in 1..40usize,
     ) {
-        let whole = frames(&input, version, usize::MAX);
-        prop_assert_eq!(&whole, &frames(&input, version, step));
-        for frame in whole.0 {
-            let _ = headers::consumer_arguments(&frame);
-            let _ = Destination::of(&frame, "t").map(|it| it.queue(&frame));
-            if let Ok(properties) = headers::properties(&frame, None, true) {
-                prop_assert!(PropertiesRef::new(&properties).validate().is_ok());
-                headers::of_properties(&properties, true, |_, _| ());
-            }
-        }
+        check(&input);
     }
 
     #[test]
