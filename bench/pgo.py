@@ -72,11 +72,11 @@ def train(binary: Path, bench: Path, work: Path) -> None:
     """Runs the loads. Each node writes its profile into `work` when it stops."""
     os.environ["LLVM_PROFILE_FILE"] = str(work / "%p.profraw")
     for nodes in (1, 3):
-        with closing(Broker(LEVERET, binary, work, nodes, mqtt=nodes == 1)) as broker:
+        with closing(Broker(LEVERET, binary, work, nodes, plugin="mqtt" if nodes == 1 else None)) as broker:
             broker.start()
             loads = [f"{load} --uri {broker.uris()}" for load in LOADS]
-            if broker.mqtt_port:
-                loads.append(f"mqtt --persistent --messages 50k --uri mqtt://127.0.0.1:{broker.mqtt_port}")
+            if broker.plugin:
+                loads.append(f"mqtt --persistent --messages 50k --uri {broker.uris('mqtt')}")
             for load in loads:
                 subprocess.run([bench, *load.split(), "--quiet"], stdout=sys.stderr, check=True)
             for node in broker.nodes:

@@ -5,7 +5,6 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,7 +15,10 @@ from harness.servers import Leveret, RabbitMQ, Server, free_port
 
 LEVERET, RABBITMQ, MIRRORED = "Leveret", "RabbitMQ 4.2", "RabbitMQ 3.10"
 # The quorum type makes RabbitMQ fsync the messages of persistent sessions, as Leveret does with either type.
-MQTT_SETTINGS = {"mqtt.prefetch": 1000, "mqtt.durable_queue_type": "quorum"}
+MQTT_SETTINGS: dict[str, object] = {"mqtt.prefetch": 1000, "mqtt.durable_queue_type": "quorum"}
+# The settings and the URI scheme of each protocol that needs a plugin.
+PLUGIN_SETTINGS: dict[str, dict[str, object]] = {"mqtt": MQTT_SETTINGS, "stream": {"stream.advertised_host": "127.0.0.1"}}
+SCHEMES = {"mqtt": "mqtt", "stream": "rabbitmq-stream"}
 QUIET_CORES, SETTLE_TIMEOUT_S = 0.15, 4
 
 
@@ -57,9 +59,9 @@ def install_rabbitmq(name: str, prefix: Path) -> tuple[Path, str]:
 class Broker:
     """The nodes of one product. `program` is Leveret's binary, or the conda environment of RabbitMQ 4."""
 
-    def __init__(self, name: str, program: Path, work: Path, count: int, mqtt: bool = False) -> None:
+    def __init__(self, name: str, program: Path, work: Path, count: int, plugin: str | None = None) -> None:
         self.name, self.program, self.work, self.count = name, program.resolve(), work.resolve(), count
-        self.mqtt_port = free_port() if mqtt else None
+        self.plugin = plugin
         # RabbitMQ's exact version, once it has started.
         self.version = ""
         self.nodes: list[Server] = []
@@ -70,27 +72,31 @@ class Broker:
         if self.nodes or not self.count:
             return
         folder = Path(self.stack.enter_context(tempfile.TemporaryDirectory(dir=self.work)))
-        settings = {**MQTT_SETTINGS, "mqtt.listeners.tcp.1": f"127.0.0.1:{self.mqtt_port}"} if self.mqtt_port else {}
-        (self.start_leveret if self.name == LEVERET else self.start_rabbitmq)(folder, settings)
+        (self.start_leveret if self.name == LEVERET else self.start_rabbitmq)(folder)
         self.await_nodes()
 
-    def start_leveret(self, folder: Path, settings: Mapping[str, object]) -> None:
+    def plugin_settings(self) -> dict[str, object]:
+        if not self.plugin:
+            return {}
+        return {**PLUGIN_SETTINGS[self.plugin], f"{self.plugin}.listeners.tcp.1": f"127.0.0.1:{free_port()}"}
+
+    def start_leveret(self, folder: Path) -> None:
         is_cluster = self.count > 1
         self.nodes = Cluster(self.program, folder, self.count).nodes if is_cluster else [Leveret(self.program, folder / "node")]
         for node in self.nodes:
-            node.settings.update(settings)
+            node.settings.update(self.plugin_settings())
             # A default node serves HTTP and metrics, which the test harness turns off.
             for listener in ("management", "prometheus"):
                 node.settings |= {f"{listener}.tcp.ip": "127.0.0.1", f"{listener}.tcp.port": free_port()}
             self.stack.enter_context(node).start(wait=False)
 
-    def start_rabbitmq(self, folder: Path, settings: Mapping[str, object]) -> None:
+    def start_rabbitmq(self, folder: Path) -> None:
         tools, path = install_rabbitmq(self.name, self.program)
         nodes: list[RabbitNode] = []
         for number in range(self.count):
             node = self.stack.enter_context(RabbitNode(tools, path, folder / f"node{number + 1}", nodes[0] if nodes else None))
-            node.settings.update(settings)
-            node.plugins = ["rabbitmq_mqtt"] if self.mqtt_port else []
+            node.settings.update(self.plugin_settings())
+            node.plugins = [f"rabbitmq_{self.plugin}"] if self.plugin else []
             nodes.append(node.start())
         self.nodes = list(nodes)
         banner = re.search(r"RabbitMQ \d[\d.]*", nodes[0].log())
@@ -116,7 +122,10 @@ class Broker:
         self.nodes = []
         self.stack.close()
 
-    def uris(self) -> str:
+    def uris(self, command: str = "") -> str:
+        """The nodes' addresses for a command of `leveret-bench`."""
+        if self.plugin and command.startswith(self.plugin):
+            return ",".join(f"{SCHEMES[self.plugin]}://{node.settings[f'{self.plugin}.listeners.tcp.1']}" for node in self.nodes)
         return ",".join(node.url() for node in self.nodes)
 
     def busy_cores(self, seconds: float) -> float:

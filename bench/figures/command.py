@@ -53,7 +53,7 @@ def measure_section(section: Section, results: Results, options: argparse.Namesp
     outcomes: Outcomes = {}
     with ExitStack() as stack:
         brokers = [
-            stack.enter_context(closing(Broker(name, program, options.work, section.nodes, section.mqtt)))
+            stack.enter_context(closing(Broker(name, program, options.work, section.nodes, section.plugin)))
             for name, program in programs.items()
         ]
         for load in section.loads:
@@ -78,6 +78,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--work", type=path, default=TARGET, help="where the nodes keep their data")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--new", action="store_true", help="discard the stored figures of all sections")
+    mode.add_argument("--print-only", action="store_true", help="measure in full, print the tables, and write no file")
     mode.add_argument("--tiny", action="store_true", help="try each load briefly, print the tables, and write no file")
     mode.add_argument("--write-only", action="store_true", help="write the tables from the stored figures")
     options = parser.parse_intermixed_args(arguments)
@@ -89,8 +90,9 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def measure(options: argparse.Namespace, root: Path) -> int:
-    results = Results() if options.new or options.tiny or not options.sections else Results.load(root)
-    if not options.tiny:
+    writes = not (options.tiny or options.print_only)
+    results = Results() if options.new or not writes or not options.sections else Results.load(root)
+    if writes:
         # A page without its markers fails here, before the first load.
         tables.render(root, results)
     options.work.mkdir(parents=True, exist_ok=True)
@@ -101,7 +103,7 @@ def measure(options: argparse.Namespace, root: Path) -> int:
         print(tables.block(name, results), flush=True)
         # A build may have replaced a binary meanwhile.
         results.require_setup(describe_setup(options.binary, options.bench, options.work))
-        if not options.tiny:
+        if writes:
             results.save(root)
             tables.write(root, results)
     failed = [name for name, outcomes in results.sections.items() if tables.failures(outcomes)]

@@ -69,9 +69,8 @@ def output_of(command: Sequence[str | Path]) -> str:
 
 def generate(trial: Trial, line: str) -> Any:
     """Runs `leveret-bench`, whose exit status includes its verdict on lost, repeated and reordered messages."""
-    uris = f"mqtt://127.0.0.1:{trial.broker.mqtt_port}" if line.startswith("mqtt") else trial.broker.uris()
     with tempfile.NamedTemporaryFile() as file:
-        output_of([trial.generator, *shlex.split(line), "--uri", uris, "--json", file.name])
+        output_of([trial.generator, *shlex.split(line), "--uri", trial.broker.uris(line), "--json", file.name])
         return json.loads(Path(file.name).read_text())
 
 

@@ -49,7 +49,7 @@ class Section:
     nodes: int
     peer: str | None
     loads: Sequence[Load]
-    mqtt: bool = False
+    plugin: str | None = None
 
 
 def rate(path: str, title: str = "msg/s") -> Figure:
@@ -182,6 +182,20 @@ PROTOCOLS = [
         leveret_only=True,
     ),
 ]
+STREAM_RATES = [rate("publish.per_s", "publish, msg/s"), rate("replay.per_s", "replay, msg/s"), rate("together.per_s", "ten readers, msg/s")]
+STREAMS = [
+    Load("1,000,000 messages of 100 B", command("stream --size 100 --messages {count}", 1_000_000), STREAM_RATES, 3),
+    Load("300,000 messages of 1 KiB", command("stream --size 1024 --messages {count}", 300_000), STREAM_RATES, 3),
+]
+STREAM_LENGTHS = [
+    Load(
+        f"memory with {millions} million messages of 100 B",
+        command("stream --readers 1 --messages {count}", millions * 1_000_000),
+        [Figure("MiB after a replay", "replay.memory.anon_kib", 2**-10)],
+        fresh=True,
+    )
+    for millions in (2, 10)
+]
 FAILOVER = [
     Load("`kill -9`", failover(signal.SIGKILL), SECONDS, 3, headline="pause after `kill -9` of another node, s"),
     Load("hang (SIGSTOP)", failover(signal.SIGSTOP), SECONDS, 3, headline="pause when another node hangs, s"),
@@ -242,7 +256,9 @@ SECTIONS = {
     "three-nodes": Section(3, RABBITMQ, THREE_NODES),
     "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),
     "backlogs": Section(1, RABBITMQ, BACKLOGS),
-    "protocols": Section(1, RABBITMQ, PROTOCOLS, mqtt=True),
+    "protocols": Section(1, RABBITMQ, PROTOCOLS, plugin="mqtt"),
+    "streams": Section(1, RABBITMQ, [*STREAMS, *STREAM_LENGTHS], plugin="stream"),
+    "replicated-streams": Section(3, RABBITMQ, STREAMS, plugin="stream"),
     "fleet": Section(3, RABBITMQ, FLEETS),
     "failover": Section(3, RABBITMQ, FAILOVER),
     "oslo": Section(0, None, OSLO),

@@ -31,12 +31,14 @@ mod integrity;
 mod load;
 mod mqtt;
 mod net;
+mod parallel;
 mod relay;
 mod rpc;
 mod scenario;
 mod soak;
 mod stats;
 mod stop;
+mod stream;
 mod uri;
 mod wire;
 
@@ -83,7 +85,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
             stop::listen(Second::Exits)?
         }
-        "amqp10" | "mqtt" | "mqtt-sessions" => stop::listen(Second::Exits)?,
+        "amqp10" | "mqtt" | "mqtt-sessions" | "stream" => stop::listen(Second::Exits)?,
         // Brokers that it has started are not left behind.
         "compare" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -95,6 +97,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "amqp10" => amqp10::amqp10(flags),
         "mqtt" => mqtt::rate(flags),
         "mqtt-sessions" => mqtt::sessions(flags),
+        "stream" => stream::stream(flags),
         "backlog" => scenario::backlog(flags),
         "compare" => compare::compare(flags),
         "limit" => compare::limit(flags),

@@ -26,6 +26,19 @@ impl Uri {
         text.split(',').map(|one| Uri::parse(one.trim())).collect()
     }
 
+    /// As [`Uri::parse_list`], with another scheme and default port. No list means the local host.
+    ///
+    /// # Errors
+    /// One of the URIs is malformed.
+    pub fn of_protocol(list: Option<String>, scheme: &str, port: u16) -> Result<Vec<Uri>> {
+        let list = list.unwrap_or_else(|| "amqp://".into());
+        let mut uris = Uri::parse_list(&list.replace(&format!("{scheme}://"), "amqp://"))?;
+        uris.iter_mut()
+            .filter(|uri| uri.port == 5672)
+            .for_each(|uri| uri.port = port);
+        Ok(uris)
+    }
+
     /// # Errors
     /// The text is not of the form, or asks for TLS.
     pub fn parse(text: &str) -> Result<Uri> {

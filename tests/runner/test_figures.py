@@ -99,9 +99,10 @@ def test_another_rabbitmq_is_refused(stored, started):
         Results(peers=stored).require_peer(RABBITMQ, started)
 
 
-def test_a_tiny_run_writes_nothing(root, measure):
+@pytest.mark.parametrize("flag", ["--tiny", "--print-only"])
+def test_a_trial_run_writes_nothing(root, measure, flag):
     before = pages(root)
-    assert measure("one-node", [Load("steady", steady, FIGURES)], "--tiny") == 0
+    assert measure("one-node", [Load("steady", steady, FIGURES)], flag) == 0
     assert pages(root) == before and not (root / FILE).exists()
 
 

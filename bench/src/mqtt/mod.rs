@@ -9,6 +9,7 @@ use crate::clock::{now_ns, seconds};
 use crate::error::{Error, Result};
 use crate::flags::Flags;
 use crate::load::bounded;
+use crate::parallel::in_parallel;
 use crate::scenario::{Common, raise_descriptor_limit};
 use crate::stop;
 use crate::uri::Uri;
@@ -19,33 +20,7 @@ const LAST: u64 = 1 << 63;
 const THREADS: usize = 64;
 
 fn take_uris(flags: &mut Flags) -> Result<Vec<Uri>> {
-    let list = flags
-        .text("uri")?
-        .unwrap_or_else(|| "mqtt://127.0.0.1".into());
-    let mut uris = Uri::parse_list(&list.replace("mqtt://", "amqp://"))?;
-    uris.iter_mut()
-        .filter(|uri| uri.port == 5672)
-        .for_each(|uri| uri.port = 1883);
-    Ok(uris)
-}
-
-/// Runs `work` for each item, on a thread of its own.
-fn in_parallel<I: Send, T: Send>(
-    items: impl IntoIterator<Item = I>,
-    work: impl Fn(I) -> Result<T> + Sync,
-) -> Result<Vec<T>> {
-    let (work, panicked) = (&work, |_| Error::Failed("a thread panicked".into()));
-    std::thread::scope(|scope| {
-        let threads = Vec::from_iter(
-            items
-                .into_iter()
-                .map(|item| scope.spawn(move || work(item))),
-        );
-        threads
-            .into_iter()
-            .map(|thread| thread.join().map_err(panicked)?)
-            .collect()
-    })
+    Uri::of_protocol(flags.text("uri")?, "mqtt", 1883)
 }
 
 /// Publishes numbered messages until `is_last` holds, and waits for all acknowledgements.
