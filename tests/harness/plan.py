@@ -56,7 +56,7 @@ CLUSTERS_AT_ONCE = 2
 GATE_PROGRAMS = {
     "settings": ["openssl", "jq"],
     "crash": ["strace"],
-    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "openssl", "chromium", "slapd"],
+    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "stream-js", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
     "http": ["openssl", "chromium", "curl", "slapd"],
@@ -66,6 +66,7 @@ GATE_PROGRAMS = {
 FULL_PROGRAMS = {
     "interop": ["epmd", "chromium"],
     "cluster": ["ocf-tester", "xmllint"],
+    "protocols": ["haproxy"],
     "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
     "partition": ["haproxy", "keepalived", "helm"],

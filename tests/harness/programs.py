@@ -46,7 +46,12 @@ FROM_CONDA = {"helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
 # Programs of npm packages, with their versions.
 FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 # Libraries from npm, with their dependencies.
-NPM_LIBRARIES = {"rhea": ["rhea@3.0.5", "debug@4.4.3", "ms@2.1.3"], "amqp-client": ["@cloudamqp/amqp-client@4.1.1"], "amqplib": ["amqplib@2.4.4"]}
+NPM_LIBRARIES = {
+    "rhea": ["rhea@3.0.5", "debug@4.4.3", "ms@2.1.3"],
+    "amqp-client": ["@cloudamqp/amqp-client@4.1.1"],
+    "amqplib": ["amqplib@2.4.4"],
+    "stream-js": ["rabbitmq-stream-js-client@1.0.0", "semver@7.8.6"],
+}
 
 
 def install_python_packages() -> None:
