@@ -53,6 +53,7 @@ typedef struct {
 } Thread;
 
 static const HChar *path;
+static Bool is_total_only;
 static ULong *counters, total_when_scheduled;
 static UWord counters_used = 1, counters_max;
 static WordFM *counter_by_name;
@@ -196,8 +197,31 @@ static Bool enters(Addr address, const HChar *name, const HChar *wanted) {
     return VG_(strstr)(name, wanted) && name_at(address - 1) != name;
 }
 
+static Bool is_in_program(Addr address) {
+    const DebugInfo *object = VG_(find_DebugInfo)(VG_(current_DiEpoch)(), address);
+    return object && VG_STREQ(VG_(DebugInfo_get_soname)(object), "NONE");
+}
+
+/* Counts for budgets.py. Libraries are left out, because the C library chooses its code by the processor. */
+static IRSB *instrument_total(IRSB *in) {
+    IRSB *out = deepCopyIRSBExceptStmts(in);
+    UWord instructions = 0;
+    for (Int i = 0; i < in->stmts_used; i++) {
+        IRStmt *statement = in->stmts[i];
+        if (statement->tag == Ist_IMark) instructions += is_in_program(statement->Ist.IMark.addr);
+        if (statement->tag == Ist_Exit) {
+            emit_add(out, counters, instructions);
+            instructions = 0;
+        }
+        addStmtToIRSB(out, statement);
+    }
+    emit_add(out, counters, instructions);
+    return out;
+}
+
 static IRSB *instrument(VgCallbackClosure *closure, IRSB *in, const VexGuestLayout *layout, const VexGuestExtents *extents,
                         const VexArchInfo *host, IRType guest_word, IRType host_word) {
+    if (is_total_only) return instrument_total(in);
     IRSB *out = deepCopyIRSBExceptStmts(in);
     ULong *counter = NULL;
     UWord instructions = 0;
@@ -226,9 +250,14 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *in, const VexGuestLayo
     return out;
 }
 
-static Bool parse_option(const HChar *option) { return VG_STR_CLO(option, "--counters", path); }
+static Bool parse_option(const HChar *option) {
+    return VG_STR_CLO(option, "--counters", path) || VG_BOOL_CLO(option, "--total-only", is_total_only);
+}
 
-static void print_usage(void) { VG_(printf)("    --counters=<file>    an existing file of zeros\n"); }
+static void print_usage(void) {
+    VG_(printf)("    --counters=<file>    an existing file of zeros\n");
+    VG_(printf)("    --total-only=yes     count no functions, slices or libraries\n");
+}
 
 static void start(void) {
     Int file = VG_(fd_open)(path, VKI_O_RDWR, 0);

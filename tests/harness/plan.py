@@ -71,6 +71,9 @@ FULL_PROGRAMS = {
     "partition": ["haproxy", "keepalived", "helm"],
 }
 
+# The programs of single test files. Every run builds them with the profile `dev`.
+DEV_TARGETS = {"test_course.py": "--example=course", "test_budgets.py": "--bin=simulate"}
+
 # The gate simulates the seeds from 1 to this number. The other runs add seeds in release.
 GATE_SEEDS = 16
 FULL_SEEDS = 300
@@ -163,11 +166,11 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Colle
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
     if needs_generator and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
-    if any(file.name == "test_course.py" for file in files):
+    if targets := sorted({DEV_TARGETS[file.name] for file in files if file.name in DEV_TARGETS}):
         if needs_binary and not full:
-            commands[0].append("--example=course")
+            commands[0] += targets
         else:
-            commands.append(["cargo", "build", *WORKSPACE, "--example=course"])
+            commands.append(["cargo", "build", *WORKSPACE, "--test=config", *targets])
     return commands
 
 

@@ -11,6 +11,7 @@ use leveret_host::disk::{DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 use leveret_storage::disk::sim::SimDisk;
 use parking_lot::Mutex;
 
+use crate::budgets::meter;
 use crate::host::Hardware;
 use crate::kernel::os::entropy;
 use crate::kernel::{self, Process};
@@ -45,7 +46,7 @@ impl TimedDisk {
             Process::current().kill();
             kernel::block_on(pending::<()>());
         }
-        operation().inspect_err(|error| {
+        meter::system_call(operation).inspect_err(|error| {
             let is_fault = matches!(error.kind(), ErrorKind::Other | ErrorKind::StorageFull);
             self.0.lock().has_disk_failed |= is_fault;
         })
@@ -69,7 +70,7 @@ impl TimedDisk {
     fn sync(&self, is_journal: bool, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (longest, start) = (self.0.lock().sync_ms, kernel::now_ms());
         // An outlier lets the syncs of other files overtake this one.
-        let outlier_ms = if entropy().is_multiple_of(50) {
+        let outlier_ms = if entropy().is_multiple_of(50) && !self.0.lock().has_steady_syncs {
             entropy() % OUTLIER_MS
         } else {
             0
@@ -124,7 +125,7 @@ impl Disk for TimedDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        let space = self.disk().space(dir)?;
+        let space = meter::system_call(|| self.disk().space(dir))?;
         self.0.lock().has_seen_full_disk |= space.available_bytes < FULL_BYTES;
         Ok(space)
     }
@@ -168,14 +169,14 @@ impl DiskFile for TimedFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
+        meter::system_call(|| self.file.read_exact_at(buffer, offset))
     }
 
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let one_in = self.disk.0.lock().cold_one_in;
         match entropy().checked_rem(one_in) {
             Some(0) => Err(ErrorKind::WouldBlock.into()),
-            _ => self.file.read_exact_at(buffer, offset),
+            _ => self.read_exact_at(buffer, offset),
         }
     }
 

@@ -15,6 +15,7 @@ use leveret_storage::disk::sim::SimDisk;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::budgets::meter;
 use crate::disk::TimedDisk;
 use crate::kernel::{self, Process};
 use crate::{network, trace};
@@ -33,6 +34,8 @@ pub(crate) struct Hardware {
     pub(crate) peak_disk_bytes: u64,
     /// A sync takes between half of this time and all of it.
     pub(crate) sync_ms: u64,
+    /// No sync takes longer than `sync_ms`.
+    pub(crate) has_steady_syncs: bool,
     /// Syncs do not end while this is above zero.
     pub(crate) stalls: u64,
     /// Like `stalls`, but syncs outside the journal still end.
@@ -51,6 +54,14 @@ pub(crate) struct Hardware {
     pub(crate) extra_memory_bytes: u64,
     pub(crate) boots: u64,
     pub(crate) booted_ms: u64,
+}
+
+impl Hardware {
+    /// Takes the random behaviour out of the disk.
+    pub(crate) fn make_steady(&mut self) {
+        (self.has_steady_syncs, self.cold_one_in) = (true, 0);
+        self.disk.set_copy_on_write(false);
+    }
 }
 
 /// Creates a process without tasks on a machine.
@@ -102,7 +113,7 @@ impl Host for SimHost {
     }
 
     fn reached(&self, branch: &'static str) {
-        trace::reached(&format!("branch: {branch}"));
+        meter::uncounted(|| trace::reached(&format!("branch: {branch}")));
     }
 
     fn network(&self) -> &dyn Network {

@@ -2,6 +2,7 @@
 //!
 //! `docs/internals/simulation.md` describes the model and the commands.
 
+mod budgets;
 mod checks;
 mod disk;
 mod faults;
@@ -19,6 +20,10 @@ mod world;
 
 fn main() -> std::process::ExitCode {
     let options = runner::Options::parse();
+    if let Some(counters) = options.budgets {
+        let _ = std::thread::spawn(move || budgets::run(*options.seeds.start(), &counters)).join();
+        return std::process::ExitCode::FAILURE;
+    }
     match options.child {
         // The standard library draws the keys of hash maps once for each thread.
         Some(seed) => {

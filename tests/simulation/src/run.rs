@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::checks::ledger;
 use crate::faults::Faults;
-use crate::kernel::{self, Process};
+use crate::kernel::{self, Process, Scheduling};
 use crate::operator::Operator;
 use crate::random::Random;
 use crate::runner::Options;
@@ -46,7 +46,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     // The certificate watcher is a real thread. Its polls would compete with a node for locks.
     leveret_tls::poll_at_least_every(Duration::MAX);
     Process::new(0, None).spawn(limit_cpu(options.seed_cpu_seconds));
-    let order = random.fork();
+    let mut order = random.fork();
     Process::new(0, None).spawn(async move {
         let mut plan = Plan::draw(&mut random);
         let operator = Operator::draw(&mut random.fork(), &mut plan);
@@ -80,7 +80,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         });
         time_limit.await;
     });
-    kernel::run(order)
+    kernel::run(Scheduling::draw(&mut order), order)
 }
 
 async fn await_members(world: &World, check: &str) {

@@ -24,6 +24,7 @@ use leveret_host::thread::Thread;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::budgets::meter;
 use crate::random::Random;
 use crate::trace;
 use fiber::{Fiber, Job, Step};
@@ -219,7 +220,8 @@ impl Kernel {
             None => return,
         };
         let was_blocked = input.is_none();
-        match fiber.resume(input) {
+        let (machine, is_thread) = (entry.process.machine, entry.thread.is_some());
+        match meter::poll(machine, is_thread, || fiber.resume(input)) {
             Step::Blocked => return entry.state = Some(State::Blocked(fiber)),
             Step::Pending(job) => {
                 entry.state = Some(State::Idle(job));
@@ -278,25 +280,50 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
+/// How the scheduler orders and delays the polls of one run.
+pub(crate) struct Scheduling {
+    /// How many of the oldest ready tasks can be next. One worker runs them in order.
+    workers: usize,
+    /// Polls take time, so that timers fire during a burst of work and a busy loop ends.
+    polls_per_ms: u64,
+    /// One poll in this many is a few milliseconds late, as if its worker had been preempted.
+    preempt_one_in: u64,
+}
+
+impl Scheduling {
+    pub(crate) const STEADY: Scheduling = Scheduling {
+        workers: 1,
+        polls_per_ms: 50_000,
+        preempt_one_in: u64::MAX,
+    };
+
+    pub(crate) fn draw(random: &mut Random) -> Scheduling {
+        Scheduling {
+            workers: random.choose([1, 2, 8, usize::MAX]),
+            polls_per_ms: random.skewed(100, 2000),
+            preempt_one_in: random.choose([u64::MAX, 2000, 200]),
+        }
+    }
+}
+
 /// Runs the spawned tasks until one of them exits the operating system process.
-pub(crate) fn run(random: Random) -> ! {
+pub(crate) fn run(scheduling: Scheduling, random: Random) -> ! {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime without I/O");
     // tokio's budget would count the polls of all tasks as those of one.
-    runtime.block_on(tokio::task::unconstrained(schedule(random)))
+    runtime.block_on(tokio::task::unconstrained(schedule(scheduling, random)))
 }
 
-async fn schedule(mut random: Random) -> ! {
+async fn schedule(scheduling: Scheduling, mut random: Random) -> ! {
     let (kernel, origin) = (kernel(), Instant::now());
-    // How many of the oldest ready tasks can be next. One worker runs them in order.
-    let workers = random.choose([1, 2, 8, usize::MAX]);
-    // Polls take time, so that timers fire during a burst of work and a busy loop ends.
-    let polls_per_ms = random.skewed(100, 2000);
-    // One poll in this many is a few milliseconds late, as if its worker had been preempted.
-    let preempt_one_in = random.choose([u64::MAX, 2000, 200]);
+    let Scheduling {
+        workers,
+        polls_per_ms,
+        preempt_one_in,
+    } = scheduling;
     let preempted = Process::new(0, None);
     let mut polls = 0;
     loop {

@@ -145,6 +145,12 @@ pub(crate) fn install(mut random: Random) {
 }
 
 impl Network {
+    /// Makes every write arrive whole and at once.
+    pub(crate) fn make_steady(&mut self) {
+        (self.jitter_ms, self.window_bytes) = (0, usize::MAX);
+        (self.outlier_one_in, self.short_one_in) = (u64::MAX, u64::MAX);
+    }
+
     pub(crate) fn link(&mut self, from: usize, to: usize) -> &mut Link {
         self.links.entry((from, to)).or_default()
     }

@@ -12,6 +12,7 @@ use leveret_host::net::{self, Acceptor, Connecting, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{End, Network, Port, RETRANSMIT_MS, Segment, ip, wake, with};
+use crate::budgets::meter;
 use crate::kernel::{Process, now_ms, sleep};
 use crate::trace;
 
@@ -201,13 +202,22 @@ impl Socket for Stream {
     }
 }
 
+/// Reads or writes. tokio makes no system call for a socket that it knows not to be ready.
+fn transfer<T>(operation: impl FnOnce(&mut Network) -> Poll<T>) -> Poll<T> {
+    let result = meter::uncounted(|| with(operation));
+    if result.is_ready() {
+        meter::count_system_call();
+    }
+    result
+}
+
 impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        with(|network| {
+        transfer(|network| {
             let end = &mut network.ends[self.0];
             if end.received.is_empty() && !end.has_received_fin {
                 end.reader = Some(cx.waker().clone());
@@ -244,7 +254,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        with(|network| {
+        transfer(|network| {
             let end = &mut network.ends[self.0];
             if end.error.is_some() || end.has_sent_fin {
                 return Poll::Ready(Err(end.error.unwrap_or(ErrorKind::BrokenPipe).into()));
@@ -270,6 +280,7 @@ impl AsyncWrite for Stream {
             }
             end.unread_bytes += len;
             trace::digest_bytes(&bytes);
+            meter::count_frames(network.route(self.0), &bytes);
             network.send(self.0, Segment::Data(bytes.into()));
             Poll::Ready(Ok(len))
         })

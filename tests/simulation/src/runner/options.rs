@@ -1,6 +1,7 @@
 //! The command line of `simulate`.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use clap::{Command, arg, value_parser};
 use tracing::level_filters::LevelFilter;
@@ -26,6 +27,8 @@ pub(crate) struct Options {
     pub(crate) fail_fast: bool,
     pub(crate) coverage: bool,
     pub(crate) require_coverage: bool,
+    /// Count the work of the loads that have budgets. The file has the counters of Valgrind.
+    pub(crate) budgets: Option<PathBuf>,
     /// Run this seed in this process.
     pub(crate) child: Option<u64>,
 }
@@ -50,6 +53,9 @@ impl Options {
             arg!(--"fail-fast" "Start no seed after a failure"),
             arg!(--coverage "Print how often each feature, fault and branch was reached"),
             arg!(--"require-coverage" "Also fail if one was never reached"),
+            arg!(--budgets <COUNTERS>)
+                .value_parser(value_parser!(PathBuf))
+                .hide(true),
             arg!(--child <SEED>)
                 .value_parser(value_parser!(u64))
                 .hide(true),
@@ -74,6 +80,7 @@ impl Options {
             fail_fast: matches.get_flag("fail-fast"),
             coverage: matches.get_flag("coverage"),
             require_coverage: matches.get_flag("require-coverage"),
+            budgets: matches.remove_one("budgets"),
             child: matches.remove_one("child"),
         }
     }

@@ -30,7 +30,7 @@ enum Link {
     Other(Translated),
 }
 
-pub(super) fn login(vhost: &str) -> Login<'_> {
+pub(crate) fn login(vhost: &str) -> Login<'_> {
     Login {
         user: "guest",
         password: "guest",

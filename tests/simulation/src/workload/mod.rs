@@ -38,6 +38,7 @@ use leveret_protocol::ReplyCode;
 use crate::checks::{History, OUTCOMES};
 use crate::random::Random;
 use crate::world::{Plan, Stored, World};
+pub(crate) use connection::login;
 use context::Context;
 use device::Device;
 use features::{Feature, Features};

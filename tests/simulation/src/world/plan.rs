@@ -27,24 +27,35 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// Nodes with the default settings, and no time for faults.
+    pub(crate) fn with_defaults(nodes: usize) -> Plan {
+        Plan {
+            nodes,
+            standalone: false,
+            spares: 0,
+            version: NEWEST,
+            has_single_replicas: false,
+            zones: 0,
+            fault_ms: 0,
+            sync_ms: 0,
+            settings: Vec::new(),
+        }
+    }
+
     /// Draws mostly small and short runs, because each group and each second costs time.
     pub(crate) fn draw(random: &mut Random) -> Plan {
         let nodes = random.choose([
             1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7,
         ]);
         let mut plan = Plan {
-            nodes,
             standalone: nodes == 1 && !random.one_in(4),
-            spares: 0,
-            version: NEWEST,
-            has_single_replicas: false,
             zones: random.choose([0, 0, 2, 3]),
             fault_ms: match random.one_in(12) {
                 true => random.between(20_000, 45_000),
                 false => random.skewed(3000, 15_000),
             },
             sync_ms: random.choose([0, 1, 2, 8, 20]),
-            settings: Vec::new(),
+            ..Plan::with_defaults(nodes)
         };
         let mut draw = |key, values: &[&str]| {
             if let Some(value) = random.pick(values).filter(|value| !value.is_empty()) {

@@ -1,0 +1,38 @@
+"""One message and one call stay within their budgets."""
+
+import json
+import platform
+
+import pytest
+from harness.servers import have
+from harness.switches import missing_tool
+
+from growth import budgets
+
+pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(1800)]
+ADVICE = "If the change is intended, run `../target/test-env/bin/python -m growth.budgets --write` in the folder `tests`, and commit the result."
+
+
+@pytest.fixture(scope="module")
+def counts():
+    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+        pytest.skip("the budgets are counted on x86-64 Linux")
+    if not all(map(have, ("valgrind", "pkg-config", "cc"))) or not budgets.SIMULATE.exists():
+        missing_tool("the budgets need Valgrind, pkg-config, a C compiler and `cargo build --workspace --bin=simulate`")
+    return budgets.count(budgets.SIMULATE)
+
+
+@pytest.mark.parametrize("kind", budgets.KINDS)
+def test_work_is_within_its_budget(counts, kind):
+    stored = json.loads(budgets.FILE.read_text())
+    is_same_compiler = stored["compiler"] == budgets.compiler_of(budgets.SIMULATE)
+    if kind in budgets.OF_COMPILER and not is_same_compiler:
+        pytest.skip(f"the budgets of {kind} are those of Rust {stored['compiler']}")
+    assert all(counted[kind] > 0 for load, counted in counts.items() if load.startswith("three nodes"))
+    if faults := budgets.faults(counts, stored["loads"], kind, budgets.GROWTH_MAX if is_same_compiler else budgets.OTHER_COMPILER_GROWTH_MAX):
+        pytest.fail("\n".join([*faults, ADVICE]), pytrace=False)
+
+
+@pytest.mark.parametrize(("counted", "is_fault"), [(1029, False), (1031, True), (910, False), (890, True)])
+def test_growth_and_an_outdated_budget_are_faults(counted, is_fault):
+    assert bool(budgets.faults({"call": {"allocations": counted}}, {"call": {"allocations": 1000}}, "allocations")) == is_fault
