@@ -48,12 +48,12 @@ class Trial:
 Probe = Callable[[Trial], Report]
 
 
-def output_of(command: Sequence[str | Path]) -> str:
+def output_of(command: Sequence[str | Path], timeout_s: float = LOAD_TIMEOUT_S) -> str:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
-            text = process.communicate(timeout=LOAD_TIMEOUT_S)[0]
+            text = process.communicate(timeout=timeout_s)[0]
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"no result after {LOAD_TIMEOUT_S} s") from None
+            raise TimeoutError(f"no result after {timeout_s} s") from None
         finally:
             # An interrupted script stops the nodes that it started.
             process.send_signal(signal.SIGINT)
@@ -67,11 +67,11 @@ def output_of(command: Sequence[str | Path]) -> str:
     return text
 
 
-def generate(trial: Trial, line: str) -> Any:
+def generate(trial: Trial, line: str, timeout_s: float = LOAD_TIMEOUT_S) -> Any:
     """Runs `leveret-bench`, whose exit status includes its verdict on lost, repeated and reordered messages."""
     uris = f"mqtt://127.0.0.1:{trial.broker.mqtt_port}" if line.startswith("mqtt") else trial.broker.uris()
     with tempfile.NamedTemporaryFile() as file:
-        output_of([trial.generator, *shlex.split(line), "--uri", uris, "--json", file.name])
+        output_of([trial.generator, *shlex.split(line), "--uri", uris, "--json", file.name], timeout_s)
         return json.loads(Path(file.name).read_text())
 
 

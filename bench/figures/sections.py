@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench import threads
-from bench.figures import keys, scale
+from bench.figures import keys, scale, sustained
 from bench.figures.brokers import MIRRORED, RABBITMQ
 from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
 
@@ -228,6 +228,17 @@ SCALE = [
     ),
     Load("150,000 queues", scale.many_queues(150_000), MANY_QUEUES),
 ]
+PEAK = Figure("peak resident MiB of a node", "peak_kib", 2**-10)
+LARGE_BACKLOG = [rate("fill.rate_per_s", "fill, msg/s"), rate("drain.rate_per_s", "drain, msg/s"), PEAK]
+SUSTAINED = [
+    Load(
+        "ten minutes, three nodes, durable, 1 KiB, window 1,000",
+        sustained.long_run(f"run --size 1024 {DURABLE} --confirm-window 1000", 600),
+        [rate("rate_per_s"), rate("slowest", "slowest minute, msg/s"), P99, PEAK],
+    ),
+    Load("durable backlog of 2 GiB", sustained.large_backlog(DURABLE, 2 << 20), LARGE_BACKLOG),
+    Load("non-durable backlog of 2 GiB", sustained.large_backlog(ACKED, 2 << 20), LARGE_BACKLOG),
+]
 THREADS = [
     Load(
         f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
@@ -248,5 +259,6 @@ SECTIONS = {
     "oslo": Section(0, None, OSLO),
     "keys": Section(0, None, KEYS),
     "scale": Section(0, None, SCALE),
+    "sustained": Section(0, None, SUSTAINED),
     "threads": Section(0, None, THREADS),
 }
