@@ -1,16 +1,19 @@
 //! Forwards a command to the node named by `--node`.
 
+use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_audit::Origin;
 use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
+use leveret_ctl::internal::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
 use leveret_node::Node;
 use leveret_node::internal::{AdminRequest, PeerCalls};
 
 use super::audit;
 use super::handlers::Handled;
+use super::long_lists::PART_TIMEOUT;
 
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -29,7 +32,7 @@ pub(super) struct ForwardedCommand {
 }
 
 impl ForwardedCommand {
-    fn encode(mut self) -> Vec<u8> {
+    fn encode(mut self, takes_parts: bool) -> Vec<u8> {
         let options = &mut self.request.options;
         options.remove("node");
         // A client must not name the sender itself.
@@ -38,7 +41,10 @@ impl ForwardedCommand {
             let json = serde_json::to_string(origin).unwrap_or_default();
             options.insert(ORIGIN.to_owned(), json);
         }
-        serde_json::to_vec(&self.request).unwrap_or_default()
+        match takes_parts {
+            true => parts::offer(&self.request),
+            false => serde_json::to_vec(&self.request).unwrap_or_default(),
+        }
     }
 
     pub(super) fn decode(json: &[u8]) -> Option<Self> {
@@ -84,7 +90,7 @@ pub fn forward_if_remote(
         request: request.clone(),
         origin,
     }
-    .encode();
+    .encode(ClusterFeature::QueueActivity.is_on(node.base()));
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let timeout = seconds
         .filter(|s| *s > 0)
@@ -92,6 +98,15 @@ pub fn forward_if_remote(
     let mut answer = peers.call(id, AdminRequest::Command(&body), timeout);
     if answer.is_some() && names_origin && audit::is_audited(request) {
         leveret_audit::recorded_elsewhere();
+    }
+    if let Some((Some(cursor), json)) = answer.as_deref().map(parts::split)
+        && let Some(first) = json.strip_prefix(OK_START).map(<[u8]>::to_vec)
+    {
+        let handled = Handled::streamed(move |node, out| {
+            out.write_all(&first)?;
+            pass_on_parts(node, id, cursor, out)
+        });
+        return Ok(Some((name, handled)));
     }
     let is_long = |json: &mut bytes::Bytes| json.len() > LONG_BYTES && json.starts_with(OK_START);
     if let Some(json) = answer.take_if(is_long) {
@@ -105,6 +120,29 @@ pub fn forward_if_remote(
         Some(Answer::Ok(output)) => Ok(Some((name, output.into()))),
         Some(Answer::Error(failure)) => Err(failure),
         None => Err(unreachable(&name, node.name(), "it does not answer")),
+    }
+}
+
+/// Writes the rest of a peer's output. It asks for each part once `out` has taken the previous one.
+fn pass_on_parts(
+    node: &Node,
+    peer: u64,
+    mut cursor: Cursor,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    loop {
+        let part = node
+            .admin()
+            .peers()
+            .call(peer, AdminRequest::Command(&cursor), PART_TIMEOUT);
+        let part = part.ok_or_else(|| io::Error::other("the node stopped sending the list"))?;
+        match parts::split(&part) {
+            (Some(next), json) => {
+                out.write_all(json)?;
+                cursor = next;
+            }
+            (None, json) => return out.write_all(json.strip_suffix(b"}").unwrap_or(json)),
+        }
     }
 }
 
@@ -155,6 +193,6 @@ mod tests {
             Some(Origin::new(leveret_audit::Via::Http, "ops", "::1"))
         );
         assert!(command.request.options.is_empty());
-        assert_eq!(command.encode(), released.as_bytes());
+        assert_eq!(command.encode(false), released.as_bytes());
     }
 }

@@ -7,6 +7,7 @@ mod audit;
 mod dispatch;
 mod forward;
 mod handlers;
+mod long_lists;
 pub(crate) mod peers;
 mod readiness;
 mod remote;

@@ -1,5 +1,6 @@
 //! Answers the admin requests that arrive on the inter-node port.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
@@ -14,7 +15,9 @@ use leveret_node::internal::{
 use serde_json::to_vec;
 
 use super::forward::{ForwardedCommand, OK_START};
-use super::{audit, dispatch, encode_remote, handlers};
+use super::long_lists::{LongReply, OpenLists};
+use super::remote::long_reply;
+use super::{audit, dispatch, handlers};
 use crate::status::query::StatusQuery;
 use crate::status::{activity, details, queries, report, selected};
 use crate::{doctor, shovels};
@@ -40,8 +43,9 @@ impl RequestHandler for Handler {
     }
 
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String> {
-        let request = serde_json::from_slice(request).map_err(|e| e.to_string())?;
-        encode_remote(node, &request, "another machine, with the cookie").map_err(|e| e.to_string())
+        let transport = "another machine, with the cookie";
+        let run = || long_reply(node, &serde_json::from_slice(request)?, transport);
+        OpenLists::answer(node, request, run).map_err(|error| error.to_string())
     }
 }
 
@@ -59,6 +63,11 @@ pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 /// Runs a command forwarded by a peer and returns the encoded answer once the change is durable.
 /// Returns `None` if the request is malformed or may not be forwarded.
 pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+    let run = || run_forwarded(node, request).ok_or(ErrorKind::InvalidInput.into());
+    OpenLists::answer(node, request, run).ok()
+}
+
+fn run_forwarded(node: &Node, request: &[u8]) -> Option<LongReply> {
     let ForwardedCommand { request, origin } = ForwardedCommand::decode(request)?;
     if describe(&request.verb).is(Property::SocketOnly) || request.flag("node") {
         return None;
@@ -69,13 +78,14 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     };
     let run = || dispatch::run_here(node, &request);
     match audit::run(node, &request, origin, run) {
-        Ok(handled) => {
+        Ok(handled) => LongReply::new(handled, |handled| {
             let mut json = OK_START.to_vec();
-            handled.write(node, &mut json).ok()?;
+            handled.write(node, &mut json)?;
             json.push(b'}');
-            Some(json)
-        }
-        Err(failure) => to_vec(&Answer::Error(failure)).ok(),
+            Ok(json)
+        })
+        .ok(),
+        Err(failure) => to_vec(&Answer::Error(failure)).ok().map(LongReply::from),
     }
 }
 

@@ -1,17 +1,16 @@
 //! Runs the commands of a CLI on another host, which arrive over HTTP or the inter-node port.
 
 use std::io;
-use std::iter::once;
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
 use leveret_ctl::commands::{Property, describe};
-use leveret_ctl::long_output::{write_reply, write_rows};
+use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Failure, Reply, Request, exit};
 use leveret_node::Node;
-use leveret_node::panic_scope::read_only;
 
-use super::handlers::{Handled, Stream};
+use super::handlers::Handled;
+use super::long_lists::{LongReply, PART_BYTES};
 use super::{audit, dispatch};
 
 /// Whether a user with read-only access (the `monitoring` tag) may run this command.
@@ -56,37 +55,18 @@ pub(crate) fn stream_remote(
     request: &[u8],
 ) -> Option<Box<dyn Iterator<Item = String> + Send>> {
     let request = serde_json::from_slice(request).ok()?;
-    let (name, columns, mut next) = match run(node, &request, "HTTP") {
-        Ok((
-            name,
-            Handled {
-                stream: Some(Stream::Rows(columns, next)),
-                ..
-            },
-        )) => (name, columns, next),
-        other => {
-            return Some(Box::new(once(
-                String::from_utf8(encode(node, other).ok()?).ok()?,
-            )));
-        }
-    };
-    // The rows go into the last array of the reply for an empty table.
-    let mut empty = Vec::new();
-    write_reply(&mut empty, &name, |out| {
-        write_rows(out, &columns, std::iter::empty())
-    })
-    .ok()?;
-    let mut head = String::from_utf8(empty).ok()?;
-    let (tail, node) = (head.split_off(head.rfind(']')?), Arc::clone(node));
-    let rows = std::iter::from_fn(move || read_only(|| next(&node))).enumerate();
-    let rows = rows.map(|(at, row)| {
-        format!(
-            "{}{}",
-            if at > 0 { "," } else { "" },
-            serde_json::Value::from(row)
-        )
-    });
-    Some(Box::new(once(head).chain(rows).chain(once(tail))))
+    let (mut reply, node) = (long_reply(node, &request, "HTTP").ok()?, Arc::clone(node));
+    Some(Box::new(std::iter::from_fn(move || {
+        let part = String::from_utf8(reply.render(&node, PART_BYTES)).ok()?;
+        (!part.is_empty()).then_some(part)
+    })))
+}
+
+pub(super) fn long_reply(node: &Node, request: &Request, transport: &str) -> io::Result<LongReply> {
+    match run(node, request, transport) {
+        Ok((name, handled)) => LongReply::new(handled, |handled| encode(node, Ok((name, handled)))),
+        failed => encode(node, failed).map(LongReply::from),
+    }
 }
 
 fn run(node: &Node, request: &Request, transport: &str) -> Result<(String, Handled), Failure> {

@@ -18,6 +18,9 @@ pytestmark = pytest.mark.leveret_only
 NAMES = [f"q{number:04}" for number in range(3000)]
 # A report of all queues takes 160 bytes for each.
 BYTES_MAX = 80 * len(NAMES)
+PART_BYTES = 256 << 10
+# An argument that makes a list longer than two parts.
+PADDING = "p" * 200
 
 
 def api(node):
@@ -29,7 +32,7 @@ def get(node, path):
 
 
 def fill(node, vhost):
-    queues = [{"vhost": vhost, "name": name, "durable": True, "auto_delete": False, "arguments": {}} for name in NAMES]
+    queues = [{"vhost": vhost, "name": name, "durable": True, "auto_delete": False, "arguments": {"note": PADDING}} for name in NAMES]
     assert api(node).send("POST", "/api/definitions", {"vhosts": [{"name": vhost}], "queues": queues}).status < 300
 
 
@@ -91,6 +94,17 @@ def test_remote_list_equals_the_local_one(follower):
     uri, columns = f"http://guest:guest@127.0.0.1:{follower.settings['management.tcp.port']}", ("name", "messages", "members")
     remote = subprocess.check_output([follower.binary, "ctl", "--uri", uri, "--quiet", "--formatter", "json", "list_queues", *columns])
     assert json.loads(remote) == rows(follower, "list_queues", *columns)
+
+
+def test_list_that_crosses_the_inter_node_port_equals_the_local_one(cluster, tmp_path):
+    node, words = cluster.nodes[2], ("--quiet", "--formatter", "json", "list_queues", "name", "arguments")
+    local = ctl(node, *words)
+    assert local.count(PADDING) * len(PADDING) > 2 * PART_BYTES
+    assert ctl(cluster.nodes[0], "--node", name_of(node), *words) == local
+    variables = {"RABBITMQ_ERLANG_COOKIE": cluster.cookie.read_text(), "RABBITMQ_DIST_PORT": str(cluster.ports[2]), "SYS_PREFIX": str(tmp_path)}
+    (tmp_path / "rabbitmqctl").symlink_to(node.binary)
+    remote = subprocess.check_output([tmp_path / "rabbitmqctl", "-n", name_of(node), *words], env=variables, cwd=tmp_path)
+    assert json.loads(remote) == json.loads(local)
 
 
 def test_policy_has_reached_every_queue_when_it_is_answered(cluster):

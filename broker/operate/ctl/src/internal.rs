@@ -6,6 +6,11 @@ pub mod liveness {
     pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};
 }
 
+/// A long reply on the inter-node port.
+pub mod parts {
+    pub use crate::parts::{Cursor, cursor, is_offered, offer, split};
+}
+
 /// The built-in plugins that are off until they are enabled, each with the key that enables it.
 pub fn switched_plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     crate::enabled_plugins::SWITCHED

@@ -43,6 +43,7 @@ pub mod message_tools;
 pub mod messages;
 pub mod offline;
 pub mod options;
+mod parts;
 pub mod progress;
 pub mod protocol;
 pub mod remote;

@@ -75,7 +75,7 @@ pub struct Handled {
 /// A function that writes the JSON of an [`Output`].
 type WriteOutput = Box<dyn FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send>;
 /// A function that renders the next row of a table.
-type NextRow = Box<dyn FnMut(&Node) -> Option<Vec<Value>> + Send>;
+pub(super) type NextRow = Box<dyn FnMut(&Node) -> Option<Vec<Value>> + Send>;
 
 /// A long output. Its functions block.
 pub enum Stream {

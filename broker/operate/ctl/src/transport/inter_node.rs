@@ -4,7 +4,7 @@
 //! opens its own connection, like a bootstrap request, with the frame kind `COMMAND`. If inter-node
 //! traffic uses TLS, operators use `--uri` instead.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::{NodeAddress, NodeName, host_name};
@@ -13,7 +13,8 @@ use leveret_cluster::wire::hello::Cookie;
 
 use crate::args::Invocation;
 use crate::environment::Environment;
-use crate::protocol::{Reply, Request};
+use crate::parts;
+use crate::protocol::{REPLY_BYTES_MAX, Reply, Request};
 
 /// A node's inter-node address and the cookie that authenticates to it.
 pub struct InterNodeTarget {
@@ -60,7 +61,7 @@ impl InterNodeTarget {
     pub fn send(&self, request: &Request, limit: Duration) -> Result<Reply, String> {
         let mut request = request.clone();
         request.options.remove("node");
-        let body = serde_json::to_vec(&request).map_err(|e| e.to_string())?;
+
         let name = format!("ctl-{}@{}", std::process::id(), host_name());
         let name = NodeName::parse(&name).map_err(|e| e.to_string())?;
         let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
@@ -68,12 +69,24 @@ impl InterNodeTarget {
             .enable_all()
             .build()
             .map_err(|e| e.to_string())?;
-        let response = runtime.block_on(async {
+        let reply = runtime.block_on(async {
             let config = PeersConfig::new(me, self.cookie.clone());
             let peers = Peers::new(config, Handlers::default());
-            peers.ask(&self.address, kind::COMMAND, body, limit).await
-        });
-        let (_, reply) = response.map_err(|e| e.to_string())?;
+            let (started, mut body, mut reply) =
+                (Instant::now(), parts::offer(&request), Vec::new());
+            while reply.len() < REPLY_BYTES_MAX {
+                let left = limit.saturating_sub(started.elapsed());
+                let response = peers.ask(&self.address, kind::COMMAND, body, left).await;
+                let (_, part) = response.map_err(|e| e.to_string())?;
+                let (cursor, json) = parts::split(&part);
+                reply.extend_from_slice(json);
+                let Some(cursor) = cursor else {
+                    return Ok(reply);
+                };
+                body = cursor.to_vec();
+            }
+            Err(format!("the reply is longer than {REPLY_BYTES_MAX} bytes"))
+        })?;
         serde_json::from_slice(&reply).map_err(|e| format!("no reply: {e}"))
     }
 }
