@@ -169,6 +169,28 @@ fn message_behind_a_blocked_backlog_goes_without_a_read() {
 }
 
 #[test]
+fn fair_drain_reads_each_record_about_once() {
+    const RECORDS: u64 = 20;
+    let mut keyed = Keyed::new(durable(), by_routing_key(|rules| rules.is_fair = true));
+    let mut rng = Rng(1);
+    for _ in 0..RECORDS {
+        let keys = (0..400).map(|_| char::from(rng.below(128) as u8));
+        keyed.put_as(&String::from_iter(keys), message(&[&[0; 100]]));
+    }
+    keyed.restart();
+    keyed.consume(1);
+    let mut delivered = keyed.after(100);
+    assert_eq!(keyed.queue().key_summary().unwrap().unindexed, 0);
+    keyed.node.store.walked.store(0, SeqCst);
+    keyed.consume(0);
+    delivered.extend(keyed.after(100));
+    delivered.sort_unstable();
+    assert!(delivered.into_iter().eq(1..=400 * RECORDS));
+    let walked = keyed.node.store.walked.load(SeqCst);
+    assert!(walked < 2 * RECORDS, "{walked} records were read");
+}
+
+#[test]
 fn full_index_stops_growing_and_still_serves_every_message() {
     let mut it = Keyed::new(durable(), by_routing_key(|it| it.concurrency = Some(2000)));
     it.node.store.has_full_indexes.store(true, SeqCst);

@@ -2,11 +2,11 @@
 
 mod handover;
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::handover::Inheritance;
+use super::eligible::{Eligible, Turn};
 use super::keys::{KeyId, Keys, Status};
 use super::lanes::Lanes;
 use super::slots::{Slot, State};
@@ -38,8 +38,7 @@ pub(crate) struct KeyIndex {
     rules: KeyRules,
     pub(super) keys: Keys,
     pub(super) lanes: Lanes,
-    /// Priority, rank and id of the keys whose next message may be delivered.
-    eligible: BTreeSet<(Reverse<u8>, u64, KeyId)>,
+    eligible: Eligible,
     throttled: BTreeSet<(u64, KeyId)>,
     /// Key, priority and number of the requeued messages that stay ahead of higher priorities.
     requeued: BTreeSet<(KeyId, u8, Seq)>,
@@ -86,7 +85,7 @@ impl KeyIndex {
             rules,
             keys: Keys::default(),
             lanes: Lanes::default(),
-            eligible: BTreeSet::new(),
+            eligible: Eligible::default(),
             throttled: BTreeSet::new(),
             requeued: BTreeSet::new(),
             blocked_keys: 0,
@@ -190,8 +189,9 @@ impl KeyIndex {
     /// memory. A requeued message that waits for it would otherwise wait for good.
     pub fn scan_from(&self) -> Option<(u8, Seq)> {
         let priority = self.incomplete?;
-        let is_awaited = self.eligible.first().is_some_and(|(first, _, id)| {
-            let is_requeued = first.0 == priority || self.keys[*id].requeued_priority.is_some();
+        let is_awaited = self.eligible.first().is_some_and(|first| {
+            let is_requeued =
+                first.priority() == priority || self.keys[first.key()].requeued_priority.is_some();
             is_requeued && self.next().is_none()
         });
         (is_awaited || self.has_room(priority)).then(|| (priority, self.covered(priority).end))
@@ -422,21 +422,21 @@ impl KeyIndex {
             Status::Idle => {}
             Status::Blocked => self.blocked_keys -= 1,
             Status::Throttled => _ = self.throttled.remove(&(key.rank, id)),
-            Status::Eligible(it) => _ = self.eligible.remove(&(Reverse(it), key.rank, id)),
+            Status::Eligible(priority) => self.eligible.remove(Turn::new(priority, key.rank, id)),
         }
         (key.status, key.rank) = (status, rank);
         match status {
             Status::Idle => {}
             Status::Blocked => self.blocked_keys += 1,
             Status::Throttled => _ = self.throttled.insert((rank, id)),
-            Status::Eligible(it) => _ = self.eligible.insert((Reverse(it), rank, id)),
+            Status::Eligible(priority) => self.eligible.insert(Turn::new(priority, rank, id)),
         }
     }
 
     /// The message that goes next. There is none while an unindexed one may have to precede it.
     #[inline]
     pub fn next(&self) -> Option<Seq> {
-        let &(_, _, id) = self.eligible.first().filter(|_| self.knows_holders)?;
+        let id = self.eligible.first().filter(|_| self.knows_holders)?.key();
         let (priority, seq) = self.lanes.next(id, &self.keys[id])?;
         (self.incomplete <= Some(priority) && seq < self.covered(priority).end).then_some(seq)
     }
@@ -447,6 +447,14 @@ impl KeyIndex {
         match self.coverage.len() {
             1 => Some((seq, 0)),
             _ => Some((seq, self.lanes.slots.get(seq)?.level)),
+        }
+    }
+
+    /// The number of keys that take turns. It is 0 unless the order is fair.
+    pub fn rotating_keys(&self) -> usize {
+        match self.rules.is_fair {
+            true => self.eligible.len() + self.blocked_keys as usize,
+            false => 0,
         }
     }
 

@@ -3,6 +3,7 @@
 //! The messages stay in the ready list, and this part only chooses among them. Only the leader has
 //! its state, apart from the tokens. `docs/internals/keys.md` has the design.
 
+mod eligible;
 mod index;
 mod keys;
 mod lanes;

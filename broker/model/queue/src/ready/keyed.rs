@@ -15,6 +15,12 @@ const SLICE_MESSAGES_MAX: u64 = 4096;
 const SLICE_BYTES: usize = 4 << 20;
 /// A new message goes soon if its key has no more ready ones than this.
 const SHORT_KEY_MESSAGES: u32 = 16;
+/// In fair order, keys advance through a backlog at different speeds. This many messages for each
+/// key may wait in memory between the slowest and the fastest, up to these bytes.
+const SPREAD_MESSAGES_PER_KEY: usize = 64;
+const SPREAD_BYTES_MAX: u64 = 128 << 20;
+/// The least that a message beside the tail counts for.
+const MESSAGE_BYTES_MIN: u64 = 256;
 
 /// How likely a message is to go soon, as the MiB of messages beside the tail up to which it may
 /// join them. Those of a blocked key thus leave room for others.
@@ -34,7 +40,34 @@ impl Level {
     /// Whether a further message of about `size` bytes may wait beside the tail.
     fn has_room(&self, prospect: Prospect, size: u64, store: &dyn Store) -> bool {
         let bytes_max = (prospect as u64) << if store.memory_tight() { 14 } else { 20 };
-        (self.beside.len() as u64).saturating_mul(size.max(256)) < bytes_max
+        (self.beside.len() as u64).saturating_mul(size.max(MESSAGE_BYTES_MIN)) < bytes_max
+    }
+
+    /// Whether a whole read may wait beside the tail for the turns of `keys` keys.
+    fn has_room_for_turns(&self, keys: usize, size: u64, store: &dyn Store) -> bool {
+        let messages = self.beside.len() + REFILL_MESSAGES as usize;
+        messages <= keys.saturating_mul(SPREAD_MESSAGES_PER_KEY)
+            && (messages as u64).saturating_mul(size.max(MESSAGE_BYTES_MIN)) <= SPREAD_BYTES_MAX
+            && !store.memory_tight()
+    }
+
+    /// Moves up to `max` messages from the start of `run` beside the tail, and at least one.
+    /// Returns the number after the last.
+    fn read_beside(
+        &mut self,
+        run: &Run,
+        max: u32,
+        at: u8,
+        refill: &Refill<'_>,
+    ) -> Result<Seq, StoreError> {
+        let stored = self.read_run(refill, run, max)?;
+        let count = stored.len() as u32;
+        self.tail.remove(run.first, count);
+        let loaded = stored
+            .into_iter()
+            .map(|stored| (stored.seq, refill.hot(stored, at)));
+        self.beside.extend(loaded);
+        Ok(run.first + u64::from(count))
     }
 
     /// The first messages from number `from` on, with the body of a single one that is in memory.
@@ -128,13 +161,28 @@ impl Ready {
         self.level_mut(at).load_one(seq, at, refill)
     }
 
-    /// Moves a message beside the tail. A read examines whole records, so the following messages
-    /// move too if there is room.
+    /// Moves a message beside the tail. A read examines whole records, so its neighbours move
+    /// too if there is room.
     fn move_beside(&mut self, seq: Seq, at: u8, refill: &Refill<'_>) -> Result<(), StoreError> {
         let continues_key =
             (self.key_index()).is_some_and(|it| it.key_of(seq) == it.key_of(seq + 1));
         let size = self.bytes / self.messages.max(1);
+        let keys = self.key_index().map_or(0, KeyIndex::rotating_keys);
         let level = self.level_mut(at);
+        if level.has_room_for_turns(keys, size, refill.store)
+            && let Some(whole) = level.tail.get(seq)
+        {
+            let skipped = (seq - whole.first) as u32 / REFILL_MESSAGES * REFILL_MESSAGES;
+            let run = Run {
+                first: whole.first + u64::from(skipped),
+                count: whole.count - skipped,
+                ..whole
+            };
+            // A read of large messages can end early.
+            if level.read_beside(&run, REFILL_MESSAGES, at, refill)? > seq {
+                return Ok(());
+            }
+        }
         let Some(run) = level
             .tail
             .first_in(seq, Seq::MAX)
@@ -151,11 +199,7 @@ impl Ready {
             false => (Prospect::Unknown, REFILL_MESSAGES),
         };
         let has_room = level.has_room(prospect, size, refill.store);
-        let stored = level.read_run(refill, &run, if has_room { count } else { 1 })?;
-        level.tail.remove(seq, stored.len() as u32);
-        level
-            .beside
-            .extend(stored.into_iter().map(|it| (it.seq, refill.hot(it, at))));
+        level.read_beside(&run, if has_room { count } else { 1 }, at, refill)?;
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use rustc_hash::FxHashMap;
 
 use super::KeyIndex;
 use crate::dispatch::Bucket;
+use crate::dispatch::eligible::Turn;
 use crate::dispatch::keys::{KeyId, Status};
 use crate::handover::{KeyBuckets, Tokens};
 use crate::{QueueClock, Seq};
@@ -57,7 +58,8 @@ impl KeyIndex {
             .iter()
             .take(if self.rules.is_fair { max } else { 0 });
         // A key keeps its rank when its priority changes.
-        let mut ranked = Vec::from_iter(first.map(|(_, rank, id)| (*rank, self.keys[*id].digest)));
+        let mut ranked =
+            Vec::from_iter(first.map(|turn| (turn.rank(), self.keys[turn.key()].digest)));
         ranked.sort_unstable();
         ranked.into_iter().map(|(_, digest)| digest).collect()
     }
@@ -104,7 +106,7 @@ impl KeyIndex {
     /// Visits the next `count` messages of the keys that may deliver now, and as many of the keys
     /// that get a token soon.
     pub fn forecast(&self, count: usize, visit: &mut dyn FnMut(Seq)) {
-        self.forecast_among(self.eligible.iter().map(|(_, _, id)| *id), count, visit);
+        self.forecast_among(self.eligible.iter().map(Turn::key), count, visit);
         let soon = self
             .throttled
             .range(..(self.now_ms.saturating_add(SOON_MS), 0));
