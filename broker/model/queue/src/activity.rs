@@ -62,6 +62,19 @@ pub(crate) struct Wait {
     bucket: usize,
 }
 
+impl Wait {
+    #[cold]
+    fn since(time_ms: u64, now_ms: u64, store: &dyn Store) -> Wait {
+        let ms = now_ms.saturating_sub(store.clock().published_ms(time_ms, now_ms));
+        // Most waits are short, so a search from the start ends at once.
+        let bucket = BOUNDS_MS
+            .iter()
+            .position(|bound| ms <= *bound)
+            .unwrap_or(BOUNDS_MS.len());
+        Wait { ms, bucket }
+    }
+}
+
 /// The messages that a queue has expired or dropped since it last went ten minutes without any.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiscardRun {
@@ -120,13 +133,7 @@ impl Totals {
     #[inline]
     pub(crate) fn count_wait(&mut self, time_ms: u64, now_ms: u64, store: &dyn Store) -> Wait {
         if self.last_wait.0 != (time_ms, now_ms) {
-            let ms = now_ms.saturating_sub(store.clock().published_ms(time_ms, now_ms));
-            // Most waits are short, so a search from the start ends at once.
-            let bucket = BOUNDS_MS
-                .iter()
-                .position(|bound| ms <= *bound)
-                .unwrap_or(BOUNDS_MS.len());
-            self.last_wait = ((time_ms, now_ms), Wait { ms, bucket });
+            self.last_wait = ((time_ms, now_ms), Wait::since(time_ms, now_ms, store));
         }
         self.waits.record(self.last_wait.1);
         self.last_wait.1

@@ -47,14 +47,22 @@ pub(crate) fn with_counts(
     message: &Message,
     delivery_count: Option<u32>,
 ) -> Option<Vec<u8>> {
-    if delivery_count.is_none() && uncounted_requeues(message) == 0 {
-        return None;
-    }
+    let has_counts = delivery_count.is_some() || uncounted_requeues(message) > 0;
+    has_counts.then(|| add_counts(properties, queue, message, delivery_count))
+}
+
+#[cold]
+fn add_counts(
+    properties: &[u8],
+    queue: &QueueInfo,
+    message: &Message,
+    delivery_count: Option<u32>,
+) -> Vec<u8> {
     let mut headers = PropertiesRef::new(properties)
         .decode_headers()
         .unwrap_or_default();
     for (name, count) in count_headers(queue, message, delivery_count) {
         headers.insert(name, leveret_protocol::FieldValue::Long(count));
     }
-    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
+    PropertiesEdit::new(properties).headers(&headers).to_bytes()
 }

@@ -383,6 +383,11 @@ impl Message {
         if self.flags() & super::FLAG_AMENDED == 0 {
             return None;
         }
+        self.read_amendment()
+    }
+
+    #[cold]
+    fn read_amendment(&self) -> Option<Amendment<'_>> {
         let op = self.op_bytes();
         let after_body = op.get(super::pad8(Self::parts(op)?.end)..)?;
         Amendment::read(&mut leveret_bytes::ByteReader::new(after_body))

@@ -1,6 +1,7 @@
 //! Records which messages were delivered, also if they overtook others.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use crate::Seq;
@@ -64,7 +65,22 @@ impl SeqSet {
 
     #[inline]
     pub fn remove(&mut self, seqs: Range<Seq>) {
-        let Some(words) = &mut self.0 else { return };
+        if let Some(words) = self.0.as_mut().filter(|words| !words.is_empty()) {
+            Self::remove_from(words, seqs);
+        }
+    }
+
+    #[inline(never)]
+    fn remove_from(words: &mut BTreeMap<u64, u64>, seqs: Range<Seq>) {
+        if seqs.end.checked_sub(seqs.start) == Some(1) {
+            if let Entry::Occupied(mut word) = words.entry(seqs.start / WORD_SEQS) {
+                *word.get_mut() &= !(1 << (seqs.start % WORD_SEQS));
+                if *word.get() == 0 {
+                    word.remove();
+                }
+            }
+            return;
+        }
         let mut left = seqs.start / WORD_SEQS..seqs.end.div_ceil(WORD_SEQS);
         while !left.is_empty()
             && let Some((&at, bits)) = words.range_mut(left.clone()).next()

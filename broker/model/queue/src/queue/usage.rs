@@ -119,7 +119,7 @@ impl Queue {
 
     /// Counts the wait of a message that is being delivered. The age of a redelivered message
     /// includes the time with its consumers, and a stream's reader chooses how far back it starts.
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_wait(&mut self, hot: &Hot, ctx: &mut Ctx<'_>) {
         if let Some(message) = &hot.message
             && !hot.redelivered
