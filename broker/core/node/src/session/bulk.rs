@@ -123,6 +123,9 @@ impl ClientSession {
             load.next_poll_ms = self.now_ms + POLL_INTERVAL_MS;
             let timings = self.parts.peers.timings();
             (load.sync, load.round_trip) = (timings.majority_sync(), timings.majority_round_trip());
+            self.parts
+                .in_flight_budget
+                .follow_round_trip(load.round_trip);
             if !self.base.scheduler().has_quiet_clients(self.now_ms) {
                 self.parts.peers.ask_for_quiet_clients();
             }
