@@ -230,6 +230,12 @@ impl Consumer {
         number
     }
 
+    /// Numbers a delivery to a consumer that never holds any.
+    pub fn skip_number(&mut self) -> u64 {
+        self.base += 1;
+        self.base - 1
+    }
+
     /// Drops the body of the latest delivery, which still occupies its prefetch slot.
     pub fn forget_last_body(&mut self) {
         if let Some(Some(hot)) = self.unacked.back_mut() {

@@ -47,6 +47,7 @@ mod runs;
 mod settings;
 mod settled;
 mod state;
+mod streams;
 mod table;
 mod tags;
 mod tenant;

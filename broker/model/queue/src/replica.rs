@@ -18,7 +18,7 @@ use crate::amendment::Amendments;
 use crate::checkpoint::{Format, Load, Sections, StateReader};
 use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
-use crate::entry::{EntryBuf, EntryError, EntryReader};
+use crate::entry::{EntryBuf, EntryError, EntryReader, tracking};
 use crate::handover::Notes;
 use crate::machine::changes::BacklogBytes;
 use crate::state::{self, Keeps, Target, Targets};
@@ -366,7 +366,9 @@ impl Replica {
             return true;
         }
         let Some(unchecked) = self.sessions.remove(&SessionId::FILLER) else {
-            return self.keys.has_originals(reader);
+            let sequence_of =
+                |id, name: &[u8]| self.notes(id)?.tracking.as_ref()?.sequences.get(name);
+            return self.keys.has_originals(reader) && tracking::has_originals(reader, sequence_of);
         };
         if unchecked > 1 {
             self.sessions.insert(SessionId::FILLER, unchecked - 1);

@@ -11,6 +11,7 @@ use leveret_bytes::ByteReader;
 use super::log::{KeyLog, Seen};
 use super::{Key, Scope};
 use crate::entry::keys::{KeyAction, KeyRecord};
+use crate::entry::tracking::PUBLISHES;
 use crate::entry::{EntryError, EntryReader, Op};
 use crate::{QueueId, QueueState, RunSet, Seq};
 
@@ -135,7 +136,7 @@ impl SeenKeys {
             original.is_some_and(|seen| seen.key == record.key || record.scope.has_floor())
         };
         let mut duplicates = reader.keys().filter(|r| r.action == KeyAction::Duplicate);
-        duplicates.all(has_original)
+        duplicates.all(|record| record.scope == PUBLISHES || has_original(record))
     }
 
     /// Applies an entry's key records and settles. Call it before the entry is applied to the

@@ -6,6 +6,7 @@ mod moved;
 mod notes;
 mod omitted;
 pub(crate) mod restored;
+pub(crate) mod tracking;
 
 use std::sync::Arc;
 
@@ -78,6 +79,8 @@ pub struct EntryBuilder {
     /// The end of the first op, which is not in `buf` and does not count in the op's length yet. See
     /// [`EntryBuilder::reopen_shared`].
     omitted: Option<bytes::Bytes>,
+    /// Where the op with the reference of the last tracking command begins.
+    reference_at: u32,
 }
 
 /// The maximum number of queues in an entry. The caller splits a wider fanout across entries.
@@ -121,6 +124,7 @@ impl EntryBuilder {
             open_settle: None,
             ahead_ms: None,
             omitted: None,
+            reference_at: 0,
         }
     }
 

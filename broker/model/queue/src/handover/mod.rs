@@ -15,6 +15,7 @@ use leveret_bytes::ByteReader;
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
+use crate::streams::tracking::{Change, SharedTracking};
 use crate::{Counters, EntryError, QueueId, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
@@ -32,6 +33,8 @@ pub(crate) struct Notes {
     pub horizon_ms: Option<u64>,
     /// Set from a planned handover until the queue serves again. The other fields are exact then.
     pub planned: Option<Box<Planned>>,
+    /// A stream's stored offsets and publisher sequences.
+    pub tracking: SharedTracking,
 }
 
 /// The state that only a planned handover keeps.
@@ -105,6 +108,7 @@ impl Notes {
     pub fn backup_pieces(&self) -> Vec<Vec<u8>> {
         let Notes {
             tokens,
+            tracking,
             // Each message of a backup has its own redelivered flag.
             marks: _,
             horizon_ms: _,
@@ -112,10 +116,18 @@ impl Notes {
             counters: _,
             planned: _,
         } = self;
-        tokens
-            .as_deref()
-            .map(records::token_pieces)
-            .unwrap_or_default()
+        let tokens = tokens.as_deref().map(records::token_pieces);
+        let tracking = tracking.as_deref().map(records::tracking_pieces);
+        tokens.into_iter().chain(tracking).flatten().collect()
+    }
+
+    /// [`Notes::backup_pieces`] for a queue with this many messages and this next number.
+    pub fn backup_pieces_at(&self, messages: u64, next_seq: Seq) -> Vec<Vec<u8>> {
+        let mut pieces = self.backup_pieces();
+        if messages == 0 && self.tracking.is_some() {
+            pieces.push(records::tracking(Change::Floor(next_seq)));
+        }
+        pieces
     }
 }
 

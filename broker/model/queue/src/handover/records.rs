@@ -12,6 +12,10 @@
 //!     5  Tokens      now_ms, the queue's bucket, that of any key, { key digest, bucket }*
 //!     6  NoTokens    removes all buckets
 //!     7  Horizon     raises the horizon of expired dead letters
+//!     8  Sequence    id, the bytes of a reference: raises a publisher's highest publishing id
+//!     9  Offset      offset, the bytes of a reference: stores an offset
+//!    10  NoOffset    the bytes of a reference: removes its offset
+//!    11  Floor       raises the lowest sequence number of a stream's new messages
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -22,6 +26,7 @@ use super::delivered::WORD_SEQS;
 use super::{Notes, Planned, SeqSet, TURNS_MAX, Tokens, Turns};
 use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
+use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
 use crate::{Counters, EntryError, Seq, varint};
 
 const END: u8 = 0;
@@ -32,20 +37,31 @@ const COUNTERS: u8 = 4;
 const TOKENS: u8 = 5;
 const NO_TOKENS: u8 = 6;
 const HORIZON: u8 = 7;
+const SEQUENCE: u8 = 8;
+const OFFSET: u8 = 9;
+const NO_OFFSET: u8 = 10;
+const FLOOR: u8 = 11;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
 
 /// The most keys in one record. Each takes up to 20 bytes.
 const RECORD_KEYS: usize = 3000;
+/// The most references in one piece. Each takes up to 268 bytes.
+const PIECE_REFERENCES: usize = 240;
 /// Sums of counters up to this value cannot overflow.
 const COUNT_MAX: u64 = 1 << 60;
 
 fn record(tag: u8, numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    named_record(tag, numbers, &[])
+}
+
+fn named_record(tag: u8, numbers: impl IntoIterator<Item = u64>, name: &[u8]) -> Vec<u8> {
     let (mut record, mut body) = (vec![tag], Vec::new());
     numbers
         .into_iter()
         .for_each(|number| varint::put(&mut body, number));
+    body.extend_from_slice(name);
     varint::put(&mut record, body.len() as u64);
     record.extend(body);
     record
@@ -113,6 +129,39 @@ pub(crate) fn token_pieces(all: &Tokens) -> Vec<Vec<u8>> {
     (0..count)
         .map(|_| tokens(all, keys.by_ref().take(RECORD_KEYS), 0))
         .collect()
+}
+
+pub(crate) fn tracking(change: Change<'_>) -> Vec<u8> {
+    match change {
+        Change::Sequence(name, id) => named_record(SEQUENCE, [id], name),
+        Change::Offset(name, offset) => named_record(OFFSET, [offset], name),
+        Change::NoOffset(name) => named_record(NO_OFFSET, [], name),
+        Change::Floor(seq) => record(FLOOR, [seq]),
+    }
+}
+
+/// All references of a stream, in pieces of at most 64 KiB.
+pub(crate) fn tracking_pieces(all: &Tracking) -> Vec<Vec<u8>> {
+    let records = Vec::from_iter(all.changes().map(tracking));
+    records
+        .chunks(PIECE_REFERENCES)
+        .map(<[_]>::concat)
+        .collect()
+}
+
+fn read_tracking<'a>(tag: u8, body: &mut ByteReader<'a>) -> Result<Change<'a>, EntryError> {
+    let number = match tag {
+        // Offsets are signed 64-bit integers.
+        FLOOR => return Ok(Change::Floor(read_up_to(body, i64::MAX as u64)?)),
+        NO_OFFSET => 0,
+        _ => body.varint()?,
+    };
+    let name = body.bytes(body.rest().len().min(REFERENCE_BYTES_MAX))?;
+    Ok(match tag {
+        SEQUENCE => Change::Sequence(name, number),
+        OFFSET => Change::Offset(name, number),
+        _ => Change::NoOffset(name),
+    })
 }
 
 fn planned(planned: &Planned) -> Vec<u8> {
@@ -192,12 +241,14 @@ impl Notes {
             tokens,
             horizon_ms,
             planned,
+            tracking,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
         records.extend(horizon_ms.map(horizon));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
+        records.extend(tracking.as_deref().map(tracking_pieces).unwrap_or_default());
         records
     }
 
@@ -247,6 +298,7 @@ impl Notes {
                 }
                 HORIZON => self.horizon_ms = self.horizon_ms.max(Some(body.varint()?)),
                 NO_TOKENS => self.tokens = None,
+                SEQUENCE..=FLOOR => read_tracking(tag, body)?.apply(&mut self.tracking),
                 _ => return input.malformed(),
             }
             if !body.is_empty() {

@@ -45,10 +45,15 @@ impl Machine {
                 self.admit_keys(entry, true, now_ms, store, |_, _, _, _| Verdict::Take);
             }
         } else if has_keys || self.may_overflow(entry) {
+            let tracked = has_keys.then(|| self.admit_tracking(entry, &mut outcome));
             for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
                 self.with(slot.queue, now_ms, store, effects, Queue::prepare_capacity);
             }
             passed_on = self.refuse(entry, now_ms, store, &mut outcome);
+            if let Some(tracked) = tracked {
+                tracked.add_to(entry);
+                outcome.refused.sort_unstable();
+            }
         }
         let (mut has_stream, mut ttls) = (false, 0);
         for slot in &mut entry.slots {

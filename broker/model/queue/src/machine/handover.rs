@@ -47,7 +47,8 @@ pub fn allow_notes(effects: &mut Effects, has_feature: impl FnOnce() -> bool) ->
 pub fn backup_pieces_of(replica: &Replica, id: QueueId) -> Vec<Vec<u8>> {
     replica
         .notes(id)
-        .map(Notes::backup_pieces)
+        .zip(replica.queue(id))
+        .map(|(notes, state)| notes.backup_pieces_at(state.messages(), state.next_seq))
         .unwrap_or_default()
 }
 
@@ -197,11 +198,10 @@ impl Handover for Machine {
     }
 
     fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
-        let notes = self
-            .queues
-            .get(&id)
-            .map(|queue| queue.notes(&|_, _| None, 0));
-        notes.unwrap_or_default().backup_pieces()
+        self.queues.get(&id).map_or(Vec::new(), |queue| {
+            let notes = queue.notes(&|_, _| None, 0);
+            notes.backup_pieces_at(queue.ready.messages(), queue.next_seq)
+        })
     }
 
     fn restore_piece(
@@ -213,6 +213,7 @@ impl Handover for Machine {
         // See `Notes::backup_pieces` for the other fields.
         let Notes {
             tokens,
+            tracking,
             marks: _,
             horizon_ms: _,
             counters: _,
@@ -223,6 +224,12 @@ impl Handover for Machine {
         }
         if let Some((queue, tokens)) = self.queues.get_mut(&id).zip(tokens) {
             queue.restore_tokens(&tokens, effects);
+        }
+        if let Some((queue, tracking)) = self.queues.get_mut(&id).zip(tracking) {
+            tracking
+                .changes()
+                .for_each(|change| queue.track(change, effects));
+            queue.apply_floor();
         }
         Ok(())
     }

@@ -6,7 +6,8 @@ use crate::{ConsumerSlot, QueueId, Store};
 /// Lets a leader resume its group while an unreachable node may still hold some of its messages.
 pub trait LateReattach {
     /// Exempts from the next [`Machine::go`] the queues with messages that an earlier leader may
-    /// have delivered and that no consumer has reclaimed, and returns them. They accept publishes,
+    /// have delivered and that no consumer has reclaimed, and the streams with a consumer group that
+    /// lacks its active member. Returns them. They accept publishes,
     /// but deliver, expire and drop nothing. The caller must hold back gets and purges.
     fn await_late_reattach(&mut self) -> Vec<QueueId>;
 
@@ -21,8 +22,10 @@ pub trait LateReattach {
 impl LateReattach for Machine {
     fn await_late_reattach(&mut self) -> Vec<QueueId> {
         let waiting = self.queues.values_mut().filter_map(|queue| {
-            queue.awaits_reattach =
-                queue.stream.is_none() && queue.ready.claimable(&queue.inherited) > 0;
+            queue.awaits_reattach = match &queue.stream {
+                Some(stream) => stream.groups.has_vacancy(),
+                None => queue.ready.claimable(&queue.inherited) > 0,
+            };
             queue.awaits_reattach.then_some(queue.id)
         });
         waiting.collect()

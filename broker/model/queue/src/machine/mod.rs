@@ -24,6 +24,8 @@ mod picks;
 mod queue_ref;
 mod recovery;
 mod shed;
+pub(crate) mod streams;
+mod tracking;
 
 pub use leader::Settle;
 pub use queue_ref::QueueRef;
@@ -323,7 +325,8 @@ impl Machine {
             let is_attached =
                 !consumer.spec.passive && consumer.state != crate::consumer::State::Holding;
             // A session also tracks passive and cancelled consumers.
-            if is_attached || self.lead != Lead::Local {
+            if is_attached || self.lead != Lead::Local || consumer.spec.link.membership().is_some()
+            {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
         }

@@ -19,7 +19,12 @@ impl Queue {
         if spec.passive {
             // A new leader learns of a client that polls from its reattach.
             self.consumers.polled_ms = now_ms;
-            return Ok(self.consumers.add(spec).1);
+            let membership = spec.link.membership();
+            let (index, slot) = self.consumers.add(spec);
+            if let Some((stream, member)) = self.stream.as_mut().zip(membership) {
+                stream.groups.join(index, member);
+            }
+            return Ok(slot);
         }
         let is_sole_consumer =
             self.consumers.attached == 0 && !self.settings.single_active_consumer;
@@ -63,6 +68,9 @@ impl Queue {
             return;
         }
         self.silence(slot, ctx);
+        if let Some(stream) = &mut self.stream {
+            stream.groups.leave(slot.index);
+        }
         self.consumers.remove_if_empty(slot);
         if self.consumers.single == Some(slot.index) {
             let next = self.consumers.next_single();

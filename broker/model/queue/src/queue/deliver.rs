@@ -15,11 +15,11 @@ use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, StoreError, Waiter};
 const SEARCH_MAX: usize = 16;
 
 /// The staged deliveries of one connection.
-struct Stage {
+pub(super) struct Stage {
     link: Arc<dyn Link>,
-    deliveries: Vec<Delivery>,
+    pub deliveries: Vec<Delivery>,
     /// The connection's estimated remaining credit in bytes.
-    room: isize,
+    pub room: isize,
 }
 
 /// Groups deliveries by connection, so that each receives one batch in queue order.
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Staging {
 impl Staging {
     /// The stage of a consumer.
     #[inline]
-    fn of(&mut self, place: &mut Place, link: &Arc<dyn Link>) -> Option<&mut Stage> {
+    pub(super) fn of(&mut self, place: &mut Place, link: &Arc<dyn Link>) -> Option<&mut Stage> {
         if place.round != self.round + 1 {
             *place = Place {
                 round: self.round + 1,
@@ -109,7 +109,7 @@ impl Staging {
 }
 
 /// Rough bytes of the frames around a delivered body.
-const DELIVERY_OVERHEAD: isize = 160;
+pub(super) const DELIVERY_OVERHEAD: isize = 160;
 
 impl Queue {
     /// Delivers ready messages. Returns `false` if the timer has to continue the work.
@@ -340,10 +340,7 @@ impl Queue {
         if goes {
             stage.deliveries.push(delivery);
             let reason = consumer.ack_reason;
-            // A delivery takes nothing out of a stream.
-            if self.stream.is_none() {
-                self.leave(&hot, reason, ctx);
-            }
+            self.leave(&hot, reason, ctx);
         } else {
             self.unacked += 1;
             self.unacked_bytes += u64::from(hot.size);

@@ -44,7 +44,8 @@ impl Queue {
             consumers,
             unacked: _,
             unacked_bytes: _,
-            stream: _,
+            // The notes have its stored offsets and publisher sequences.
+            stream,
             // The successor derives these from the above.
             delivered_end: _,
             ahead: _,
@@ -117,6 +118,7 @@ impl Queue {
             horizon_ms: None,
             // The tokens allow for an earlier failure only once the rules are loaded.
             planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
+            tracking: stream.as_ref().and_then(|stream| stream.tracking.clone()),
         }
     }
 
@@ -128,7 +130,12 @@ impl Queue {
             tokens,
             horizon_ms,
             planned,
+            tracking,
         } = notes;
+        if let Some(stream) = &mut self.stream {
+            stream.tracking = tracking;
+            self.apply_floor();
+        }
         self.delivered = Delivered::new(watermark, marks, self.next_seq);
         self.delivered_end = self.delivered.end();
         self.counters = counters;
@@ -202,6 +209,7 @@ impl Queue {
         self.complete_ledger(ctx);
         let notes = Notes {
             tokens: None,
+            tracking: None,
             ..self.notes(names, ctx.now_ms)
         };
         let mut records = Vec::new();
@@ -214,6 +222,10 @@ impl Queue {
         self.next_seq > 1
             || self.counters != Counters::default()
             || self.ledger.is_some()
+            || self
+                .stream
+                .as_ref()
+                .is_some_and(|stream| stream.tracking.is_some())
             || self.consumers.attached > 1
             || self.settings.expires_ms.is_some()
     }

@@ -7,12 +7,17 @@
 //! An unacked delivery is only a number that occupies a prefetch slot. Any ack, nack or reject
 //! frees it.
 
+mod bulk;
+mod queries;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Ctx, Queue};
 use crate::consumer::State;
 use crate::ready::{ByTime, Hot, Seek};
+use crate::streams::groups::Groups;
+use crate::streams::tracking::SharedTracking;
 use crate::{ConsumerSlot, Location, Message, Seq, Start, Store, StoreError, Stored};
 
 /// Limit on the recent messages cached for consumers that have not received them.
@@ -66,6 +71,10 @@ pub(crate) struct Stream {
     seeks: BTreeMap<u32, Seek>,
     /// In a recreated group, the first sequence numbers of the generation and of this leader.
     pub recreated: Option<(Seq, Seq)>,
+    /// The interrupted searches of queries, oldest first.
+    resolving: VecDeque<Seek>,
+    pub tracking: SharedTracking,
+    pub groups: Groups,
 }
 
 /// A consumer's position in the stream.
@@ -97,11 +106,6 @@ struct Slice {
     messages: Vec<Stored>,
 }
 
-/// The first message numbered `from` or higher.
-fn first_from(messages: &[Stored], from: Seq) -> Option<&Stored> {
-    messages.get(messages.partition_point(|stored| stored.seq < from))
-}
-
 impl Stream {
     /// A stream whose next message is numbered `next` or higher.
     pub fn new(next: Seq) -> Stream {
@@ -118,6 +122,9 @@ impl Stream {
             slowest: None,
             seeks: BTreeMap::new(),
             recreated: None,
+            resolving: VecDeque::new(),
+            tracking: None,
+            groups: Groups::default(),
         }
     }
 
@@ -216,14 +223,21 @@ impl Stream {
         self.slices.retain(|slice| slice.last >= first);
     }
 
-    /// The first message numbered `from` or higher, if it is cached.
-    fn in_memory(&self, from: Seq) -> Option<&Stored> {
-        if from >= self.recent_from {
-            let at = self.recent.partition_point(|stored| stored.seq < from);
-            return self.recent.get(at);
-        }
-        let slice = |slice: &&Slice| (slice.from..=slice.last).contains(&from);
-        first_from(&self.slices.iter().rev().find(slice)?.messages, from)
+    /// Some consecutive cached messages, from the first that is numbered `from` or higher.
+    fn in_memory(&self, from: Seq) -> &[Stored] {
+        let messages = match self.recent.as_slices() {
+            _ if from < self.recent_from => {
+                let covers = |slice: &&Slice| (slice.from..=slice.last).contains(&from);
+                self.slices
+                    .iter()
+                    .rev()
+                    .find(covers)
+                    .map_or(&[][..], |slice| &slice.messages)
+            }
+            (older @ [.., last], _) if last.seq >= from => older,
+            (_, newer) => newer,
+        };
+        &messages[messages.partition_point(|stored| stored.seq < from)..]
     }
 
     /// A known location at or before the consumer's next message.
@@ -405,6 +419,7 @@ impl Queue {
         let Some(stream) = &mut self.stream else {
             return Ok(true);
         };
+        stream.groups.assign_roles(&mut self.consumers);
         let end = stream.end;
         if std::mem::replace(&mut stream.notified_end, end) < end {
             self.consumers.wake_read();
@@ -438,6 +453,16 @@ impl Queue {
                 continue;
             }
             match self.read(index, cursor, ctx) {
+                Ok(Some(_))
+                    if self
+                        .consumers
+                        .get(index)
+                        .is_some_and(|reader| reader.spec.no_ack) =>
+                {
+                    left = left.saturating_sub(self.pass_on_many(index, cursor, ctx).unwrap_or(0));
+                    self.consumers.rotate();
+                    continue;
+                }
                 Ok(Some(stored)) => self.pass_on(index, stored, ctx),
                 // Retention has removed all the remaining messages.
                 Ok(None) => {
@@ -487,7 +512,7 @@ impl Queue {
         let Some(stream) = &self.stream else {
             return Ok(None);
         };
-        if let Some(known) = stream.in_memory(cursor.next) {
+        if let Some(known) = stream.in_memory(cursor.next).first() {
             return Ok(Some(known.clone()));
         }
         let near = stream.near(&cursor);
@@ -562,13 +587,16 @@ impl Queue {
     /// it got.
     pub fn pass_over_lost(&mut self, now_ms: u64) {
         // No consumer has had a message of a held stream.
-        if self.stream.is_some() && !self.settings.is_held() {
+        if let Some(stream) = self.stream.as_mut().filter(|_| !self.settings.is_held()) {
             let by_clock = now_ms.saturating_mul(NUMBERS_A_MS);
             self.next_seq = match self.next_seq < by_clock {
                 true => by_clock,
                 false => self.next_seq.saturating_add(NUMBERS_LOST_MAX),
             };
-            self.stream = Some(Box::new(Stream::new(self.next_seq)));
+            **stream = Stream {
+                tracking: stream.tracking.take(),
+                ..Stream::new(self.next_seq)
+            };
         }
     }
 }

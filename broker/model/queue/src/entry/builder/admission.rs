@@ -88,6 +88,7 @@ impl EntryBuilder {
             open_settle: None,
             ahead_ms: None,
             omitted: None,
+            reference_at: 0,
         })
     }
 

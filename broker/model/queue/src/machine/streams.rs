@@ -1,0 +1,64 @@
+//! The machine's calls for clients of the stream protocol.
+
+use super::{Effects, Lead, Machine};
+use crate::streams::query::{StreamAnswer, StreamQuery};
+use crate::{ConsumerSlot, QueueId, Store};
+
+/// The requests to the streams of a [`Machine`].
+pub trait StreamMachine {
+    /// Runs a query. See [`StreamQuery::awaits_commit`] for when its answer may be sent.
+    fn query_stream(
+        &mut self,
+        id: QueueId,
+        query: &StreamQuery,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> StreamAnswer;
+
+    /// Records that a deactivating member of a consumer group has stopped reading.
+    fn end_deactivation(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    );
+}
+
+impl StreamMachine for Machine {
+    fn query_stream(
+        &mut self,
+        id: QueueId,
+        query: &StreamQuery,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> StreamAnswer {
+        if self.lead != Lead::Local && query.awaits_commit() {
+            self.announce(id, effects);
+        }
+        let answer = self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.answer(query, ctx)
+        });
+        answer.flatten().unwrap_or(StreamAnswer::NoStream)
+    }
+
+    fn end_deactivation(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            if let (Some(stream), Some(_)) = (&mut queue.stream, queue.consumers.peek(slot))
+                && stream.groups.end_deactivation(slot.index)
+            {
+                queue.run(ctx);
+            }
+        });
+    }
+}

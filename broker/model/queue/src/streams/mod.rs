@@ -1,0 +1,9 @@
+//! The state that a stream keeps for clients of the stream protocol. It needs cluster version 8, and
+//! `docs/internals/stream-state.md` has the design.
+//!
+//! `tracking`: stored offsets and publisher sequences; `groups`: single active consumers; `query`:
+//! the questions that a stream's leader answers.
+
+pub(crate) mod groups;
+pub(crate) mod query;
+pub(crate) mod tracking;

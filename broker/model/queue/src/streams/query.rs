@@ -1,0 +1,93 @@
+//! The requests that a stream's leader answers. All may be repeated under a later leader.
+
+use crate::{Seq, Start};
+
+/// A request to a stream. A reference has at most 255 bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StreamQuery {
+    /// Asks for [`StreamAnswer::Stats`].
+    Stats,
+    /// Asks for the offset at which a consumer would start.
+    Resolve(Start),
+    /// Asks for a stored offset.
+    Offset(String),
+    /// Asks for a publisher's highest publishing id.
+    Sequence(String),
+    /// Asks for [`StreamAnswer::Tracking`].
+    Tracking,
+    /// Stores an offset. The answer has the previous one.
+    StoreOffset(String, u64),
+    /// Removes a stored offset. The answer has it.
+    DeleteOffset(String),
+    /// Raises a publisher's highest publishing id. The answer has the previous one.
+    RaiseSequence(String, u64),
+    /// Ends the deactivations in a consumer group. The answer is [`StreamAnswer::Found`].
+    Activate([u64; 2]),
+}
+
+impl StreamQuery {
+    /// Whether the answer must wait until all that the stream has admitted is committed.
+    pub fn awaits_commit(&self) -> bool {
+        !matches!(
+            self,
+            StreamQuery::Stats | StreamQuery::Resolve(_) | StreamQuery::Activate(_)
+        )
+    }
+}
+
+/// The answer to a [`StreamQuery`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StreamAnswer {
+    /// The queue is deleted, or is not a stream.
+    NoStream,
+    /// The stream is reading from its disk. The caller must ask again.
+    Unfinished,
+    /// An offset or a publishing id, if there is one.
+    Number(Option<u64>),
+    /// Whether the consumer group exists.
+    Found(bool),
+    /// The stream's offsets.
+    Stats(StreamStats),
+    /// All references.
+    Tracking(Box<StreamTracking>),
+}
+
+/// The offsets of the messages that a stream's consumers can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamStats {
+    /// The offset of the oldest message.
+    pub first: Option<u64>,
+    /// The offset of the newest message.
+    pub last: Option<u64>,
+    /// The lowest offset that a new message can have.
+    pub next: u64,
+    /// The number of messages. Their offsets may have gaps.
+    pub messages: u64,
+}
+
+impl StreamStats {
+    /// Converts sequence numbers, which start at 1, to offsets.
+    pub(crate) fn of_seqs(
+        first: Option<Seq>,
+        last: Option<Seq>,
+        end: Seq,
+        messages: u64,
+    ) -> StreamStats {
+        let offset = |seq: Seq| seq.saturating_sub(1);
+        StreamStats {
+            first: first.map(offset),
+            last: last.map(offset),
+            next: offset(end),
+            messages,
+        }
+    }
+}
+
+/// A stream's references.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamTracking {
+    /// The stored offsets.
+    pub offsets: Vec<(String, u64)>,
+    /// The highest publishing id of each named publisher.
+    pub sequences: Vec<(String, u64)>,
+}
