@@ -40,3 +40,17 @@ pub use crate::tools::messages::resume::resume_jobs;
 pub use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};
 pub use crate::wiring::node::calls_of;
 pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};
+
+/// Publishers, readers, consumer groups and stored offsets of streams.
+pub mod streams {
+    pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
+
+    pub use crate::queues::streams::{StreamAdmin, StreamError};
+    pub use crate::session::channel::streams::OffsetSpec;
+    pub use crate::session::channel::streams::member::GroupMember;
+    pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
+    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::channel::streams::tracking::{
+        publisher_sequence, resolve_offset, store_offset, stored_offset, stream_stats,
+    };
+}

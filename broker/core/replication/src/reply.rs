@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use leveret_queue::internal::StreamAnswer;
 use leveret_queue::{ConsumerSlot, GetResult};
 
 /// A leader's answer to a request about a queue.
@@ -26,4 +27,8 @@ pub enum QueueReply {
 pub trait Reply: Debug + Send + Sync + 'static {
     /// Delivers the answer. The session's lock may be held, so this must not call the session.
     fn complete(&self, reply: QueueReply);
+
+    /// Like [`Reply::complete`], for the answer of a stream.
+    #[doc(hidden)]
+    fn complete_query(&self, _answer: StreamAnswer) {}
 }

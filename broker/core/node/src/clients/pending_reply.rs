@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::GroupId;
+use leveret_queue::internal::StreamAnswer;
 use leveret_queue::{ConsumerSlot, GetResult};
 use leveret_storage::Location;
 use leveret_topology::{Outcome, Refusal};
@@ -103,6 +104,8 @@ impl Orphans {
 pub struct PendingReply {
     question: Question,
     answer: Mutex<Option<Answer>>,
+    /// The answer of a stream, for which `answer` is [`Answer::Ended`].
+    of_stream: OnceLock<Box<StreamAnswer>>,
     outbox: Arc<Outbox>,
     /// The handler has taken the answer.
     taken: AtomicBool,
@@ -134,6 +137,11 @@ impl Reply for PendingReply {
             QueueReply::Ended => Answer::Ended,
         });
     }
+
+    fn complete_query(&self, answer: StreamAnswer) {
+        self.of_stream.get_or_init(|| Box::new(answer));
+        self.answer(Answer::Ended);
+    }
 }
 
 impl PendingReply {
@@ -142,6 +150,7 @@ impl PendingReply {
         Arc::new(PendingReply {
             question,
             answer: Mutex::default(),
+            of_stream: OnceLock::new(),
             outbox,
             taken: AtomicBool::new(false),
             orphans: OnceLock::new(),
@@ -183,6 +192,11 @@ impl PendingReply {
         self.answer.lock().clone()
     }
 
+    /// The answer of a stream, if it has arrived.
+    pub(crate) fn stream_answer(&self) -> Option<&StreamAnswer> {
+        self.of_stream.get().map(Box::as_ref)
+    }
+
     /// Whether the answer has arrived.
     pub fn is_answered(&self) -> bool {
         self.answer.lock().is_some()
@@ -217,6 +231,11 @@ impl Asked {
     pub fn has_read_metadata(&self) -> bool {
         let again = [Question::Metadata, Question::Owner];
         self.replies.iter().any(|t| !again.contains(&t.question))
+    }
+
+    /// The request that the handler has just made or repeated.
+    pub(crate) fn current(&self) -> Option<&PendingReply> {
+        self.replies.get(self.at.checked_sub(1)?).map(Arc::as_ref)
     }
 
     /// Records a new request.

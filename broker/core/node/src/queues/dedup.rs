@@ -20,7 +20,7 @@ const DEATH_HEADER: &[u8] = b"x-death";
 const RESEND_KEYS_MAX: u32 = 100_000;
 
 /// The first 128 bits of the SHA-256 of a type letter and a value. Stored keys depend on this.
-fn digest(tag: u8, value: &[u8]) -> Key {
+pub(super) fn digest(tag: u8, value: &[u8]) -> Key {
     let digest = Sha256::new().chain_update([tag]).chain_update(value);
     let digest: [u8; 32] = digest.finalize().into();
     let (words, _) = digest.as_chunks::<8>();

@@ -25,6 +25,7 @@ mod requests;
 pub(crate) mod route_entries;
 pub(crate) mod search;
 mod settle_slices;
+pub(crate) mod streams;
 pub(crate) mod subscription;
 mod timers;
 pub(crate) mod transaction;

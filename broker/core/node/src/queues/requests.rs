@@ -13,7 +13,7 @@ use crate::Queues;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
 /// Timeout for the answer of a queue's leader to a blocking request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a blocking request checks for its answer.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -91,6 +91,18 @@ impl ClientSession {
         );
     }
 
+    /// The batch's entry for the next ops of one queue. A full entry is submitted first.
+    #[inline]
+    pub(super) fn entry_of(&mut self, queue: &QueueInfo) -> &mut EntryBuilder {
+        let group = queue.group;
+        // The second slot is for the check that each op makes.
+        let is_full = |entry: &EntryBuilder| entry.len() >= ENTRY_BYTES_MAX || !entry.has_slots(2);
+        if self.batch.group(group).entry.as_ref().is_some_and(is_full) {
+            self.submit_full_entry(group);
+        }
+        self.batch.part(group).entry(self.base.bodies().gauge())
+    }
+
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
     /// the rest.
     pub(super) fn submit_full_entry(&mut self, group: GroupId) {

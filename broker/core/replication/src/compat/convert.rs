@@ -90,6 +90,9 @@ convert! {
         Backlog { request, queue, key } => Self::Get { request, queue, holder: Some(key) },
         LeaseProbe { request } => Self::Get { request, queue: NO_QUEUE, holder: None },
         SettleStream { settle } => Self::Read { settle: released_settle(settle) },
+        // No released call sends these two, so they become messages without an effect.
+        StreamQuery { request, .. } => Self::Get { request, queue: NO_QUEUE, holder: None },
+        Deactivated { key } => Self::Credit { key, bytes: 0 },
         Report { queue, key, event } => {
             Self::Read { settle: released_settle(event.encode(queue, key)) }
         },
@@ -127,6 +130,9 @@ convert! {
             let refused = map(refused, |refused| (refused.batch, refused.encode_ops().collect()));
             Self::Committed { first, last, refused }
         },
+        // No released message has these replies.
+        StreamAnswer { request, .. } => Self::Ended { request },
+        Membership { key, .. } => Self::Stands { key, standing: None },
         Renumbered { key, numbers } => {
             Self::Claimed { key, numbers: map(numbers, |number| number.map_or(0, NonZeroU64::get)) }
         },
@@ -180,6 +186,7 @@ fn working_attach(attach: released::Attach) -> Attach {
         start: attach.start,
         credit: InitialCredit::decode(attach.credit),
         is_mover: is_mover(attach.key),
+        membership: None,
     }
 }
 

@@ -33,6 +33,9 @@ impl Action {
         match self {
             Action::Deliver(_) | Action::DeadLetter(_) | Action::DeleteQueue(_) => true,
             Action::Send(_, _, FromLeader::Got { .. } | FromLeader::Empty { .. }) => true,
+            Action::Send(_, _, FromLeader::StreamAnswer { .. } | FromLeader::Membership { .. }) => {
+                true
+            }
             Action::Send(_, _, FromLeader::Attached { stream_start, .. }) => stream_start.is_some(),
             Action::Send(..) | Action::Propose(..) | Action::PausePublishers(..) => false,
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use leveret_queue::internal::Membership;
 use leveret_queue::{ConsumerSlot, Delivery, Limiter, Link, QueueId, Standing, Waiter};
 use parking_lot::Mutex;
 
@@ -21,6 +22,8 @@ pub(super) struct ConsumerLink {
     pub(super) queue: QueueId,
     pub(super) is_stream: bool,
     pub(super) is_mover: bool,
+    /// The place in a consumer group with which the consumer has attached.
+    pub(super) membership: Option<Box<Membership>>,
     pub(super) key: ConsumerKey,
     pub(super) credit: AtomicI64,
     /// The credit that it shares with the other consumers of its connection.
@@ -94,6 +97,15 @@ impl Link for ConsumerLink {
     fn cancelled(&self, _: u64) {
         self.refund(usize::MAX);
         self.send(FromLeader::Cancelled { key: self.key });
+    }
+
+    fn membership(&self) -> Option<Membership> {
+        self.membership.as_deref().copied()
+    }
+
+    fn set_membership(&self, membership: Membership) {
+        let key = self.key;
+        self.send(FromLeader::Membership { key, membership });
     }
 
     fn stands(&self, _: u64, standing: Option<Standing>) {

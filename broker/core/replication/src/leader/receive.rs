@@ -267,6 +267,7 @@ impl ReplicatedGroup {
             | ToLeader::GetOrBacklog { queue, .. }
             | ToLeader::Purge { queue, .. }
             | ToLeader::Counts { queue, .. }
+            | ToLeader::StreamQuery { queue, .. }
             | ToLeader::Delete { queue, .. }
             | ToLeader::DeadLettered { queue, .. } => *queue > known,
             ToLeader::Cancel { .. }
@@ -278,6 +279,7 @@ impl ReplicatedGroup {
             | ToLeader::Grant { .. }
             | ToLeader::WindowFull { .. }
             | ToLeader::ShareWindow { .. }
+            | ToLeader::Deactivated { .. }
             | ToLeader::SettleStream { .. } => false,
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::internal::MachineExt;
+use leveret_queue::internal::{MachineExt, StreamMachine};
 use leveret_queue::{DeadReason, QueueId, Replica, Seq};
 
 use super::ReplicatedGroup;
@@ -321,6 +321,25 @@ impl ReplicatedGroup {
                     .dead_lettered(queue, seq, reason, now_ms, store, effects);
             }
             ToLeader::SettleStream { settle } => leading.settle(session, &settle, now_ms, store),
+            ToLeader::StreamQuery {
+                request,
+                queue,
+                query,
+            } => {
+                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                let answer = machine.query_stream(queue, &query, now_ms, store, effects);
+                let reply = FromLeader::StreamAnswer { request, answer };
+                match query.awaits_commit() {
+                    true => self.when_committed(leading, session, AfterCommit::Send(reply), now_ms),
+                    false => self.send(leading, session, reply),
+                }
+            }
+            ToLeader::Deactivated { key } => {
+                if let Some((queue, slot)) = leading.consumer(session, key) {
+                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                    machine.end_deactivation(queue, slot, now_ms, store, effects);
+                }
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
-use leveret_queue::internal::MachineExt;
+use leveret_queue::internal::{MachineExt, has_named_publishes};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
 };
@@ -155,6 +155,7 @@ pub(super) fn reads_queue(msg: &ToLeader) -> Option<QueueId> {
         | ToLeader::GetOrBacklog { queue, .. }
         | ToLeader::Purge { queue, .. }
         | ToLeader::Counts { queue, .. }
+        | ToLeader::StreamQuery { queue, .. }
         | ToLeader::Delete { queue, .. } => Some(*queue),
         _ => None,
     }
@@ -389,6 +390,7 @@ impl LeaderState {
             queue: attach.queue,
             is_stream: attach.start.is_some(),
             is_mover: attach.is_mover,
+            membership: attach.membership.map(Box::new),
             key: attach.key,
             credit: AtomicI64::new(i64::from(credit)),
             pool,
@@ -468,7 +470,8 @@ impl LeaderState {
         match EntryReader::new(&entry) {
             Ok(reader)
                 if reader.queues().any(|(queue, _)| refuses(queue))
-                    || reader.may_refuse_duplicates() =>
+                    || reader.may_refuse_duplicates()
+                    || has_named_publishes(&reader) =>
             {
                 (0..reader.ops_len()).collect()
             }

@@ -51,7 +51,7 @@ impl Suspects {
     /// Parks a request that must wait for a suspect. Returns the request if it can run now.
     pub(super) fn park(&mut self, session: SessionId, msg: ToLeader) -> Option<ToLeader> {
         let is_contested = uses_queue(&msg).is_some_and(|queue| self.is_contested(queue));
-        if !is_contested || matches!(msg, ToLeader::Counts { .. }) {
+        if !is_contested || matches!(msg, ToLeader::Counts { .. } | ToLeader::StreamQuery { .. }) {
             return Some(msg);
         }
         self.parked.push((session, msg));

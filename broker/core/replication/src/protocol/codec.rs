@@ -40,17 +40,21 @@ impl Writer<'_> {
             | u8::from(a.exclusive) << 1
             | u8::from(a.passive) << 2
             | u8::from(a.cancelled) << 3
-            | u8::from(a.shared) << 4;
+            | u8::from(a.shared) << 4
+            | u8::from(a.membership.is_some()) << 5;
         self.u64(a.key).u64(a.queue).u8(flags);
         self.u32(a.priority as u32)
             .u32(a.prefetch)
             .u32(a.credit.encode());
         self.standing(a.before).start(a.start);
+        if let Some(membership) = &a.membership {
+            self.membership(membership);
+        }
     }
 
     /// Writes a stream offset as a kind byte and a number, which is 0 for kinds without an
     /// argument.
-    fn start(&mut self, start: Option<Start>) {
+    pub(super) fn start(&mut self, start: Option<Start>) {
         let (kind, number) = match start {
             None => (0, 0),
             Some(Start::First) => (1, 0),
@@ -182,7 +186,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn attach(&mut self) -> Result<Attach, Malformed> {
         let (key, queue, flags) = (self.u64()?, self.u64()?, self.u8()?);
-        if flags > 31 {
+        if flags > 63 {
             return Err(Malformed(self.offset() - 1));
         }
         Ok(Attach {
@@ -199,10 +203,11 @@ impl<'a> Reader<'a> {
             shared: flags & 16 != 0,
             before: self.standing()?,
             start: self.start()?,
+            membership: (flags & 32 != 0).then(|| self.membership()).transpose()?,
         })
     }
 
-    fn start(&mut self) -> Result<Option<Start>, Malformed> {
+    pub(super) fn start(&mut self) -> Result<Option<Start>, Malformed> {
         let (kind, number) = (self.u8()?, self.u64()?);
         Ok(match kind {
             0 => None,
@@ -301,7 +306,7 @@ pub(super) fn decode_reason(number: u8) -> Option<DeadReason> {
         .find(|r| *r as u8 == number)
 }
 
-/// Encoded size of an [`Attach`], in bytes.
+/// Encoded size of an [`Attach`] without a membership, in bytes.
 pub(super) const ATTACH_BYTES: usize = 46;
 /// Encoded size of an [`Item`] without its message, in bytes.
 pub(super) const ITEM_BYTES: usize = 25;

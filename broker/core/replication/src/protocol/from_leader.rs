@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use leveret_queue::internal::{Membership, StreamAnswer};
 use leveret_queue::{Message, Seq, Standing};
 
 use super::ConsumerKey;
@@ -145,6 +146,20 @@ pub enum FromLeader {
         ready: u64,
         /// The number of consumers.
         consumers: u32,
+    },
+    /// Reply to [`ToLeader::StreamQuery`].
+    StreamAnswer {
+        /// The request id.
+        request: u64,
+        /// The answer.
+        answer: StreamAnswer,
+    },
+    /// Changes a consumer's place in its consumer group.
+    Membership {
+        /// The consumer concerned.
+        key: ConsumerKey,
+        /// The state to act on, and to pass to the next leader.
+        membership: Membership,
     },
     /// The node does not lead in this term and era, or has dropped the session. The session must
     /// look up the leader and reattach.

@@ -17,6 +17,7 @@ mod from_leader;
 pub(crate) mod overloads;
 pub mod packed;
 mod sharing;
+mod streams;
 #[cfg(test)]
 pub(crate) mod tests;
 mod to_leader;

@@ -78,6 +78,7 @@ fn attach() -> Attach {
         credit: InitialCredit::Bytes(65536),
         is_mover: false,
         start: Some(Start::Since(99)),
+        membership: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The messages that a session sends to its leader.
 
 use bytes::Bytes;
-use leveret_queue::internal::SettledRange;
+use leveret_queue::internal::{Membership, SettledRange, StreamQuery};
 use leveret_queue::{DeadReason, QueueId, Seq, Settle, Standing, Start};
 
 use super::ConsumerKey;
@@ -131,6 +131,8 @@ pub struct Attach {
     pub is_mover: bool,
     /// The offset at which a stream consumer starts or resumes; `None` for other queue types.
     pub start: Option<Start>,
+    /// The consumer's place in a consumer group of a stream. It needs cluster version 8.
+    pub membership: Option<Membership>,
 }
 
 /// An existing consumer that its session reattaches to a new leader.
@@ -312,6 +314,20 @@ pub enum ToLeader {
         /// The consumer and the acked messages.
         settle: Settlement,
     },
+    /// A request to a stream. The reply is [`FromLeader::StreamAnswer`]. It needs cluster version 8.
+    StreamQuery {
+        /// The request id.
+        request: u64,
+        /// The stream.
+        queue: QueueId,
+        /// The request.
+        query: StreamQuery,
+    },
+    /// A deactivating member of a consumer group has stopped reading.
+    Deactivated {
+        /// The member.
+        key: ConsumerKey,
+    },
 }
 
 impl ToLeader {
@@ -326,6 +342,7 @@ impl ToLeader {
             | ToLeader::LeaseProbe { request }
             | ToLeader::Purge { request, .. }
             | ToLeader::Counts { request, .. }
+            | ToLeader::StreamQuery { request, .. }
             | ToLeader::Delete { request, .. } => *request = number,
             ToLeader::Reattach { .. }
             | ToLeader::Batch { .. }
@@ -334,6 +351,7 @@ impl ToLeader {
             | ToLeader::Report { .. }
             | ToLeader::WindowFull { .. }
             | ToLeader::Release { .. }
+            | ToLeader::Deactivated { .. }
             | ToLeader::Credit { .. }
             | ToLeader::Grant { .. }
             | ToLeader::ShareWindow { .. }

@@ -108,6 +108,14 @@ impl ToLeader {
                 writer.u8(u8::from(*if_empty)).u8(u8::from(*if_unused));
             }
             ToLeader::SettleStream { settle } => writer.u8(14).settle(settle),
+            ToLeader::StreamQuery {
+                request,
+                queue,
+                query,
+            } => writer.u8(15).u64(*request).u64(*queue).stream_query(query),
+            ToLeader::Deactivated { key } => {
+                writer.u8(16).u64(*key);
+            }
             ToLeader::Report { queue, key, event } => {
                 writer.u8(14).settle(&event.encode(*queue, *key));
             }
@@ -191,6 +199,12 @@ impl ToLeader {
                 if_unused: reader.flag()?,
             },
             14 => decode_stream_settle(reader.settle()?),
+            15 => ToLeader::StreamQuery {
+                request: reader.u64()?,
+                queue: reader.u64()?,
+                query: reader.stream_query()?,
+            },
+            16 => ToLeader::Deactivated { key: reader.u64()? },
             _ => return Err(Malformed(0)),
         };
         reader.end(msg)
@@ -283,6 +297,12 @@ impl FromLeader {
             FromLeader::SlotsUnused { key, slots } => {
                 writer.u8(13).u64(*key).u32(*slots);
             }
+            FromLeader::StreamAnswer { request, answer } => {
+                writer.u8(14).u64(*request).stream_answer(answer)
+            }
+            FromLeader::Membership { key, membership } => {
+                writer.u8(15).u64(*key).membership(membership)
+            }
         }
     }
 
@@ -345,6 +365,14 @@ impl FromLeader {
             13 => FromLeader::SlotsUnused {
                 key: reader.u64()?,
                 slots: reader.u32()?,
+            },
+            14 => FromLeader::StreamAnswer {
+                request: reader.u64()?,
+                answer: reader.stream_answer()?,
+            },
+            15 => FromLeader::Membership {
+                key: reader.u64()?,
+                membership: reader.membership()?,
             },
             _ => return Err(Malformed(0)),
         };

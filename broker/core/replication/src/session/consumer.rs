@@ -113,6 +113,7 @@ impl Consumer {
             },
             is_mover: self.is_mover,
             start: self.spec.start,
+            membership: self.spec.link.membership(),
         }
     }
 

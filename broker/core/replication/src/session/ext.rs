@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use leveret_cluster::GroupId;
+use leveret_queue::internal::StreamQuery;
 use leveret_queue::{ConsumerSlot, QueueId};
 use parking_lot::Mutex;
 
@@ -29,6 +30,12 @@ pub trait SessionExt {
     /// Tells the leader, and each later one, that a consumer has exceeded `timeout_ms`, or with
     /// `None` that its client has responded.
     fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>);
+
+    /// Sends a request to a stream. It follows the session's earlier batches.
+    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>);
+
+    /// Tells the leader that a deactivating member of a consumer group has stopped reading.
+    fn end_deactivation(&self, slot: ConsumerSlot);
 }
 
 impl SessionExt for Session {
@@ -64,6 +71,21 @@ impl SessionExt for Session {
             request,
             queue,
             key: slot.key(),
+        });
+    }
+
+    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::StreamQuery {
+            request,
+            queue,
+            query: query.clone(),
+        });
+    }
+
+    fn end_deactivation(&self, slot: ConsumerSlot) {
+        self.with_holder(slot.key(), |session, mut inner| {
+            inner.send(ToLeader::Deactivated { key: slot.key() });
+            session.pump(inner);
         });
     }
 

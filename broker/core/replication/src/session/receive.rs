@@ -82,6 +82,19 @@ impl Session {
                     consumer.standing = standing;
                 }
             }
+            FromLeader::Membership { key, membership } => {
+                // An attach whose reply was lost is sent again, as that of a new member.
+                if let Some(consumer) = inner.consumer(key)
+                    && consumer.state != State::Attaching
+                {
+                    consumer.spec.link.set_membership(membership);
+                }
+            }
+            FromLeader::StreamAnswer { request, answer } => {
+                if let Some(pending) = inner.requests.remove(&request) {
+                    pending.reply.complete_query(answer);
+                }
+            }
             FromLeader::SlotsWanted { key } => {
                 if let Some(consumer) = inner.consumer(key) {
                     (consumer.wanted, consumer.is_declined) = (true, false);
@@ -105,7 +118,7 @@ impl Session {
                 // The consumer's unacked messages are gone with its queue.
                 if let Some(gone) = inner.remove(key)
                     && gone.state == State::Attached
-                    && !gone.spec.passive
+                    && (!gone.spec.passive || gone.spec.link.membership().is_some())
                 {
                     // Under the lock, so that nothing reaches the consumer after its client cancels
                     // it.
@@ -310,7 +323,9 @@ impl Session {
                 _ => owing.push((key, bytes)),
             }
             let mut number = 0;
-            if consumer.spec.no_ack && consumer.spec.start.is_none() && !*has_lease {
+            if consumer.spec.no_ack && consumer.spec.start.is_some() {
+                // A stream keeps nothing for such a delivery.
+            } else if consumer.spec.no_ack && !*has_lease {
                 number = consumer.held.add(Unacked::of(&item));
             } else if consumer.spec.no_ack {
                 let cause = consumer.ack_cause();

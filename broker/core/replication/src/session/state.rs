@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::Reply;
 use leveret_cluster::{GroupId, Notify};
-use leveret_queue::internal::{SettleCause, SettledRange};
+use leveret_queue::internal::{SettleCause, SettledRange, TrackingCommands};
 use leveret_queue::{
     ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,
@@ -70,6 +70,8 @@ impl Batch {
             && let Ok(mut builder) = EntryBuilder::reopen(entry.to_vec())
         {
             builder.may_be_again();
+            // They would replace the offsets that the clients store on other nodes meanwhile.
+            builder.drop_stored_offsets();
             *entry = builder.finish(None).to_bytes();
         }
     }

@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 use super::cancelling::Cancelling;
 use super::credit::Credit;
 use super::deadlines::{Holder, own_timeout_ms};
+use super::streams::{Inbox, check_stream};
 use super::{SessionChannel, automatic_acks, stream};
 use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
@@ -218,15 +219,17 @@ impl SessionChannel {
         client: &mut ClientSession,
         request: &Subscribe<'_>,
     ) -> Result<Box<[u8]>, Fault> {
-        self.attach(client, request, None)
+        self.attach(client, request, None, None)
     }
 
-    /// Starts a consumer. Link `credit` replaces the channel's shared window.
+    /// Starts a consumer. Link `credit` replaces the channel's shared window, and `inbox` replaces
+    /// the connection's outbox.
     pub(super) fn attach(
         &mut self,
         client: &mut ClientSession,
         request: &Subscribe<'_>,
         credit: Option<&Arc<Limiter>>,
+        inbox: Option<&Arc<Inbox>>,
     ) -> Result<Box<[u8]>, Fault> {
         let (tag, name) = (self.admit_consumer(client, request.tag)?, &request.queue);
         let is_automatic = self.automatic_acks.unwrap_or(request.no_ack);
@@ -247,10 +250,16 @@ impl SessionChannel {
         leveret_topology::check_consume_arguments(&queue, request.arguments)?;
         let priority = priority(request.arguments);
         let failover = cancel_on_failover(request.arguments);
-        let start = self.start(&queue, request, client.base.queue_time(), credit.is_some())?;
+        let start = match inbox {
+            Some(inbox) => check_stream(client, &queue).map(|()| Some(inbox.start))?,
+            None => self.start(&queue, request, client.base.queue_time(), credit.is_some())?,
+        };
         let window = self.limiter.as_ref().filter(|_| start.is_none());
         let spec = ConsumerSpec {
-            link: client.outbox.clone() as Arc<dyn Link>,
+            link: match inbox {
+                Some(inbox) => inbox.clone() as Arc<dyn Link>,
+                None => client.outbox.clone(),
+            },
             handle: self.handle_of(index),
             no_ack: request.no_ack,
             // RabbitMQ ignores the exclusive flag for streams.
@@ -258,7 +267,7 @@ impl SessionChannel {
             priority,
             prefetch: self.prefetch,
             limiter: credit.or(window).cloned(),
-            passive: false,
+            passive: inbox.is_some_and(|inbox| inbox.membership().is_some()),
             start,
         };
         let now_ms = client.now_ms;
@@ -275,7 +284,7 @@ impl SessionChannel {
             // The queue is gone and may have been redeclared. Start over; this repeats until the
             // local metadata shows the deletion.
             client.asked.clear();
-            return self.attach(client, request, credit);
+            return self.attach(client, request, credit, inbox);
         }
         let Some(slot) = slot_of(attached?)? else {
             // Report 404 instead if the queue was deleted in the meantime.

@@ -102,7 +102,7 @@ impl SessionChannel {
             .attaching_credit
             .take()
             .unwrap_or_else(|| Box::new(Credit::new()));
-        let subscribed = self.attach(client, request, Some(&credit.limiter));
+        let subscribed = self.attach(client, request, Some(&credit.limiter), None);
         match &subscribed {
             Ok(tag) => {
                 credit.filter = filter;

@@ -16,6 +16,7 @@ mod reply_to;
 mod report;
 mod settle;
 pub(super) mod stream;
+pub(crate) mod streams;
 mod tap;
 mod tx;
 
@@ -78,6 +79,8 @@ pub struct SessionChannel {
     attaching: Option<(u32, Arc<QueueInfo>)>,
     /// The link credit of the consumer in `attaching`.
     attaching_credit: Option<Box<credit::Credit>>,
+    /// Its inbox, if it is a consumer of the stream protocol.
+    attaching_inbox: Option<Arc<streams::Inbox>>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
     /// The queue of the last peek, and the sequence number at which the next one starts.
@@ -107,6 +110,7 @@ impl SessionChannel {
             reply_to: Vec::new(),
             attaching: None,
             attaching_credit: None,
+            attaching_inbox: None,
             fetching: None,
             peeked: (0, 0),
             takes_long_keys: false,

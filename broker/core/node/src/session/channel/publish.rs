@@ -148,7 +148,7 @@ impl SessionChannel {
     }
 
     #[inline]
-    fn mode(&self, is_mandatory: bool) -> Mode {
+    pub(super) fn mode(&self, is_mandatory: bool) -> Mode {
         Mode {
             is_confirmed: self.confirm.is_some(),
             is_mandatory,

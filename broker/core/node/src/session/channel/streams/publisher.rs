@@ -1,0 +1,202 @@
+//! Publishes to one stream. The messages join the session's batch, and are confirmed like any other.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_queue::internal::{NamedPublish, TrackingCommands};
+use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::{Permission, QueueInfo};
+
+use super::{check_reference, find_stream, not_found};
+use crate::session::publisher::Mark;
+use crate::session::{ClientSession, Fault, SessionChannel};
+use crate::{EntrySink, Route, enqueue_route, run_blocking};
+
+/// The content of one message.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamRecord<'a> {
+    /// The property flags and property list, validly encoded as in AMQP 0-9-1.
+    pub properties: &'a [u8],
+    /// The body.
+    pub body: &'a [u8],
+}
+
+/// Keeps all messages of a publishing id in one entry, so that they commit together.
+struct OneEntry<'a>(&'a mut EntryBuilder);
+
+impl EntrySink for OneEntry<'_> {
+    #[inline]
+    fn entry_for(&mut self, _: GroupId, _: &[QueueId]) -> &mut EntryBuilder {
+        self.0
+    }
+}
+
+/// A declared publisher.
+///
+/// Once a publish of a named one is rejected, its higher ids are rejected too, until it resends a
+/// lower id or is declared again.
+#[derive(Debug)]
+pub struct StreamPublisher {
+    /// The stream alone.
+    route: Route,
+    /// It is empty if the publisher is not named.
+    reference: Box<[u8]>,
+    last_id: Option<u64>,
+    /// The topology's version and the time at which the stream and the permission were checked.
+    checked: (u64, u64),
+}
+
+impl StreamPublisher {
+    /// Declares a publisher. This is a request, and needs the write permission on the stream.
+    pub fn declare(
+        client: &mut ClientSession,
+        stream: &str,
+        reference: &str,
+    ) -> Result<StreamPublisher, Fault> {
+        let checked = (client.base.topology.version(), client.now_ms);
+        Ok(StreamPublisher {
+            reference: check_reference(reference)?.as_bytes().into(),
+            route: [find_stream(client, stream, Permission::Write)?].into(),
+            last_id: None,
+            checked,
+        })
+    }
+
+    /// The stream.
+    #[inline]
+    pub fn stream(&self) -> &Arc<QueueInfo> {
+        &self.route[0]
+    }
+
+    /// Whether the stream has been deleted. Another one may have its name.
+    pub fn is_deleted(&self, client: &ClientSession) -> bool {
+        client
+            .base
+            .topology()
+            .queue_by_id(self.stream().id)
+            .is_none()
+    }
+
+    /// Publishes the messages of one publishing id, of which the stream stores all or none. They use
+    /// one confirm tag of the channel.
+    ///
+    /// # Errors
+    /// Nothing is published, and no tag is used.
+    pub fn publish(
+        &mut self,
+        channel: &mut SessionChannel,
+        client: &mut ClientSession,
+        id: u64,
+        records: &[StreamRecord<'_>],
+    ) -> Result<(), Fault> {
+        client.await_metadata()?;
+        let (version, checked_ms) = self.checked;
+        // An external backend's decisions change without the topology.
+        if version != client.base.topology.version()
+            || client.external.is_some() && checked_ms != client.now_ms
+        {
+            self.check_again(client)?;
+        }
+        let mut bytes = 0;
+        for record in records {
+            client.check_body_size(record.body.len() as u64)?;
+            bytes += record.properties.len() + record.body.len();
+        }
+        if records.len() != 1 {
+            check_batch(client, records.len(), bytes)?;
+            client.places += records.len();
+        }
+        client.spend_allowance(bytes);
+        run_blocking(bytes, || self.enqueue(channel, client, id, records));
+        let mut mode = channel.mode(false);
+        for record in records {
+            if client.tap.is_some() {
+                let message = self.message(record, client.now_ms);
+                channel.tap_publish(client, &self.route, &message, &[]);
+            }
+            channel.count_publish_now(client, &[], record.body.len(), &self.route, mode);
+            client
+                .counts
+                .received(std::mem::take(&mut mode.is_confirmed), 1);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn check_again(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
+        let checked = (client.base.topology.version(), client.now_ms);
+        let stream = find_stream(client, &self.stream().name, Permission::Write)?;
+        if stream.id != self.stream().id {
+            return Err(not_found(&stream));
+        }
+        (self.route, self.checked) = ([stream].into(), checked);
+        Ok(())
+    }
+
+    #[inline]
+    fn enqueue(
+        &mut self,
+        channel: &mut SessionChannel,
+        client: &mut ClientSession,
+        id: u64,
+        records: &[StreamRecord<'_>],
+    ) {
+        let after = self.last_id.replace(id).filter(|last| *last < id);
+        let (stream, now_ms) = (self.stream(), client.now_ms);
+        let mark = channel.next_mark(client, channel.mode(false));
+        let entry = client.entry_of(stream);
+        if !self.reference.is_empty() {
+            let messages = records.len() as u32;
+            entry.begin_named_publish(
+                stream.id.0,
+                &self.reference,
+                NamedPublish {
+                    id,
+                    after,
+                    messages,
+                },
+            );
+        }
+        let op = entry.ops();
+        for record in records {
+            enqueue_route(
+                &mut OneEntry(entry),
+                &self.route,
+                None,
+                &self.message(record, now_ms),
+            );
+        }
+        if let Some((channel, tag)) = mark {
+            client
+                .batch
+                .part(stream.group)
+                .marks
+                .push(Mark { op, channel, tag });
+        }
+    }
+
+    #[inline]
+    fn message<'a>(&'a self, record: &'a StreamRecord<'a>, time_ms: u64) -> NewMessage<'a> {
+        NewMessage {
+            exchange: &[],
+            routing_key: self.stream().name.as_bytes(),
+            properties: record.properties,
+            body: std::slice::from_ref(&record.body),
+            persistent: true,
+            expiration_ms: None,
+            priority: 0,
+            time_ms,
+        }
+    }
+}
+
+/// Checks that the messages of one publishing id fit into one entry.
+fn check_batch(client: &ClientSession, messages: usize, bytes: usize) -> Result<(), Fault> {
+    let bytes_max = client.parts.queues.transaction_bytes_max();
+    match (1..=usize::from(u16::MAX)).contains(&messages) && bytes <= bytes_max {
+        true => Ok(()),
+        false => Err(Fault::precondition(format!(
+            "a batch must have 1 to 65535 messages, and at most {bytes_max} bytes"
+        ))),
+    }
+}
