@@ -2,3 +2,4 @@
 //! release.
 
 pub use crate::amqp::amqp10::name_shovel;
+pub use crate::stream::StreamClient;

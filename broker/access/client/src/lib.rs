@@ -19,5 +19,6 @@ pub mod http;
 #[doc(hidden)]
 pub mod internal;
 pub mod link;
+mod stream;
 pub mod tls;
 pub mod uri;

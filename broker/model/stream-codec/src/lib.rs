@@ -1,1 +1,29 @@
-//! Frames, chunks and batches of RabbitMQ's stream protocol.
+//! Frames, chunks and batches of RabbitMQ's stream protocol, for both a broker and a client.
+//!
+//! A parsed frame borrows its messages from the input, so parsing allocates nothing for each
+//! message. No allocation is sized by a count from the input. The crate has no I/O and no clock.
+//!
+//! `rabbitmq-stream-protocol` is not used because it is a client's codec, which decodes each message
+//! into an owned tree. A broker has to keep the published bytes.
+
+#![allow(
+    missing_docs,
+    reason = "commands, fields and codes have the names of the protocol's reference"
+)]
+#![deny(clippy::disallowed_types)]
+#![forbid(unsafe_code)]
+
+mod batch;
+mod chunk;
+mod client_frame;
+mod entry;
+mod field;
+mod frame;
+#[doc(hidden)]
+pub mod internal;
+mod numbers;
+mod request;
+mod response;
+mod server_frame;
+#[cfg(test)]
+mod tests;

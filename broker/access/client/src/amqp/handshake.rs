@@ -41,7 +41,7 @@ fn lost(uri: &Uri, why: impl std::fmt::Display) -> Closed {
 }
 
 /// Opens the socket of `uri`, with TLS if it asks for that.
-pub(super) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
+pub(crate) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
     let host = uri.host.as_deref().unwrap_or("127.0.0.1");
     let stream = TcpStream::connect_to_host(host, uri.port).await;
     let stream = stream.map_err(|why| lost(uri, why))?;
@@ -56,10 +56,10 @@ pub(super) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
 }
 
 /// Waits for a handshake until the timeout of `uri`.
-pub(super) async fn within_timeout(
+pub(crate) async fn within_timeout<T>(
     uri: &Uri,
-    opened: impl Future<Output = Result<Client, Closed>>,
-) -> Result<Client, Closed> {
+    opened: impl Future<Output = Result<T, Closed>>,
+) -> Result<T, Closed> {
     let result = timeout(uri.timeout, opened).await;
     result.unwrap_or_else(|_| Err(lost(uri, "timed out connecting")))
 }

@@ -8,7 +8,7 @@
 
 pub(crate) mod amqp10;
 mod content;
-mod handshake;
+pub(crate) mod handshake;
 #[cfg(test)]
 mod tests;
 pub mod uri;
