@@ -1,4 +1,4 @@
-"""Opens the listeners of MQTT, STOMP and WebSockets on a test's broker."""
+"""Opens the listeners of MQTT, STOMP, WebSockets and the stream protocol on a test's broker."""
 
 from typing import Any
 
@@ -17,6 +17,8 @@ def enable(node: Any, tls: bool = False) -> dict[str, int]:
             ports[name + suffix], ports[f"web_{name}{suffix}"] = port, web_port = free_port(), free_port()
             node.settings[f"{name}.listeners.{kind}.default"] = f"{node.host}:{port}"
             node.settings[f"web_{name}.{kind}.listener"] = f"{node.host}:{web_port}"
+        ports["stream" + suffix] = port = free_port()
+        node.settings[f"stream.listeners.{kind}.default"] = f"{node.host}:{port}"
     if tls:
         ports["amqp/ssl"] = free_port()
         node.settings["listeners.ssl.default"] = f"{node.host}:{ports['amqp/ssl']}"
