@@ -9,7 +9,7 @@ use leveret_queue::internal::{
     REFERENCE_BYTES_MAX, StreamAnswer, StreamMachine, StreamQuery, StreamStats, StreamTracking,
 };
 use leveret_replication::Reply;
-use leveret_replication::internal::SessionExt;
+use leveret_replication::internal::{GroupExt, SessionExt};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
@@ -47,6 +47,15 @@ pub(crate) fn query(
             }
         }
         None => reply.complete_query(StreamAnswer::NoStream),
+    }
+}
+
+/// The number of a stream's newest message, if this node has a replica.
+pub(crate) fn last_seq(queues: &Queues, stream: &QueueInfo) -> Option<u64> {
+    let id = stream.id.0;
+    match queues.group_handle(queues.group_of(id, stream.group))? {
+        GroupHandle::Replicated(group) => group.replica().last_seq(id),
+        GroupHandle::Local(_, group) => group.with_machine(|machine| machine.last_seq(id)),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::{QueueId, Replica};
+use leveret_queue::{QueueId, Replica, Seq};
 
 use super::host::LeaderHost;
 use super::{DeleteStep, ReplicatedGroup};
@@ -27,6 +27,9 @@ pub trait GroupExt {
 
     /// Like [`ReplicatedGroup::prepare_delete`], but keeps a pinned queue that is merely unused.
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep;
+
+    /// The number of a stream's newest message in this node's replica.
+    fn last_seq(&self, stream: QueueId) -> Option<Seq>;
 }
 
 impl GroupExt for ReplicatedGroup {
@@ -47,5 +50,10 @@ impl GroupExt for ReplicatedGroup {
 
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         self.next_delete_step(is_pinned, id, now_ms)
+    }
+
+    fn last_seq(&self, stream: QueueId) -> Option<Seq> {
+        let state = self.state.lock();
+        Some(state.replica.queue(stream)?.levels.first()?.last()?.end() - 1)
     }
 }

@@ -2,10 +2,13 @@
 
 use super::{Effects, Lead, Machine};
 use crate::streams::query::{StreamAnswer, StreamQuery};
-use crate::{ConsumerSlot, QueueId, Store};
+use crate::{ConsumerSlot, QueueId, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
+    /// The number of a stream's newest message.
+    fn last_seq(&self, id: QueueId) -> Option<Seq>;
+
     /// Runs a query. See [`StreamQuery::awaits_commit`] for when its answer may be sent.
     fn query_stream(
         &mut self,
@@ -28,6 +31,10 @@ pub trait StreamMachine {
 }
 
 impl StreamMachine for Machine {
+    fn last_seq(&self, id: QueueId) -> Option<Seq> {
+        self.queues.get(&id)?.ready.last_seq()
+    }
+
     fn query_stream(
         &mut self,
         id: QueueId,

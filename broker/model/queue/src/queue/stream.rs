@@ -29,6 +29,8 @@ const RECENT_TIGHT_MAX: usize = 64;
 /// Messages per disk read. Consumers also rotate after this many deliveries, so that nearby
 /// consumers stay together.
 const SLICE_MESSAGES: u32 = 256;
+/// Messages per disk read for a consumer without acks. The store also ends a read after 1 MiB.
+const BULK_SLICE_MESSAGES: u32 = 4096;
 /// Limit on cached slices. If more lagging consumers are far apart, each reads only as much as its
 /// prefetch window allows.
 const SLICES_MAX: usize = 16;
@@ -523,11 +525,11 @@ impl Queue {
             || slices
                 .iter()
                 .any(|slice| slice.last.saturating_add(1) == cursor.next);
-        let max = match is_kept {
-            true => SLICE_MESSAGES,
-            false => self.consumers.get(index).map_or(1, |c| c.window_left()),
+        let max = match self.consumers.get(index) {
+            Some(reader) if !is_kept => reader.window_left().clamp(1, SLICE_MESSAGES),
+            Some(reader) if reader.spec.no_ack => BULK_SLICE_MESSAGES,
+            _ => SLICE_MESSAGES,
         };
-        let max = max.clamp(1, SLICE_MESSAGES);
         let (ready, refill, _) = self.refill(ctx.store);
         let messages = ready.slice(&refill, cursor.next, near, max)?;
         let first = messages.first().cloned();

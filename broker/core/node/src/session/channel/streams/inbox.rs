@@ -83,8 +83,9 @@ impl Inbox {
         ))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.buffer.lock().deliveries.is_empty()
+    /// The number of the newest waiting message.
+    pub(super) fn last_seq(&self) -> Option<u64> {
+        Some(self.buffer.lock().deliveries.last()?.seq)
     }
 
     /// Takes all deliveries, and lets the stream send more.

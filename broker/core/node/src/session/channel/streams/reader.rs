@@ -56,7 +56,17 @@ impl StreamReader {
 
     /// Whether [`StreamReader::read`] would offer a message. Only new messages wake the connection.
     pub fn has_messages(&self) -> bool {
-        self.unread.len() > 0 || !self.inbox.is_empty()
+        self.unread.len() > 0 || self.inbox.last_seq().is_some()
+    }
+
+    /// The stream's highest offset that this node knows, from its replica or from the waiting messages.
+    pub fn last_offset(&self, client: &ClientSession) -> Option<u64> {
+        let unread = self.unread.as_slice().last().map(|delivery| delivery.seq);
+        let stored = crate::queues::streams::last_seq(&client.parts.queues, &self.stream);
+        stored
+            .max(unread)
+            .max(self.inbox.last_seq())?
+            .checked_sub(1)
     }
 
     /// Offers waiting messages in order, until `take` declines one. Returns how many it has taken.
