@@ -36,10 +36,12 @@ pub struct Broker {
     pub effects: Effects,
     pub store: FakeStore,
     /// `None` on a standalone node.
-    replica: Option<Replica>,
+    pub replica: Option<Replica>,
     settings: Settings,
     pub now_ms: u64,
     pub clients: BTreeMap<u64, Client>,
+    /// The members of a stream's consumer groups, oldest first.
+    pub members: Vec<(ConsumerSpec, ConsumerSlot)>,
     /// All that clients and dead-letter targets have observed.
     pub observed: Vec<String>,
     pub delivered: BTreeSet<Seq>,
@@ -66,6 +68,7 @@ impl Broker {
             // A retry time is then a whole second, which the log does not round.
             now_ms: 100_999,
             clients: BTreeMap::new(),
+            members: Vec::new(),
             observed: Vec::new(),
             delivered: BTreeSet::new(),
             flagged_unseen: 0,
@@ -197,10 +200,17 @@ impl Broker {
             };
             entry.check_key(Q, &check, true);
         }
-        self.machine
+        self.submit(entry);
+    }
+
+    /// Admits and commits an entry. Returns whether no message was refused.
+    pub fn submit(&mut self, mut entry: EntryBuilder) -> bool {
+        let outcome = self
+            .machine
             .admit(&mut entry, self.now_ms, &self.store, &mut self.effects);
         self.commit(Some(entry));
         self.receive();
+        outcome.refused.is_empty()
     }
 
     pub fn get(&mut self) -> Option<Seq> {
@@ -304,6 +314,9 @@ impl Broker {
         (self.replica, self.effects) = (Some(replica), effects());
         self.machine.take_over(&mut self.effects);
         self.commit(None);
+        for (spec, slot) in self.members.iter_mut().rev() {
+            *slot = self.machine.consume(Q, spec.clone(), now_ms).unwrap();
+        }
         for client in self.clients.values_mut() {
             let slot = match client.link.standing() {
                 Some(before) => self

@@ -1,6 +1,8 @@
 //! A planned handover changes nothing that clients observe, and a failure only what was in flight.
 
 mod broker;
+mod groups;
+mod streams;
 
 use leveret_queue::dispatch::{Rate, Rules};
 use leveret_queue::internal::{Handover, install_piece};

@@ -1,0 +1,245 @@
+//! A stream keeps its publisher sequences and stored offsets through every handover.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use leveret_queue::dispatch::Rules;
+use leveret_queue::internal::{
+    Handover, NamedPublish, StreamAnswer, StreamMachine, StreamQuery, TrackingCommands,
+    restore_rates, select_queues,
+};
+use leveret_queue::{BatchBuilder, EntryBuilder, Location, SessionId, Settings, Start};
+
+use super::KINDS;
+use super::broker::{Broker, Kind, Q};
+use crate::common::rng::{Rng, seeds};
+use crate::common::{durable, message};
+
+type Table = BTreeMap<String, u64>;
+
+fn settings() -> Settings {
+    Settings {
+        stream: true,
+        ..durable()
+    }
+}
+
+pub fn stream(kind: Kind) -> Broker {
+    Broker::new(kind, settings(), Rules::default())
+}
+
+pub fn ask(broker: &mut Broker, query: StreamQuery) -> StreamAnswer {
+    let answer =
+        broker
+            .machine
+            .query_stream(Q, &query, broker.now_ms, &broker.store, &mut broker.effects);
+    broker.run(0);
+    answer
+}
+
+/// The sequences and the offsets.
+fn tables(broker: &mut Broker) -> [Table; 2] {
+    match ask(broker, StreamQuery::Tracking) {
+        StreamAnswer::Tracking(all) => [all.sequences, all.offsets].map(Table::from_iter),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn length(broker: &Broker) -> u64 {
+    broker.machine.queue(Q).unwrap().depth().ready
+}
+
+fn add(entry: &mut EntryBuilder, name: &str, publish: NamedPublish) {
+    entry.begin_named_publish(Q, name.as_bytes(), publish);
+    for _ in 0..publish.messages {
+        entry.enqueue(&[Q], &message(&[b"body"]), true);
+    }
+}
+
+/// The entry of a publisher that has sent all ids from 0 on.
+fn publishes(ids: Range<u64>) -> EntryBuilder {
+    let mut entry = EntryBuilder::default();
+    ids.for_each(|id| {
+        add(
+            &mut entry,
+            "p",
+            NamedPublish {
+                id,
+                after: id.checked_sub(1),
+                messages: 1,
+            },
+        )
+    });
+    entry
+}
+
+fn restored(source: &Broker, kind: Kind) -> Broker {
+    let mut target = stream(kind);
+    for piece in source.machine.backup_pieces(Q) {
+        assert!(piece.len() <= 64 << 10);
+        assert!(target.submit(restore_rates(Q, &piece).unwrap()));
+    }
+    target.run(0);
+    target.hand_over(kind);
+    target
+}
+
+#[test]
+fn random_stream_follows_its_model_through_every_handover() {
+    seeds(60, |seed| {
+        let (rng, kind) = (&mut Rng(seed), KINDS[seed as usize % KINDS.len()]);
+        let (mut broker, mut model, mut stored) = (stream(kind), <[Table; 2]>::default(), 0);
+        for _ in 0..40 {
+            let ([sequences, offsets], mut entry) = (&mut model, EntryBuilder::default());
+            for _ in 0..=rng.below(4) {
+                let name = rng.below(3).to_string();
+                let first =
+                    (sequences.get(&name).unwrap_or(&0) + 2).saturating_sub(rng.below(5) as u64);
+                for id in first..first + rng.below(5) as u64 {
+                    let messages = if rng.once_in(3) { 3 } else { 1 };
+                    add(
+                        &mut entry,
+                        &name,
+                        NamedPublish {
+                            id,
+                            after: None,
+                            messages,
+                        },
+                    );
+                    if Some(&id) > sequences.get(&name) {
+                        sequences.insert(name.clone(), id);
+                        stored += u64::from(messages);
+                    }
+                }
+                if rng.once_in(3) {
+                    entry.store_offset(Q, name.as_bytes(), first);
+                    offsets.insert(name, first);
+                }
+                if rng.once_in(3) {
+                    entry.store_offset(Q + 1, b"of a stream that has moved", 1);
+                }
+            }
+            if let Some(sent) = select_queues(&entry.finish(None), |id| id == Q) {
+                assert!(broker.submit(EntryBuilder::reopen_shared(sent).unwrap()));
+            }
+            if rng.once_in(5) {
+                let answer = ask(&mut broker, StreamQuery::DeleteOffset("0".into()));
+                assert_eq!(answer, StreamAnswer::Number(offsets.remove("0")));
+            }
+            if rng.once_in(4) {
+                broker.hand_over(kind);
+            }
+            assert_eq!(
+                (&tables(&mut broker), length(&broker)),
+                (&model, stored),
+                "seed {seed}"
+            );
+        }
+        assert_eq!(tables(&mut restored(&broker, kind)), model, "seed {seed}");
+        Ok(())
+    });
+}
+
+#[test]
+fn later_ids_do_not_hide_a_refused_one() {
+    for accepted in [0, 2] {
+        let mut broker = stream(Kind::Failure);
+        assert!(broker.submit(publishes(0..accepted)));
+        broker.machine.update(Q, settings().held(), broker.now_ms);
+        assert!(!broker.submit(publishes(accepted..4)));
+        broker.machine.update(Q, settings(), broker.now_ms);
+        assert!(!broker.submit(publishes(4..6)));
+        assert!(broker.submit(publishes(accepted..6)));
+        assert_eq!(length(&broker), 6);
+    }
+}
+
+#[test]
+fn duplicate_is_a_gap_if_raft_has_dropped_its_original() {
+    let mut broker = stream(Kind::Failure);
+    broker.submit(publishes(0..1));
+    let [original, duplicate] = [1, 2].map(|node| {
+        let (mut entry, mut batch) = (publishes(1..3), BatchBuilder::default());
+        broker.machine.admit(
+            &mut entry,
+            broker.now_ms,
+            &broker.store,
+            &mut broker.effects,
+        );
+        batch.admitted(
+            SessionId {
+                node,
+                incarnation: 1,
+            },
+            1,
+            entry,
+        );
+        batch.finish(None)
+    });
+    let mut replica = broker.replica.unwrap();
+    let gaps = [&duplicate, &original, &duplicate].map(|payload| {
+        let location = broker.store.append(payload).0;
+        replica
+            .apply(payload, location, Location::START)
+            .unwrap()
+            .has_gap()
+    });
+    assert_eq!(gaps, [true, false, false]);
+}
+
+#[test]
+fn full_stream_forgets_the_references_that_were_written_longest_ago() {
+    let write = |broker: &mut Broker, names: Range<u64>, id| {
+        let mut entry = EntryBuilder::default();
+        for name in names.map(|number| number.to_string()) {
+            add(
+                &mut entry,
+                &name,
+                NamedPublish {
+                    id,
+                    after: id.checked_sub(1),
+                    messages: 1,
+                },
+            );
+            entry.store_offset(Q, name.as_bytes(), id);
+        }
+        assert!(broker.submit(entry));
+    };
+    let mut broker = stream(Kind::Move);
+    write(&mut broker, 0..10_000, 0);
+    write(&mut broker, 0..1, 1);
+    broker.hand_over(Kind::Move);
+    write(&mut broker, 10_000..10_001, 0);
+    for table in tables(&mut broker) {
+        assert_eq!(
+            (table.len(), table.get("0"), table.get("1")),
+            (10_000, Some(&1), None)
+        );
+    }
+    // The forgotten publisher may continue.
+    write(&mut broker, 1..2, 1);
+}
+
+#[test]
+fn stream_that_is_restored_without_messages_continues_its_offsets() {
+    let mut broker = Broker::new(
+        Kind::Restart,
+        Settings {
+            message_ttl_ms: Some(1),
+            ..settings()
+        },
+        Rules::default(),
+    );
+    broker.submit(publishes(0..5));
+    broker.run(1 << 45);
+    assert_eq!(length(&broker), 0);
+    for kind in KINDS {
+        let mut target = restored(&broker, kind);
+        target.submit(publishes(0..6));
+        assert_eq!(length(&target), 1);
+        assert_eq!(
+            ask(&mut target, StreamQuery::Resolve(Start::First)),
+            StreamAnswer::Number(Some(5))
+        );
+    }
+}
