@@ -91,7 +91,7 @@ impl Faults {
     }
 
     /// Whether `node` ran and was reachable in this period, while other nodes may have ended.
-    pub(super) fn spares(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
+    pub(crate) fn spares(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
         self.during(from_ms, until_ms).all(|it| {
             matches!(it.kind, DisturbanceKind::Planned | DisturbanceKind::Exit)
                 && (it.node != Some(node) || it.until_ms.saturating_add(RECONNECT_MS) < from_ms)

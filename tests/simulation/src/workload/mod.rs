@@ -26,6 +26,7 @@ mod recovery;
 mod replies;
 pub(crate) mod rules;
 mod stomp;
+mod stream_protocol;
 pub(crate) mod topology;
 
 use std::cell::{Cell, RefCell};
@@ -70,6 +71,7 @@ pub(crate) struct Workload {
     metadata: Rc<Metadata>,
     mqtt: mqtt::Mqtt,
     device: Device,
+    stream_clients: stream_protocol::StreamClients,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
     /// When each route was last declared. A route is missing while a client declares it again.
@@ -114,6 +116,7 @@ impl Workload {
             history: RefCell::default(),
             metadata: Rc::default(),
             mqtt: Default::default(),
+            stream_clients: Default::default(),
             device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
         })
@@ -162,6 +165,9 @@ impl Workload {
             }
         };
         join_all((0..self.topology.routes.len()).map(declare)).await;
+        if cx.uses(Feature::StreamProtocol, 1) {
+            stream_protocol::prepare(&cx).await;
+        }
         if (self.device.has_changing_settings() || cx.uses(Feature::MqttDevices, 2))
             && let Err(error) = self.device.prepare(&cx).await
         {
@@ -205,6 +211,7 @@ impl Workload {
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
         }
+        clients.push(world.spawn(stream_protocol::run(cx.clone())));
         if cx.uses(Feature::RecentHistory, 2) {
             clients.push(world.spawn(recent::run(cx.clone())));
         }

@@ -42,6 +42,7 @@ pub(super) async fn verify(cx: &Context) {
     cx.workload.metadata.verify(cx).await;
     cx.workload.mqtt.verify(cx).await;
     cx.workload.device.verify(cx).await;
+    super::stream_protocol::verify(cx).await;
     let lengths = await_delay_queues(cx).await;
     judge(cx, |checker| {
         checker
