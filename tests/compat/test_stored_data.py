@@ -24,6 +24,7 @@ import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
 import stored_restore
+import stored_streams
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
 from harness.mqtt_wire import MqttWire, Will
@@ -226,6 +227,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
             queue["messages"] = []
 
     stored_mqtt.listen(nodes)
+    stored_streams.listen(nodes)
     nodes.start()
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
@@ -242,6 +244,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_restore.check(nodes)
     stored_calls.check(nodes, expected.get("call_views", []))
     stored_notes.check(nodes, expected.get("queues_with_notes", []))
+    stored_streams.check(nodes, expected.get("tracked_streams", []))
     stored_history.check(nodes, expected.get("histories", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))

@@ -36,6 +36,7 @@ import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
 import stored_restore
+import stored_streams
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -397,6 +398,7 @@ class Writer:
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_notes.write(self.nodes, KEYS[1])
+        stored_streams.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[1])
         # It is larger than a segment.
@@ -439,6 +441,7 @@ class Writer:
             "paused_queues": KEYS,
             "call_views": KEYS,
             "queues_with_notes": KEYS,
+            "tracked_streams": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
@@ -476,6 +479,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
 
     try:
         stored_mqtt.listen(nodes)
+        stored_streams.listen(nodes)
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_moves.write(nodes, KEYS[0])
@@ -485,6 +489,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])
+        stored_streams.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")
