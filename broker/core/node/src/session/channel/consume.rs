@@ -339,6 +339,14 @@ impl SessionChannel {
             && let Some(consumer) = self.consumers.get(index)
         {
             let now_ms = client.now_ms;
+            if !client.confirms.is_empty() && !client.asked.was_asked(Question::Cancel) {
+                // The leader answers after the connection's publishes, which the consumer may get.
+                client.ask(Question::Counts, |parts, reply| {
+                    parts
+                        .queues
+                        .counts_for(&consumer.subscription.queue, false, now_ms, reply)
+                })?;
+            }
             client.ask(Question::Cancel, |parts, reply| {
                 subscription::cancel(&parts.queues, &consumer.subscription, now_ms, reply)
             })?;
