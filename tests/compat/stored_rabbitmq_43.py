@@ -8,11 +8,12 @@ PRIORITIES, ORDER = [0, None, 3, 4, 5, 30], b"541320"
 
 
 def write(nodes: Nodes, queue: str) -> None:
-    """Declares and fills a queue. The reserved argument selects the rules on nodes that run with `rabbitmq-4`."""
+    """Declares and fills a queue. An import may have the reserved argument, which selects the rules on nodes that run with `rabbitmq-4`."""
     assert nodes.apis[0].put(f"/vhosts/{VHOST}").status in (201, 204)
     channel = nodes.connect(0, vhost=VHOST).channel()
     channel.confirm()
-    channel.declare(queue, durable=True, arguments={"x-queue-type": "quorum", "x-internal-rabbitmq-4.3": True})
+    definition = {"name": queue, "arguments": {"x-queue-type": "quorum", "x-internal-rabbitmq-4.3": True}}
+    assert nodes.apis[0].post(f"/definitions/{VHOST}", {"queues": [definition]}).status < 300
     channel.put(queue, b"requeued", priority=31, delivery_mode=2)
     for requeue in channel.nack, channel.reject, channel.nack:
         requeue(channel.get(queue, no_ack=False).delivery_tag, requeue=True)

@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::call_view::has_call_view;
+pub use crate::codec::arguments::client_arguments;
 pub use crate::codec::parameters::{
     ShovelId, imported_hash, is_reserved_parameter, kept_cluster_name, restore_marker,
     shovel_position, shovel_positions,

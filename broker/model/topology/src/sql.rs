@@ -153,7 +153,7 @@ pub fn like(text: &[u8], pattern: &[Wildcard], steps: &mut usize) -> Option<bool
         if !is_match {
             let Some(next) = restart
                 .as_mut()
-                .and_then(|it| it.0.next().map(|_| it.clone()))
+                .and_then(|position| position.0.next().map(|_| position.clone()))
             else {
                 return Some(false);
             };

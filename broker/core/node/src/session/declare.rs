@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, history_of, own_queue_of};
+use leveret_topology::internal::{Command, client_arguments, history_of, own_queue_of};
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
     Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
@@ -95,7 +95,7 @@ impl ClientSession {
             durable: spec.durable,
             auto_delete: spec.auto_delete,
             internal: spec.internal,
-            arguments: Arguments::from(spec.arguments),
+            arguments: client_arguments(spec.arguments),
             user: Some(self.session.user.clone()),
             ..DeclareExchange::new(&self.session.vhost, &spec.name, &spec.kind)
         };
@@ -310,7 +310,7 @@ impl ClientSession {
             durable,
             auto_delete: spec.auto_delete,
             exclusive_owner: spec.exclusive.then_some(self.id),
-            arguments: Arguments::from(spec.arguments),
+            arguments: client_arguments(spec.arguments),
             placement: Placement {
                 local: group,
                 mirrored: group,

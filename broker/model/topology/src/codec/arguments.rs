@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use leveret_bytes::internal::ClusterFeature;
-use leveret_protocol::FieldValue;
+use leveret_protocol::{FieldTable, FieldValue};
 
 use crate::command::{
     DeclareExchange, DeclareQueue, DelayChoices, NewExchange, NewQueue, QueueChoices,
@@ -122,6 +122,21 @@ fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Ar
             .iter()
             .fold(arguments.clone(), |rest, name| rest.without(name))
     })
+}
+
+/// The arguments of a client's declare, without the reserved ones. Only a node makes those choices.
+pub fn client_arguments(table: FieldTable) -> Arguments {
+    let arguments = Arguments::from(table);
+    let reserved = [
+        GIVEN,
+        RABBITMQ_4,
+        RABBITMQ_43,
+        STRICT_POLICIES,
+        INITIAL_REPLICAS,
+        DELAY_GROUP,
+        DELAY_OUTLIVES,
+    ];
+    without(&arguments, reserved).unwrap_or(arguments)
 }
 
 fn read_initial_replicas(arguments: &Arguments) -> Option<u8> {
