@@ -1,6 +1,9 @@
 """The exchange types `x-recent-history` and `x-jms-topic`."""
 
+import itertools
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -52,6 +55,54 @@ def test_each_new_binding_gets_the_last_messages(channel, api, vhost):
     channel.exchange_delete("news")
     channel.exchange_declare("news", "x-recent-history")
     assert subscribe(channel, "b", "news") == b""
+
+
+def bind_under_load(servers, vhost):
+    """Two clients bind while each server has a publisher. Each queue must get a publisher's numbers in order, once and without a gap."""
+    stop = threading.Event()
+
+    def connect(at):
+        return Wire.opened(address(servers[at % len(servers)])._replace(vhost=vhost)).channel()
+
+    def publish(at):
+        publisher, numbers = connect(at), itertools.count()
+        while not stop.is_set():
+            for number in itertools.islice(numbers, 30):
+                publisher.publish("busy", str(at), b"%d" % number)
+            publisher.declare("amq.history.busy", passive=True)
+        publisher.wire.close()
+
+    def bind(at):
+        for _ in range(4):
+            binder, got = connect(at), {str(key): [] for key in range(len(servers))}
+            queue = binder.declare(exclusive=True).queue
+            binder.bind(queue, "busy")
+            binder.consume(queue, no_ack=True)
+            while min(map(len, got.values())) < 100:
+                (message,) = binder.deliveries(1)
+                got[message.routing_key].append(int(message.body))
+            binder.wire.close()
+            for numbers in got.values():
+                assert [pair for pair in itertools.pairwise(numbers) if pair[1] != pair[0] + 1] == []
+
+    owner = connect(0)
+    owner.exchange("busy", "x-recent-history")
+    owner.wire.close()
+    with ThreadPoolExecutor(5) as pool:
+        publishers = pool.map(publish, range(len(servers)))
+        try:
+            list(pool.map(bind, range(2)))
+        finally:
+            stop.set()
+            list(publishers)
+
+
+def test_bind_under_load_keeps_the_order(managed, vhost):
+    bind_under_load([managed.server] * 2, vhost)
+
+
+def test_bind_under_load_keeps_the_order_in_a_cluster(three):
+    bind_under_load(three.nodes, "/")
 
 
 def test_unrouted_message_is_returned_and_kept(channel):

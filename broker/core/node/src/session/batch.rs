@@ -113,6 +113,8 @@ impl ClientSession {
     /// effects. `generation_of` returns the generation of an open channel.
     pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
         self.finish_spread();
+        // A bind may copy a history once the batch is submitted.
+        let _passes = std::mem::take(&mut self.history_passes);
         if self.batch.is_empty() {
             return;
         }

@@ -170,6 +170,8 @@ pub struct ClientSession {
     pub tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     spread: Option<Box<spread::Spread>>,
+    /// The histories for which the batch may have messages.
+    history_passes: Vec<history::gates::Pass>,
     owned_body: owned_body::OwnedBody,
     /// The stored session that the client has asked for.
     claimed: Option<Box<stored::Claimed>>,
@@ -268,6 +270,7 @@ impl ClientSession {
             base: Arc::clone(&parts.base),
             parts: Arc::clone(parts),
             spread: None,
+            history_passes: Vec::new(),
             owned_body: owned_body::OwnedBody::None,
             claimed: None,
             external: None,

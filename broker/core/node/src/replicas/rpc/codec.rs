@@ -24,6 +24,8 @@ const VIEW: u8 = 7;
 const LEASE: u8 = 8;
 const BALANCE: u8 = 9;
 const MOVE: u8 = 20;
+const PAUSE_HISTORY: u8 = 40;
+const RESUME_HISTORY: u8 = 41;
 const CLOCK: u8 = 10;
 const DELIVER: u8 = 11;
 const IN_USE: u8 = 12;
@@ -111,6 +113,12 @@ impl<'a> PeerRequest<'a> {
                     tail: Some(message),
                 }
             }
+            Self::PauseHistory { queue, bind } => {
+                EncodedRequest::new(PAUSE_HISTORY, json(&(queue, bind.0)))
+            }
+            Self::ResumeHistory { queue, bind } => {
+                EncodedRequest::new(RESUME_HISTORY, json(&(queue, bind.0)))
+            }
             Self::ForcedStandalone => empty(STANDALONE),
             Self::BalanceLeaders => empty(BALANCE),
             Self::Move(body) => EncodedRequest::new(MOVE, *body),
@@ -146,6 +154,14 @@ impl<'a> PeerRequest<'a> {
                 let (token, message) = decode_reply(body).ok()?;
                 let message = Cow::Owned(message);
                 Self::DeliverReply { token, message }
+            }
+            PAUSE_HISTORY | RESUME_HISTORY => {
+                let (queue, bind) = serde_json::from_slice(body).ok()?;
+                let bind = OwnerId(bind);
+                match code {
+                    PAUSE_HISTORY => Self::PauseHistory { queue, bind },
+                    _ => Self::ResumeHistory { queue, bind },
+                }
             }
             STANDALONE => Self::ForcedStandalone,
             BALANCE => Self::BalanceLeaders,

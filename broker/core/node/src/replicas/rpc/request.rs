@@ -36,6 +36,11 @@ pub(crate) enum PeerRequest<'a> {
         token: &'a str,
         message: Cow<'a, Message>,
     },
+    /// Holds back the node's publishes to a history queue, which exists from cluster version 8 on.
+    /// The response follows the commit of those in flight.
+    PauseHistory { queue: QueueId, bind: OwnerId },
+    /// Ends that pause.
+    ResumeHistory { queue: QueueId, bind: OwnerId },
     /// Announces that the sender is being forced standalone, and asks whether the receiver is too.
     ForcedStandalone,
     /// Asks the node to transfer one leadership if it has too many.

@@ -609,6 +609,9 @@ impl ClientSession {
             )
         })?;
         self.submit_if_moved(moves);
+        if !cacheable && self.take_history_passes(&route)? {
+            return self.route(publish, extra_keys, properties);
+        }
         if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::wire::hello::NodeId;
+use leveret_topology::QueueId;
 
 use crate::base::panic_scope::read_only;
 use crate::replicas::ids::RequestId;
@@ -44,6 +45,17 @@ pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body:
             // Deliver inline, so that replies keep their order.
             let taken = replies.take_reply(token, message.into_owned());
             respond(Some(vec![taken as u8]));
+        }
+        PeerRequest::PauseHistory { queue, bind } => {
+            let (history, rpc) = (Arc::clone(&parts.sessions.history), Arc::clone(rpc));
+            let on_paused = move || rpc.respond(from, id, Some(Vec::new()));
+            leveret_host::spawn_blocking_on(runtime, move || {
+                history.pause_for_peer(QueueId(queue), bind, on_paused)
+            });
+        }
+        PeerRequest::ResumeHistory { queue, bind } => {
+            parts.sessions.history.resume(QueueId(queue), bind);
+            respond(Some(Vec::new()));
         }
         PeerRequest::ForcedStandalone => yes_or_no(parts.membership.answer_forced_standalone(from)),
         PeerRequest::BalanceLeaders => {

@@ -34,6 +34,8 @@ fn released(request: &PeerRequest<'_>) -> &'static [u8] {
         PeerRequest::DeliverReply { .. } => b"\x0b\x04g2.a\x01\0\0\x000\0\0\0\x04\0\0\0\x02\0\0\0\0\x03\0\0\0\0\0\0\x05\0\0\0\0\0\0\0key\0\0body\0\0\0\0\0\0\0",
         PeerRequest::ForcedStandalone => b"\x0e",
         PeerRequest::BalanceLeaders => b"\x09",
+PeerRequest::PauseHistory { .. } => b"\x28[1,2]",
+PeerRequest::ResumeHistory { .. } => b"\x29[1,2]",
         PeerRequest::Move(_) => b"\x14\x01",
         PeerRequest::CheckMirrors(_) => b"\x06{\"id\":{\"node\":1,\"incarnation\":2,\"number\":3},\"groups\":[0,256],\"within_ms\":4000}",
         PeerRequest::Survey => b"\x06{\"id\":{\"node\":0,\"incarnation\":0,\"number\":0},\"groups\":[],\"within_ms\":0,\"survey\":1}",
@@ -78,6 +80,14 @@ fn requests_have_the_bytes_of_release_0_4_0() {
         },
         PeerRequest::ForcedStandalone,
         PeerRequest::BalanceLeaders,
+        PeerRequest::PauseHistory {
+            queue: 1,
+            bind: OwnerId(2),
+        },
+        PeerRequest::ResumeHistory {
+            queue: 1,
+            bind: OwnerId(2),
+        },
         PeerRequest::Move(&[1]),
         PeerRequest::CheckMirrors(CheckRequest {
             id: CheckId {

@@ -1,8 +1,12 @@
 //! Binds to a recent-history exchange, and copies its history to the destination.
 //!
+//! The clients' publishes to the exchange pause meanwhile, so each is either copied or routed.
 //! The copies are committed before the binding exists. They therefore precede later publishes, and a
 //! failure leaves no binding without its history. A second pass copies the messages that entered
-//! the history in between; the binding may have routed those too.
+//! the history despite the pause, such as dead letters; the binding may have routed those too.
+
+pub(super) mod gates;
+mod pause;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +15,7 @@ use leveret_protocol::PropertiesRef;
 use leveret_queue::{NewMessage, Seq};
 use leveret_storage::Location;
 use leveret_topology::internal::{Command, is_history_queue};
-use leveret_topology::{ChangeBinding, Destination, QueueInfo, Refusal};
+use leveret_topology::{ChangeBinding, Destination, OwnerId, QueueInfo, Refusal};
 use tokio::sync::Semaphore;
 
 use super::own_entries::OwnEntries;
@@ -19,6 +23,7 @@ use super::{ClientSession, Fault, SessionChannel};
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::queues::route_own_checked;
 use crate::queues::search::{Filter, Finder, Found, Scan, unavailable};
+use crate::replicas::mode::Mode;
 use crate::{Attributes, Base, Delayed, MetadataLog, Queues, enqueue_route};
 
 /// The binds that copy at once. Each has a thread and one page of messages.
@@ -43,12 +48,13 @@ impl ClientSession {
         let user = self.session.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
             let (part, reply) = (Arc::clone(&parts.history), Arc::downgrade(reply));
+            let id = parts.new_owner();
             leveret_host::spawn(async move {
                 let permit = Arc::clone(&part.permits).acquire_owned().await;
                 leveret_host::spawn_blocking(move || {
                     let _permit = permit;
                     let is_wanted = || reply.strong_count() > 0;
-                    let work = || part.bind(&bind, &history, &is_wanted);
+                    let work = || part.bind(id, &bind, &history, &is_wanted);
                     let proposed = part.base.events().on_behalf_of(&user, work);
                     if let Some(reply) = reply.upgrade() {
                         reply.answer(Answer::Proposed(proposed));
@@ -65,27 +71,37 @@ impl ClientSession {
 }
 
 /// Copies histories. Its methods block.
-pub(super) struct History {
+pub(crate) struct History {
     base: Arc<Base>,
     queues: Arc<Queues>,
     metadata: Arc<MetadataLog>,
     finder: Finder,
+    mode: Arc<Mode>,
+    gates: gates::Gates,
     permits: Arc<Semaphore>,
 }
 
 impl History {
-    pub fn new(base: &Arc<Base>, queues: &Arc<Queues>, metadata: &Arc<MetadataLog>) -> History {
+    pub fn new(
+        base: &Arc<Base>,
+        mode: &Arc<Mode>,
+        queues: &Arc<Queues>,
+        metadata: &Arc<MetadataLog>,
+    ) -> History {
         History {
             base: Arc::clone(base),
             queues: Arc::clone(queues),
             metadata: Arc::clone(metadata),
             finder: Finder::new(base, queues),
+            mode: Arc::clone(mode),
+            gates: gates::Gates::default(),
             permits: Arc::new(Semaphore::new(BINDS_MAX)),
         }
     }
 
     fn bind(
         &self,
+        id: OwnerId,
         bind: &ChangeBinding,
         history: &QueueInfo,
         is_wanted: &dyn Fn() -> bool,
@@ -97,33 +113,59 @@ impl History {
                 .ok_or_else(|| unavailable("the connection has closed"))
         };
         check_wanted()?;
-        let next = self.copy(history, 0, &bind.destination)?;
-        check_wanted()?;
-        let proposed = self
-            .metadata
-            .submit_and_wait(&Command::Bind(bind.clone()))?;
-        self.copy(history, next, &bind.destination)?;
-        Ok(proposed)
+        let counts = self.barrier(history);
+        self.wait("it has no leader", || counts.is_answered())?;
+        if !matches!(counts.get(), Some(Answer::Counts(0, _))) {
+            // The publishers need not pause during this wait.
+            self.await_capacity(history)?;
+        }
+        self.while_paused(history.id, id, || {
+            let next = self.copy(history, 0, &bind.destination)?;
+            check_wanted()?;
+            let proposed = self
+                .metadata
+                .submit_and_wait(&Command::Bind(bind.clone()))?;
+            self.copy(history, next, &bind.destination)?;
+            Ok(proposed)
+        })
     }
 
-    fn wait(&self, obstacle: &str, is_done: impl FnMut() -> bool) -> Result<(), Refusal> {
+    /// A request that the leader answers after the publishes that this node has submitted.
+    fn barrier(&self, history: &QueueInfo) -> Arc<PendingReply> {
+        let counts = PendingReply::new(Question::Counts, Arc::default());
+        if let Some(answer) = self
+            .queues
+            .counts_for(history, false, self.base.now_ms(), &counts)
+        {
+            counts.set(answer);
+        }
+        counts
+    }
+
+    fn await_capacity(&self, history: &QueueInfo) -> Result<(), Refusal> {
+        self.wait("a memory or disk alarm blocks publishes", || {
+            !self.base.alarms().any()
+        })?;
+        self.wait("the vhost is above its max-bytes", || {
+            self.base.blocker.vhosts.get(&history.vhost).is_none()
+        })
+    }
+
+    fn wait(&self, obstacle: &str, mut is_done: impl FnMut() -> bool) -> Result<(), Refusal> {
         let failure = || unavailable(format!("cannot copy the exchange's history: {obstacle}"));
         self.finder
-            .wait(TIMEOUT, is_done)
+            .wait(TIMEOUT, || {
+                self.gates.open_overdue();
+                is_done()
+            })
             .then_some(())
             .ok_or_else(failure)
     }
 
     /// Copies the messages from the number `next` on, and returns the number after the last one.
     fn copy(&self, history: &QueueInfo, mut next: Seq, to: &Destination) -> Result<Seq, Refusal> {
-        // The leader answers this after the publishes that this node has submitted.
-        let counts = PendingReply::new(Question::Counts, Arc::default());
-        let at_once = self
-            .queues
-            .counts_for(history, false, self.base.now_ms(), &counts);
-        self.wait("it has no leader", || {
-            at_once.is_some() || counts.is_answered()
-        })?;
+        let barrier = self.barrier(history);
+        self.wait("it has no leader", || barrier.is_answered())?;
         let mut scan = Scan::new(Filter::default(), u32::MAX);
         scan.seqs.start = next;
         while !scan.is_finished() {
@@ -132,12 +174,7 @@ impl History {
                 continue;
             };
             next = last.seq + 1;
-            self.wait("a memory or disk alarm blocks publishes", || {
-                !self.base.alarms().any()
-            })?;
-            self.wait("the vhost is above its max-bytes", || {
-                self.base.blocker.vhosts.get(&history.vhost).is_none()
-            })?;
+            self.await_capacity(history)?;
             self.wait("the node reaches no majority", || {
                 self.metadata.metadata_is_current(self.base.now_ms())
             })?;
