@@ -197,6 +197,15 @@ def test_leveret(leveret, case, expected):
         assert case(side) == expected
 
 
+def test_spared_consumer_is_listed_without_a_timeout(leveret):
+    with brokers.virtual_host("leveret", leveret, "spared") as side:
+        client = consuming(side, {"x-consumer-timeout": 600_000})
+        client.declare("classic")
+        client.call("basic.consume", queue="classic")
+        consumers = side.api.eventually(f"/consumers/{side.vhost}", lambda consumers: len(consumers) == 2)
+        assert {consumer["queue"]["name"]: consumer["consumer_timeout"] for consumer in consumers} == {"q": 600_000, "classic": 0}
+
+
 def test_dynamic_queue_keeps_the_name_that_permissions_allow(leveret):
     with brokers.virtual_host("leveret", leveret, "generated") as side:
         permit(side, configure=".*", read=r"^amq\.gen-")

@@ -8,6 +8,7 @@ use leveret_stats::{
     ChannelReport, Channels, ConnectionDetails, ConsumerReport, DetailedChannel, Samples, Window,
 };
 use leveret_topology::QueueId;
+use leveret_topology::internal::Compatibility;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -352,7 +353,12 @@ fn consumer_value(
     let own_ms = own_ms.filter(|ms| {
         *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
     });
-    let timeout_ms = own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms));
+    let mode = Compatibility::of_version(broker.rabbitmq_version());
+    let timeout_ms = match &queue {
+        // As for a node without a timeout.
+        Some(queue) if mode.timeout_action(&broker.topology(), queue).is_none() => Some(0),
+        _ => own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms)),
+    };
     let is_single = settings.is_some_and(|queue| queue.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);
