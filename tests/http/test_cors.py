@@ -19,8 +19,9 @@ def test_only_pages_of_an_allowed_origin_use_the_api(launch, chromium):
                 assert tab.evaluate(PUT, [f"http://127.0.0.1:{api.port}/api/vhosts/new", "guest:guest"]) == status
             assert api.delete("/vhosts/new", Origin=other).status == 403
             refused = api.user(None).delete("/vhosts/new", Origin=allowed)
-            assert (refused.status, refused.headers["access-control-allow-origin"], refused.headers["vary"]) == (401, allowed, "origin")
+            assert (refused.status, refused.headers["access-control-allow-origin"], refused.headers["vary"].split(",")[0]) == (401, allowed, "origin")
             assert api.send("OPTIONS", "/api/overview", Origin=allowed).headers["access-control-max-age"] == "60"
+            assert "GET" in api.send("OPTIONS", "/api/overview").headers["allow"]
 
 
 def test_wildcard_does_not_grant_the_credentials_of_the_browser(launch, chromium):

@@ -1,6 +1,7 @@
 //! A log file with its rotation. As in RabbitMQ, `NAME.0` is the newest rotated file.
 //!
-//! The crate `file-rotate` has other names and no times of day, and panics if a file is missing.
+//! No crate fits. `file-rotate` 0.8 panics if another program has removed a file, which would end the
+//! node. It and `logroller` 0.1 rotate by size or by period, not by both, and at no chosen time of day.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,4 +1,7 @@
-//! Sends the log to a syslog server. The crate `syslog` has no TLS and does not reconnect.
+//! Sends the log to a syslog server.
+//!
+//! No crate fits. `syslog` 7 has no TLS and does not reconnect. `syslog_fmt` 0.5 has no transport, and
+//! lacks RFC 3164, which is RabbitMQ's default.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -21,12 +21,11 @@ use leveret_config::internal::CorsSettings;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tower_service::Service;
 
 #[doc(hidden)]
 pub use crate::api::Api;
 use crate::call::Call;
-use crate::cors::{AllowedOrigin, Grant};
+use crate::cors::AllowedOrigin;
 use crate::handlers::health;
 use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
@@ -145,15 +144,10 @@ impl Http {
             }
             request.extensions_mut().insert(Peer(peer));
             request.extensions_mut().insert(Arc::clone(&seat));
-            let is_for_api = request.uri().path().contains("/api/");
-            let grant = is_for_api.then(|| Grant::of(&cors, &mut request));
-            // A router is always ready.
-            let (response, rules) = (router.clone().call(request), Arc::clone(&rules));
+            let response = crate::cors::serve(Arc::clone(&cors), router.clone(), request);
+            let rules = Arc::clone(&rules);
             async move {
                 let mut response = response.await?;
-                if let Some(grant) = grant {
-                    grant.add_to(response.headers_mut());
-                }
                 restrictions::set_headers(&rules, &mut response);
                 Ok::<_, Infallible>(response)
             }
