@@ -1,6 +1,6 @@
 //! One call: the steps that were seen of it, and their explanation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,8 @@ use crate::table::RowName;
 const SLOW_US: u64 = SECOND;
 /// How long the view waits for the reply to a call that has no timeout.
 const FOLLOWED_US: u64 = 3600 * SECOND;
+/// How often it checks meanwhile whether the caller is still connected.
+const CALLER_POLL_US: u64 = 60 * SECOND;
 /// How long the view then waits for the delivery of that reply.
 const RECEIPT_US: u64 = 60 * SECOND;
 
@@ -34,6 +36,7 @@ pub(crate) struct Call {
     pub timeout_us: Option<u64>,
     pub heartbeat_timeout_us: Option<u64>,
     pub has_unique_id: bool,
+    pub may_reply_elsewhere: bool,
     pub is_routed: bool,
     pub may_roll_back: bool,
     pub progress: Progress,
@@ -46,6 +49,8 @@ pub(crate) struct Progress {
     /// The time and the consumer of the latest delivery.
     pub delivery: Option<(u64, Arc<Client>)>,
     pub heartbeat_us: u64,
+    /// The time that [`Call::prolong`] has added.
+    pub prolonged_us: u64,
     pub reply: Option<Reply>,
     /// The reply was delivered.
     pub is_received: bool,
@@ -155,8 +160,21 @@ impl Call {
     pub(crate) fn due_us(&self) -> u64 {
         self.deadline_us().unwrap_or(match &self.progress.reply {
             Some(reply) => reply.at_us + RECEIPT_US,
-            None => self.progress.sent_us + FOLLOWED_US,
+            None if self.may_reply_elsewhere => self.progress.sent_us + FOLLOWED_US,
+            None => self.progress.sent_us + CALLER_POLL_US + self.progress.prolonged_us,
         })
+    }
+
+    /// Postpones the verdict on a call without a timeout, if its caller may still wait for the reply.
+    pub(crate) fn prolong(&mut self, closed: &VecDeque<u64>) -> bool {
+        let may_wait = self.deadline_us().is_none()
+            && self.progress.reply.is_none()
+            && self.due_us() < self.progress.sent_us + FOLLOWED_US
+            && !closed.contains(&self.caller.key());
+        if may_wait {
+            self.progress.prolonged_us += CALLER_POLL_US;
+        }
+        may_wait
     }
 
     fn is_in_time(&self, at_us: u64) -> bool {
@@ -239,7 +257,9 @@ impl Call {
             context.now_us >= reply.at_us + SLOW_US && context.closed.contains(&self.caller.key())
         };
         match verdict {
-            Some(Verdict::Unanswered) => Outcome::CallerGone,
+            Some(Verdict::Unanswered) if !is_received || self.deadline_us().is_some() => {
+                Outcome::CallerGone
+            }
             Some(Verdict::Uncollected) if !is_received => Outcome::CallerGone,
             _ if !is_received && !reply.is_routed => Outcome::CallerGone,
             None if !is_received && has_left() => Outcome::CallerGone,

@@ -97,6 +97,7 @@ impl Observation {
                         timeout_us: request.timeout_us,
                         heartbeat_timeout_us: request.heartbeat_timeout_us,
                         has_unique_id: request.has_unique_id,
+                        may_reply_elsewhere: request.may_reply_elsewhere,
                         is_routed,
                         may_roll_back,
                         progress: Default::default(),

@@ -73,6 +73,8 @@ pub(crate) struct Request<'a> {
     pub heartbeat_timeout_us: Option<u64>,
     /// The library draws a new id for each call, so a request with a known id is a repetition.
     pub has_unique_id: bool,
+    /// The result may bypass the broker, as with most of Celery's result backends.
+    pub may_reply_elsewhere: bool,
 }
 
 /// The content of a reply.

@@ -92,6 +92,7 @@ fn read_members<'a>(
             timeout_us: timeout_us(properties),
             heartbeat_timeout_us,
             has_unique_id: true,
+            may_reply_elsewhere: false,
         }),
         (None, _, Some(method)) => Reading::Cast { method },
         (Some(id), None, None) => {

@@ -40,6 +40,7 @@ pub(super) fn read<'a>(
         method,
         timeout_us: timeout_us(properties).filter(|_| has_timeout),
         has_unique_id: task.is_some(),
+        may_reply_elsewhere: task.is_some(),
         ..Request::default()
     }))
 }

@@ -103,6 +103,7 @@ fn oslo_call_is_read_from_the_top_level_also_if_compressed() {
             timeout_us: Some(60 * SECOND),
             heartbeat_timeout_us: Some(2_500_000),
             has_unique_id: true,
+            may_reply_elsewhere: false,
         };
         assert_reads(&encoded, Reading::Request(request));
     }
@@ -146,6 +147,7 @@ fn celery_tasks_and_results_are_read() {
         id: field("id"),
         reply_to: field("r"),
         method: field("add"),
+        may_reply_elsewhere: true,
         has_unique_id: true,
         ..Request::default()
     };

@@ -109,8 +109,13 @@ impl View {
         let settled_us = self.settled_us(peers, now_us);
         while let Some(&(due_us, key)) = self.open.first()
             && due_us < settled_us
-            && let Some(call) = self.take(key)
+            && let Some(mut call) = self.take(key)
         {
+            if call.prolong(&self.closed) {
+                self.open.insert((call.due_us(), key));
+                self.calls.insert(key, call);
+                continue;
+            }
             let verdict = self.judge(&call, now_us);
             self.conclude(call, verdict, now_us);
         }
@@ -248,7 +253,9 @@ impl View {
         if call.is_answered_in_time() {
             return (has_timeout && !progress.is_received).then_some(Verdict::Uncollected);
         }
-        if !has_timeout || (call.may_roll_back && progress.delivery.is_none()) {
+        if (!has_timeout && call.may_reply_elsewhere)
+            || (call.may_roll_back && progress.delivery.is_none())
+        {
             return Some(Verdict::Unknown);
         }
         let unreadable_us = self.unreadable_at.get(&call.address);

@@ -208,6 +208,27 @@ fn old_timeouts_give_way_to_new_ones_and_can_be_looked_up() {
 }
 
 #[test]
+fn call_without_a_timeout_is_unanswered_once_its_caller_has_left_or_after_an_hour() {
+    let plain = json!({"correlation_id": "1", "reply_to": "r"});
+    let celery = json!({"correlation_id": "1", "reply_to": "r", "task": "add"});
+    for (members, leaves, seconds, counts) in [
+        (&plain, true, 60, [1, 0, 1, 0]),
+        (&plain, false, 3600, [1, 0, 1, 0]),
+        (&celery, true, 3600, [1, 0, 0, 1]),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.call(&(properties(members.clone()), Vec::new()));
+        cluster.pass(200);
+        assert_eq!(cluster.outcome("1"), Outcome::InService);
+        if leaves {
+            cluster.record(0, Some(Observation::of_close(&client(0))));
+        }
+        cluster.pass(seconds);
+        assert_eq!(cluster.counts(), counts);
+    }
+}
+
+#[test]
 fn heartbeats_postpone_the_timeout_and_are_no_replies() {
     let mut cluster = Cluster::new();
     cluster.call(&envelope(
