@@ -164,6 +164,8 @@ pub(crate) struct Delivery {
     /// The queues and reasons in `x-death`.
     pub(crate) deaths: Vec<(QueueId, String)>,
     pub(crate) settlement: Option<Settlement>,
+    /// The consumer requeued it with `basic.reject`, which counts towards every delivery limit.
+    pub(crate) has_failed: bool,
     /// A full queue has refused the transaction with its settlement.
     pub(crate) is_refused: bool,
 }

@@ -178,14 +178,20 @@ impl Checker<'_> {
         let rules = self.rules(id, from_ms, until_ms);
         let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
         if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)
-            && rules.iter().all(|it| match it.retry_ms {
-                Some(_) => it.is_exponential,
-                None => !queue.may_spare_nacks,
-            })
+            && rules
+                .iter()
+                .all(|rule| rule.retry_ms.is_none() || rule.is_exponential)
             && !circulates
             && self.faults.is_planned(from_ms, until_ms)
         {
-            Check::DeliveryLimitHolds.judge(deliveries.len() as u64 <= limit + 1)?;
+            let spares_nacks =
+                queue.may_spare_nacks && rules.iter().any(|rule| rule.retry_ms.is_none());
+            // The broker ignores a reject that follows the consumer timeout.
+            let may_be_late = rules.iter().any(|rule| rule.timeout.is_some());
+            let requeued = deliveries.iter().rev().skip(1);
+            let counted =
+                requeued.filter(|delivery| !spares_nacks || delivery.has_failed && !may_be_late);
+            Check::DeliveryLimitHolds.judge(counted.count() as u64 <= limit)?;
         }
         if !circulates {
             self.judge_backoff(deliveries)?;

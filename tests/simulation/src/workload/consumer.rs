@@ -349,6 +349,7 @@ impl Consumer<'_> {
                 deaths: decoded.deaths,
                 settlement: self.habits.auto_ack.then_some(automatic),
                 is_refused: false,
+                has_failed: false,
             };
             world.note(format_args!("{record}"));
             history.deliver(record)
@@ -401,6 +402,8 @@ impl Consumer<'_> {
                     verdict,
                     committed_ms: None,
                 });
+                history.deliveries[index].has_failed =
+                    verdict == Verdict::Requeue && !multiple && !self.connection.is_translated();
                 let id = history.deliveries[index].message;
                 cx.world.note(format_args!(
                     "connection {} settles message {id}: {verdict:?}",

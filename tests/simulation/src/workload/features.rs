@@ -31,6 +31,7 @@ features! {
     AutoDelete = "auto-delete queues",
     Backlogs = "backlogs",
     BriefConsumers = "brief consumers",
+    CallView = "view of calls",
     Cancels = "consumer cancels",
     ChannelPrefetch = "channel prefetch",
     CompetingConsumers = "competing consumers",

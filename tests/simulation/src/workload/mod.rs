@@ -2,6 +2,7 @@
 //! record what they see in a history, which [`crate::checks`] judges.
 
 mod amqp10;
+mod calls;
 mod changes;
 mod connection;
 mod consumer;
@@ -52,6 +53,7 @@ pub(crate) fn expected() -> Vec<String> {
     let replies = ReplyKind::ALL.map(ReplyKind::name);
     features
         .chain(replies)
+        .chain([calls::PAIRED])
         .chain([diagnosis::REPORTED, consumer::REFUSED_COMMIT])
         .chain(OUTCOMES.map(|(name, _)| name))
         .map(str::to_owned)
@@ -203,6 +205,9 @@ impl Workload {
         // These clients cannot learn that their sessions are short.
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
+        }
+        if cx.uses(Feature::CallView, 2) {
+            clients.push(world.spawn(calls::run(cx.clone())));
         }
         if cx.uses(Feature::RecentHistory, 2) {
             clients.push(world.spawn(recent::run(cx.clone())));

@@ -291,6 +291,18 @@ fn requeue_obeys_the_retry_delay_and_the_delivery_limit() {
 }
 
 #[test]
+fn only_a_reject_exceeds_the_delivery_limit_of_rabbitmq_43() {
+    let mut run = Run::new(&[], 1);
+    run.deliver(0, 1, Some(Verdict::Requeue));
+    run.ack(0).is_redelivered = true;
+    run.topology.queues[0].arguments.delivery_limit = Some(0);
+    run.topology.queues[0].may_spare_nacks = true;
+    run.passes();
+    run.history.deliveries[0].has_failed = true;
+    run.fails("delivery limit");
+}
+
+#[test]
 fn only_a_failure_excuses_a_delivery_over_the_limit() {
     let mut run = Run::new(&[], 1);
     run.deliver(0, 1, Some(Verdict::Requeue));
