@@ -1,8 +1,10 @@
 """The CLI and the HTTP API run the same operations, and show a user the same objects."""
 
 import json
+import time
 
 import pytest
+from harness.federation import channel_to
 from test_remote_ctl import call
 
 pytestmark = pytest.mark.leveret_only
@@ -36,6 +38,35 @@ def test_limit_of_closed_connections_holds_for_the_whole_cluster(three):
     connections = [three.managed(at).connect() for at in (1, 1, 2, 2)]
     assert "Closed 3 connections" in call(three.managed(0), "close_all_connections", "--limit", "3", "test")
     three.apis[0].eventually("/connections", lambda listed: len(listed) == len(connections) - 3)
+    connections += [three.managed(2).connect() for _ in range(3)]
+    began = time.monotonic()
+    assert "Closed 4 connections" in call(three.managed(0), "close_all_connections", "--per-connection-delay", "300", "test")
+    assert time.monotonic() - began >= 0.6
+
+
+def test_import_skips_an_unchanged_file_only_if_asked(managed, api, name, tmp_path):
+    def imports(value, *options):
+        (tmp_path / "file").write_text(json.dumps({"global_parameters": [{"name": name, "value": value}]}))
+        call(managed, "import_definitions", tmp_path / "file", *options)
+        status = api.get(f"/global-parameters/{name}").status
+        api.delete(f"/global-parameters/{name}")
+        return status == 200
+
+    assert [imports(value, "--skip-if-unchanged") for value in (1, 1, 2, 2)] == [True, False, True, False]
+    assert imports(2)
+
+
+def test_client_cannot_choose_the_rules_of_a_queue_by_a_reserved_argument(managed, api, vhost):
+    arguments = {"x-queue-type": "quorum", "x-internal-rabbitmq-4": True, "x-internal-rabbitmq-4.3": True}
+    channel = channel_to(managed.server.url(vhost))
+    channel.queue_declare("amqp", durable=True, arguments=arguments)
+    assert api.put(f"/queues/{vhost}/http", {"durable": True, "arguments": arguments}).status == 201
+    for queue in "amqp", "http":
+        channel.basic_publish("", queue, b"")
+        channel.basic_nack(channel.basic_get(queue)[0].delivery_tag)
+        assert channel.basic_get(queue)[1].headers == {"x-delivery-count": 1}
+    channel.exchange_declare("delayed", "x-delayed-message", arguments={"x-delayed-type": "direct", "x-internal-given": "malformed"})
+    channel.connection.close()
 
 
 def test_failures_in_a_degraded_cluster_hide_foreign_objects_and_give_their_cause(three):

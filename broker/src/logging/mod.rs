@@ -117,7 +117,7 @@ pub fn start(config: &LogConfig) -> Result<(), String> {
 
 /// The categories that have files other than `main`, by path. A relative name is in `log.dir`, or
 /// else beside the main file.
-fn category_files(
+pub(crate) fn category_files(
     config: &Configuration,
     main: Option<&Path>,
 ) -> BTreeMap<PathBuf, Vec<&'static str>> {

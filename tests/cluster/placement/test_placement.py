@@ -152,6 +152,7 @@ def test_members_are_added_and_deleted(cluster_of):
     assert "not a member" in ctl(first, "add_member", "queue", "nobody@nowhere", code=69)
     assert "--queue-pattern" in ctl(first, "grow", one, "all", "--queue-pattern", "(", code=65)
     assert "Nothing to do" in ctl(first, "grow", one, "all", "--queue-pattern", "^other")
+    assert "Nothing to do" in ctl(first, "grow", one, "all", "--vhost-pattern", "^other")
     assert "Nothing to do" in ctl(first, "grow", one, "even")
 
     api, grow = Api(port), {"vhost_pattern": ".*", "queue_pattern": "^queue$", "strategy": "all"}

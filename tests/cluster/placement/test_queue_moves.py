@@ -126,8 +126,12 @@ def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(
     queues = fill(first, ["grown", "sized", "refused"])
     for wrong in ("0", "256", "many"):
         assert "from 1 to 255" in ctl(first, "set_replicas", "grown", wrong, code=65)
+    assert rows(first, "grow_to_count", "3", "all", "--vhost-pattern", "^other$") == []
     assert rows(first, "grow_to_count", "3", "all", "--queue-pattern", "^grown$") == [{"vhost": "/", "name": "grown", "size": 3, "result": "ok"}]
     assert rows(first, "grow_to_count", "1") == []
+    fill(first, ["quiet"])
+    assert rows(first, "grow_to_count", "3", "all", "--queue-pattern", "^quiet$", "--errors-only") == []
+    ctl(first, "delete_queue", "quiet")
     set_policy(first, "sized", {"target-group-size": 3})
     await_sizes(first, {"grown": 3, "sized": 3, "refused": 1})
     assert listed(first, "requested_replicas") == {"grown": 3, "sized": 3, "refused": [name_of(first)]}
@@ -156,6 +160,8 @@ def test_rebalance_separates_large_queues(cluster_of):
     # One move puts them all into one group of a class that may have eight.
     set_policy(first, "queue", {"ha-mode": "exactly", "ha-params": 3})
     await_sizes(first, dict.fromkeys(numbered(4), 3))
+    for option in "--vhost-pattern", "--queue-pattern":
+        assert rows(first, "rebalance", "all", "--move-queues", "--dry-run", option, "^other$") == []
     plan = rows(first, "rebalance", "all", "--move-queues", "--dry-run")
     assert [(move["message_bytes"], move["to_group"]) for move in plan] == [(300_007, "new")] * 3
     assert "another group: 3" in ctl(first, "rebalance", "all", "--move-queues")

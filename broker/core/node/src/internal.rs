@@ -35,6 +35,7 @@ pub use crate::startup::member::open_member;
 pub use crate::startup::start_standalone;
 pub use crate::tools::backup::fill::RestoreQueues;
 pub use crate::tools::calls::Calls;
+pub use crate::tools::definitions::import_if_changed;
 pub use crate::tools::event_exchange::{LogSink, log_sink};
 pub use crate::tools::messages::resume::resume_jobs;
 pub use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};

@@ -76,7 +76,7 @@ pub fn read(environment: &Environment) -> io::Result<Vec<String>> {
         Some("ALL") => Ok(BUILT_IN_PLUGINS
             .iter()
             .filter(|name| **name != WEB_AMQP)
-            .map(|it| (*it).to_owned())
+            .map(|name| (*name).to_owned())
             .collect()),
         Some(list) => Ok(names_in(list)),
         None => read_file(&path(environment)),
@@ -94,9 +94,9 @@ fn read_file(path: &Path) -> io::Result<Vec<String>> {
 
 fn names_in(text: &str) -> Vec<String> {
     let code = text.lines().filter_map(|line| line.split('%').next());
-    let words = code.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let words = code.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     words
-        .filter(|it| !it.is_empty())
+        .filter(|word| !word.is_empty())
         .map(str::to_owned)
         .collect()
 }
@@ -131,7 +131,7 @@ pub(crate) fn change_offline(
     let named = SWITCHED
         .into_iter()
         .chain(FURTHER)
-        .filter(|it| request.args.iter().any(|name| name == it.0));
+        .filter(|(plugin, _)| request.args.iter().any(|name| name == plugin));
     let (plugins, keys): (Vec<_>, Vec<_>) = named.unzip();
     let (list, keys) = (plugins.join(", "), keys.join(" = true, "));
     let disables = request.verb == "disable";

@@ -1,5 +1,7 @@
 //! Turns a node's reply, or the lack of one, into the command's output or error.
 
+use std::io::ErrorKind::{ConnectionRefused, NotFound};
+
 use serde_json::json;
 
 use crate::args::Invocation;
@@ -30,6 +32,15 @@ pub(crate) fn show(
         }
         Err(NoReply::Unreachable(..)) if request.verb == "disable" && request.flag("offline") => {
             return print(console, &change_offline(request, invocation)?);
+        }
+        Err(NoReply::Unreachable(address, error))
+            if request.flag("idempotent")
+                && matches!(error.kind(), NotFound | ConnectionRefused) =>
+        {
+            return print(
+                console,
+                &format!("The node at '{address}' is no longer running\n"),
+            );
         }
         Err(no_reply) => return Err(no_reply_error(request, no_reply)),
     };

@@ -182,6 +182,7 @@ pub(crate) fn help(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     match invocation.args.first() {
+        None if invocation.has("list-commands") => print(console, &command_list(tool)),
         None => print(console, &format!("{}\n", general_help(tool))),
         Some(name) => match tool.find(name) {
             Some(verb) => print(console, &verb_help(tool, verb)),

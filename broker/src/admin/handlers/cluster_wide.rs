@@ -9,12 +9,15 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::internal::{AdminRequest, PeerCalls};
 
-use super::{Handled, Result, handle_local, replicas};
+use super::connections::close_delay;
+use super::{Handled, Result, handle_local, replicas, reply_timeout};
 
 /// The text before and after the count in the output of `close_all_connections`.
 const CLOSED: (&str, &str) = ("Closed ", " connections");
 /// How long one peer may take to close its connections.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// That time with `--per-connection-delay`, if `--timeout` is absent.
+const PACED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs the command on all nodes and merges their outputs. Nodes that are down or do not answer are
 /// omitted.
@@ -38,6 +41,9 @@ pub fn run(node: &Node, request: &Request) -> Result {
     if let Some(Ok(limit @ 1..)) = request.option("limit").map(str::parse) {
         return Ok(close_in_turn(node, request.clone(), limit, output).into());
     }
+    if !close_delay(request).is_zero() {
+        return Ok(close_in_turn(node, request.clone(), usize::MAX, output).into());
+    }
     for (_, bytes) in peers.run_command_parts(request) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
@@ -52,6 +58,10 @@ pub fn run(node: &Node, request: &Request) -> Result {
 /// Asks one peer after another to close connections, until `output` counts `limit` of them.
 fn close_in_turn(node: &Node, mut request: Request, limit: usize, mut output: Output) -> Output {
     let peers = node.admin().peers();
+    let timeout = match close_delay(&request).is_zero() {
+        true => PEER_TIMEOUT,
+        false => reply_timeout(&request).unwrap_or(PACED_TIMEOUT),
+    };
     let ids = Vec::from_iter(node.topology().nodes().map(|member| member.id));
     for id in ids.into_iter().filter(|id| peers.own_id() != Some(*id)) {
         // A limit of 0 would mean "all".
@@ -60,7 +70,7 @@ fn close_in_turn(node: &Node, mut request: Request, limit: usize, mut output: Ou
         };
         request.options.insert("limit".to_owned(), left.to_string());
         if let Ok(json) = serde_json::to_vec(&request)
-            && let Some(answer) = peers.call(id, AdminRequest::CommandPart(&json), PEER_TIMEOUT)
+            && let Some(answer) = peers.call(id, AdminRequest::CommandPart(&json), timeout)
             && let Ok(other) = serde_json::from_slice(&answer)
         {
             output = merge(output, other);

@@ -4,6 +4,7 @@
 //! rows of all nodes, so only the requested columns travel.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
@@ -181,7 +182,17 @@ pub fn close(node: &Node, request: &Request) -> Result {
     Ok(Output::Done.into())
 }
 
+/// The value of `--per-connection-delay`.
+pub(super) fn close_delay(request: &Request) -> Duration {
+    let delay_ms = request
+        .option("per-connection-delay")
+        .and_then(|ms| ms.parse().ok());
+    Duration::from_millis(delay_ms.unwrap_or(0))
+}
+
 pub fn close_all(node: &Node, request: &Request) -> Result {
+    /// How often a delay checks whether the node still serves clients.
+    const STOP_POLL: Duration = Duration::from_millis(100);
     let limit = request.option("limit").and_then(|n| n.parse().ok());
     // As in RabbitMQ, 0 means no limit.
     let limit = limit.filter(|n| *n > 0).unwrap_or(usize::MAX);
@@ -192,7 +203,16 @@ pub fn close_all(node: &Node, request: &Request) -> Result {
         .into_iter()
         .filter(|c| all_vhosts || *c.vhost == *request.vhost())
         .take(limit);
-    let closed = close_each(node, wanted, arg(request, 0)?);
+    let delay = close_delay(request);
+    let paced = wanted.enumerate().map(|(earlier, connection)| {
+        let mut left = if earlier == 0 { Duration::ZERO } else { delay };
+        while !left.is_zero() && node.serving_state().is_listening() {
+            leveret_host::thread::sleep(left.min(STOP_POLL));
+            left = left.saturating_sub(STOP_POLL);
+        }
+        connection
+    });
+    let closed = close_each(node, paced, arg(request, 0)?);
     Ok(Output::Value(format!("Closed {closed} connections")).into())
 }
 

@@ -3,6 +3,7 @@
 use leveret_ctl::long_output::write_json_report;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::internal::import_if_changed;
 
 use super::{Handled, Result};
 
@@ -20,11 +21,21 @@ pub fn export(node: &Node, request: &Request) -> Result {
 
 /// Imports definitions. The import is not atomic: items before a rejected one stay.
 pub fn import(node: &Node, request: &Request) -> Result {
-    let definitions = request.option("definitions").unwrap_or_default();
-    let (imported, warnings) = node
-        .definitions()
-        .import_with_warnings(definitions.as_bytes(), None, None)
-        .map_err(|why| Failure::new(exit::DATA_ERROR, why.to_string()))?;
+    let file = request.option("definitions").unwrap_or_default().as_bytes();
+    let result = match request.flag("skip-if-unchanged") {
+        true => import_if_changed(node.definitions(), file),
+        false => node
+            .definitions()
+            .import_with_warnings(file, None, None)
+            .map(Some),
+    };
+    let result = result.map_err(|why| Failure::new(exit::DATA_ERROR, why.to_string()))?;
+    let Some((imported, warnings)) = result else {
+        return Ok(Output::Message(
+            "Skipped the import: the definitions are unchanged.".to_owned(),
+        )
+        .into());
+    };
     let mut text = "Successfully imported definitions.".to_owned();
     for warning in warnings {
         text.push_str("\nWarning: ");

@@ -19,10 +19,10 @@ pub fn version(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `memory_breakdown [--unit UNIT]`.
-pub fn memory(node: &Node, request: &Request) -> Result {
+/// Returns a function that formats bytes in the request's `--unit`.
+pub(super) fn byte_format(request: &Request) -> Result<impl Fn(u64) -> String> {
     let unit = request.option("unit").unwrap_or("gb").to_lowercase();
-    let bytes_of_unit = match unit.as_str() {
+    let bytes_of_unit: f64 = match unit.as_str() {
         "bytes" => 1.0,
         "kb" => 1e3,
         "mb" => 1e6,
@@ -33,6 +33,17 @@ pub fn memory(node: &Node, request: &Request) -> Result {
             return Err(Failure::new(exit::DATA_ERROR, text));
         }
     };
+    Ok(move |bytes: u64| {
+        format!(
+            "{} {unit}",
+            (bytes as f64 / bytes_of_unit * 1e4).round() / 1e4
+        )
+    })
+}
+
+/// `memory_breakdown [--unit UNIT]`.
+pub fn memory(node: &Node, request: &Request) -> Result {
+    let in_unit = byte_format(request)?;
     let mut parts = node.storage().memory_breakdown();
     parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let total = parts.iter().map(|(_, bytes)| *bytes).sum::<u64>().max(1);
@@ -40,8 +51,7 @@ pub fn memory(node: &Node, request: &Request) -> Result {
     let mut text = String::new();
     let mut value = Map::new();
     for (name, bytes) in parts {
-        let amount = (bytes as f64 / bytes_of_unit * 1e4).round() / 1e4;
-        text.push_str(&format!("{name}: {amount} {unit} ({}%)\n", share(bytes)));
+        text.push_str(&format!("{name}: {} ({}%)\n", in_unit(bytes), share(bytes)));
         let part = json!({"bytes": bytes, "percentage": share(bytes)});
         value.insert(name.to_owned(), part);
     }
@@ -203,8 +213,12 @@ pub fn log_destinations(node: &Node) -> Vec<String> {
 }
 
 /// `log_location`.
-pub fn log(node: &Node) -> Result {
-    let paths = log_destinations(node);
+pub fn log(node: &Node, request: &Request) -> Result {
+    let mut paths = log_destinations(node);
+    if request.flag("all") {
+        let files = crate::logging::category_files(node.configuration(), log_file(node).as_deref());
+        paths.extend(files.keys().map(|path| path.display().to_string()));
+    }
     let text: String = paths.iter().map(|path| format!("{path}\n")).collect();
     let value = json!({"result": "ok", "node_name": node.name(), "paths": paths});
     Ok(Output::Report { text, value }.into())

@@ -178,11 +178,6 @@ fn limit_value(limit: Limit) -> Value {
     }
 }
 
-/// Formats bytes as gigabytes for `status`.
-fn gigabytes(bytes: u64) -> String {
-    format!("{} gb", (bytes as f64 / 1e5).round() / 1e4)
-}
-
 fn section(out: &mut String, title: &str, body: &str) {
     // Writing to a string cannot fail.
     let _ = write!(out, "{title}\n\n{body}\n");
@@ -216,7 +211,8 @@ pub fn restart_vhost(node: &Node, request: &Request) -> Result {
     Ok(Output::Message(text).into())
 }
 
-pub fn status(node: &Node) -> Result {
+pub fn status(node: &Node, request: &Request) -> Result {
+    let in_unit = super::diagnostics::byte_format(request)?;
     let rabbitmq_version = node.base().rabbitmq_version();
     let limits = node.monitor().limits();
     let memory = leveret_node::process_memory();
@@ -265,17 +261,17 @@ pub fn status(node: &Node) -> Result {
         "Total memory used: {}\nCalculation strategy: anonymous\n\
          Memory high watermark setting: {setting}, computed to: {}\n\
          message bodies: {}\n",
-        gigabytes(memory.anonymous_bytes),
-        gigabytes(watermark),
-        gigabytes(u64::try_from(node.bodies().gauge().bytes()).unwrap_or(0)),
+        in_unit(memory.anonymous_bytes),
+        in_unit(watermark),
+        in_unit(u64::try_from(node.bodies().gauge().bytes()).unwrap_or(0)),
     );
     section(&mut text, "Memory", &body);
     let body = format!("Total: {fd_used}, limit: {fd_total}\n");
     section(&mut text, "File Descriptors", &body);
     let body = format!(
         "Low free disk space watermark: {}\nFree disk space: {}\n",
-        gigabytes(disk_limit),
-        gigabytes(free)
+        in_unit(disk_limit),
+        in_unit(free)
     );
     section(&mut text, "Free Disk Space", &body);
     let body = format!(

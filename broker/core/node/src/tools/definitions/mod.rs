@@ -109,13 +109,8 @@ impl Definitions {
 
     fn import_path(&self, path: &std::path::Path) -> Result<(), StartError> {
         let files = files::read(path)?;
-        let hash = self.base.config.definitions.skip_if_unchanged.then(|| {
-            let hasher = Sha256::new();
-            let hasher = files
-                .iter()
-                .fold(hasher, |h, (_, text)| h.chain_update(text));
-            STANDARD.encode(hasher.finalize())
-        });
+        let hash = (self.base.config.definitions.skip_if_unchanged)
+            .then(|| hash_of(files.iter().map(|(_, text)| text)));
         if hash.is_some() && imported_hash(&self.base.topology()) == hash.as_deref() {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
@@ -275,6 +270,33 @@ impl Definitions {
         }
         Ok((imported, warnings))
     }
+}
+
+fn hash_of(files: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+    let hasher = files.into_iter().fold(Sha256::new(), Digest::chain_update);
+    STANDARD.encode(hasher.finalize())
+}
+
+/// Like [`Definitions::import_with_warnings`], but returns `None` for the file of the last import
+/// that was to be skipped if unchanged.
+///
+/// # Errors
+/// As [`Definitions::import`].
+pub fn import_if_changed(
+    definitions: &Definitions,
+    file: &[u8],
+) -> Result<Option<(Imported, Vec<String>)>, ImportError> {
+    let hash = hash_of([file]);
+    if imported_hash(&definitions.base.topology()) == Some(hash.as_str()) {
+        return Ok(None);
+    }
+    let (mut imported, warnings) = definitions.import_with_warnings(file, None, None)?;
+    let (_, durable) = definitions
+        .metadata
+        .submit_and_wait(&Command::SetImportedHash(hash))
+        .map_err(|refusal| ImportError::Refused("the file's hash".to_owned(), refusal))?;
+    imported.durable = imported.durable.max(durable);
+    Ok(Some((imported, warnings)))
 }
 
 #[cfg(test)]
