@@ -12,6 +12,9 @@ pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::readiness::StartObstacles;
 pub use crate::base::scaling::worker_threads;
 pub use crate::clients::connections::service_of;
+pub use crate::clients::connections::streams::{
+    ListedPublisher, ListedSubscription, StreamClients,
+};
 pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
@@ -28,6 +31,9 @@ pub use crate::session::driver::vhost_block::MaxBytesBlock;
 pub use crate::session::full_queues::full_queue_names;
 pub use crate::session::originals::{deliver_originals, fit_properties, stores_all_originals};
 pub use crate::session::returns::OrderedReturns;
+pub use crate::session::stream_listing::{
+    count_stream_error, list_stream_publisher, list_stream_subscription,
+};
 pub use crate::startup::config_check::{check_config, source_mode, try_definitions};
 pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};

@@ -28,6 +28,7 @@ mod reports;
 mod retries;
 mod series;
 mod space;
+mod streams;
 mod stuck;
 mod versions;
 

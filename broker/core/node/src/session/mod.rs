@@ -58,6 +58,7 @@ pub(crate) mod routing;
 mod shares;
 mod spread;
 mod stored;
+pub(crate) mod stream_listing;
 mod subscriptions;
 mod wills;
 mod withheld;

@@ -2,6 +2,7 @@
 
 mod publishers;
 mod readers;
+pub(crate) mod streams;
 pub(crate) mod unacked;
 mod vhost;
 
@@ -265,6 +266,7 @@ pub struct Connections {
     /// The socket counters of closed connections. Locked after `vhosts`.
     closed_sockets: Mutex<[u64; 4]>,
     pub(crate) readers: Mutex<readers::Readers>,
+    pub(crate) streams: streams::StreamRegistry,
     pub(crate) unacked: unacked::UnackedQueries,
 }
 
@@ -333,6 +335,7 @@ impl Connections {
     /// Removes a closed connection. Its virtual host keeps its counters.
     pub fn remove(&self, id: OwnerId) {
         self.readers.lock().remove_connection(id);
+        self.streams.remove_connection(id);
         let mut vhosts = self.vhosts.lock();
         let removed = self.all.lock().remove(&id);
         if let Some(info) = removed {
