@@ -32,7 +32,7 @@ RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 loopb
     done
 ENV HOME=/var/lib/rabbitmq
 VOLUME /var/lib/leveret /var/lib/rabbitmq
-EXPOSE 5671 5672 15671 15672 15691 15692 25672
+EXPOSE 5551 5552 5671 5672 15671 15672 15691 15692 25672
 HEALTHCHECK --interval=10s --start-period=60s CMD ["/usr/sbin/rabbitmq-diagnostics", "check_running"]
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["start-node"]

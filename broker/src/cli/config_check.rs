@@ -24,8 +24,7 @@ const LABELS: &str = "cluster_tags. node_tags.";
 /// Prefixes of ignored settings that turn a service on, and do not only tune one.
 const SERVICES: &str = "channel_interceptor. definitions.https.url \
     incoming_message_interceptors log.journald reverse_dns_lookups \
-    message_interceptors mqtt.message_interceptors rabbitmq_shovel.defaults \
-    rabbitmq_stream. stream.listeners.";
+    message_interceptors mqtt.message_interceptors rabbitmq_shovel.defaults";
 
 /// Prefixes of settings that RabbitMQ 3 does not have.
 const RABBITMQ_4_KEYS: &str = "anonymous_login_ cluster_exchange_limit cluster_tags. \

@@ -1,5 +1,5 @@
-//! The listeners of MQTT, STOMP and WebSockets. They open and close with those of AMQP, and when
-//! an operator switches their plugins.
+//! The listeners of MQTT, STOMP, WebSockets and the stream protocol. They open and close with those
+//! of AMQP, and when an operator switches their plugins.
 //!
 //! A listener that the configuration asks for stops the start if it cannot open. Any other failure
 //! is logged and reported by `doctor`, because only a running node can undo an `enable`.
@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_config::internal::Service;
 use leveret_config::{NetConfig, Protocols};
+use leveret_ctl::enabled_plugins::implies;
 use leveret_net::internal::bind_listeners;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
@@ -119,8 +120,10 @@ fn settings_of(node: &Node, protocol: Service) -> Protocols {
     settings.all_interfaces &=
         plugin_list::get().is_none() || protocol.settings(&settings).is_enabled;
     let plugins = explicit_plugins(&node.configuration().node.data_dir).unwrap_or_default();
-    for plugin in plugins.iter().filter_map(|name| Service::of_plugin(name)) {
-        plugin.enable(&mut settings);
+    for plugin in Service::OPTIONAL {
+        if plugins.iter().any(|name| implies(name, plugin.plugin())) {
+            plugin.enable(&mut settings);
+        }
     }
     settings
 }

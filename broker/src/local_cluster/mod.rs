@@ -116,6 +116,8 @@ const CLUSTER_PORT_OFFSET: u16 = 20_000;
 /// Offsets of a node's HTTP API and metrics ports from its AMQP port.
 const HTTP_PORT_OFFSET: u16 = 10_000;
 const METRICS_PORT_OFFSET: u16 = 10_020;
+/// How far a node's port for the stream protocol is below its AMQP port, as 5552 is below 5672.
+const STREAM_PORT_DISTANCE: u16 = 120;
 /// How often the supervisor checks whether a node has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -153,6 +155,15 @@ impl LocalCluster {
             "cluster.cookie_file",
             self.dir.join("cookie").display().to_string(),
         );
+        // The plugin's default port would be the same for all nodes.
+        if self
+            .settings
+            .iter()
+            .any(|setting| setting.replace(' ', "") == "leveret.plugins.stream=true")
+        {
+            let stream = port(index).saturating_sub(STREAM_PORT_DISTANCE);
+            set("stream.listeners.tcp.local", format!("127.0.0.1:{stream}"));
+        }
         for other in 0..self.nodes {
             set(
                 &format!("cluster_formation.classic_config.nodes.{}", other + 1),

@@ -21,6 +21,7 @@ const MODULES: [(&str, &[&str]); 8] = [
             "leveret_amqp10",
             "leveret_mqtt",
             "leveret_stomp",
+            "leveret_stream",
         ],
     ),
     (

@@ -31,6 +31,8 @@ pub use crate::session::driver::vhost_block::MaxBytesBlock;
 pub use crate::session::full_queues::full_queue_names;
 pub use crate::session::originals::{deliver_originals, fit_properties, stores_all_originals};
 pub use crate::session::returns::OrderedReturns;
+pub use crate::session::sasl::sasl_credentials;
+pub use crate::session::stream_access::{MetadataView, StreamAccess};
 pub use crate::session::stream_listing::{
     count_stream_error, list_stream_publisher, list_stream_subscription,
 };

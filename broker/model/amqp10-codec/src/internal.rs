@@ -2,3 +2,6 @@
 //! release.
 
 pub use crate::message::foreign::{is_converted, mark_converted, with_checked_original};
+pub use crate::message::verbatim::{
+    StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_verbatim,
+};

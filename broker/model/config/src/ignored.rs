@@ -38,9 +38,10 @@ impl Fallback {
     /// started with any value of these keys.
     pub(crate) fn of(key: &Key) -> Option<Fallback> {
         match Vec::from_iter(key.words().iter().map(String::as_str))[..] {
-            ["mqtt" | "stomp" | "web_amqp" | "web_mqtt" | "web_stomp", ..] => {
-                Some(Self::PortsClosed)
-            }
+            [
+                "mqtt" | "stomp" | "stream" | "web_amqp" | "web_mqtt" | "web_stomp",
+                ..,
+            ] => Some(Self::PortsClosed),
             ["anonymous_login_pass" | "amqp1_0", ..] => Some(Self::NoAnonymous),
             [
                 "log",

@@ -19,3 +19,4 @@ pub use crate::logging::{
 };
 pub use crate::named::Named;
 pub use crate::service::Service;
+pub use crate::stream::StreamSettings;

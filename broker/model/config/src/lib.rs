@@ -48,6 +48,7 @@ mod restrictions;
 mod scrub;
 mod service;
 mod sources;
+mod stream;
 mod tls_files;
 mod tls_limits;
 mod values;

@@ -13,6 +13,7 @@ use crate::ignored::{Consequence, Fallback, Ignored};
 use crate::macros::settings;
 use crate::reader::Key;
 use crate::service::Service;
+use crate::stream::StreamSettings;
 use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
 
 /// What a client listener speaks.
@@ -88,7 +89,8 @@ settings! {
         pub all_interfaces: bool,
         pub(crate) anonymous_user: String = "guest".into(),
         pub(crate) anonymous_password: String = "guest".into(),
-        pub(crate) services: [ServiceSettings; 6],
+        pub(crate) services: [ServiceSettings; 7],
+        pub(crate) stream: StreamSettings,
     }
 
     /// The settings of AMQP 1.0.

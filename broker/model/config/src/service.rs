@@ -1,4 +1,5 @@
-//! The kinds of client listeners. The released [`Protocol`] lacks AMQP over WebSockets.
+//! The kinds of client listeners. The released [`Protocol`] lacks AMQP over WebSockets and the
+//! stream protocol.
 
 use crate::{Protocol, Protocols, ServiceSettings};
 
@@ -17,6 +18,8 @@ pub enum Service {
     WebStomp,
     /// AMQP over WebSockets.
     WebAmqp,
+    /// RabbitMQ's stream protocol.
+    Stream,
 }
 
 impl From<Protocol> for Service {
@@ -33,18 +36,19 @@ impl From<Protocol> for Service {
 
 impl Service {
     /// The services that listen only if a plugin or a key asks for it.
-    pub const OPTIONAL: [Self; 5] = [
+    pub const OPTIONAL: [Self; 6] = [
         Self::Mqtt,
         Self::Stomp,
         Self::WebMqtt,
         Self::WebStomp,
         Self::WebAmqp,
+        Self::Stream,
     ];
 
     /// The closest released value.
     pub fn protocol(self) -> Protocol {
         match self {
-            Self::Amqp | Self::WebAmqp => Protocol::Amqp,
+            Self::Amqp | Self::WebAmqp | Self::Stream => Protocol::Amqp,
             Self::Mqtt => Protocol::Mqtt,
             Self::Stomp => Protocol::Stomp,
             Self::WebMqtt => Protocol::WebMqtt,
@@ -73,6 +77,7 @@ impl Service {
             Self::Amqp => ("rabbitmq_amqp1_0", "amqp", "amqp/ssl", 5672),
             Self::Mqtt => ("rabbitmq_mqtt", "mqtt", "mqtt/ssl", 1883),
             Self::Stomp => ("rabbitmq_stomp", "stomp", "stomp/ssl", 61613),
+            Self::Stream => ("rabbitmq_stream", "stream", "stream/ssl", 5552),
             Self::WebAmqp => (
                 "rabbitmq_web_amqp",
                 "http/web-amqp",

@@ -35,7 +35,7 @@ impl Counts {
 /// Login counts of one protocol on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginReport {
-    /// RabbitMQ's name for the protocol: `amqp091`, `amqp10`, `mqtt`, `stomp` or `http`.
+    /// RabbitMQ's name for the protocol: `amqp091`, `amqp10`, `mqtt`, `stomp`, `stream` or `http`.
     pub protocol: String,
     /// The address and the user, in a report by source.
     pub from: Option<(IpAddr, String)>,

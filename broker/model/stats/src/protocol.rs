@@ -51,6 +51,7 @@ pub(crate) fn term(protocol: &str) -> (String, Value) {
     let numbers: Vec<u8> = version.split(['-', '.']).flat_map(str::parse).collect();
     let version = format!("{{{}}}", version.replace(['-', '.'], ","));
     match name {
+        "stream" => (name.to_owned(), json!(name)),
         "AMQP" => (version, json!(numbers)),
         _ => (format!("{{'{name}',{version}}}"), json!([name, numbers])),
     }
@@ -63,6 +64,7 @@ fn label(protocol: &str) -> &'static str {
         ("MQTT", "5-0") => "mqtt50",
         ("MQTT", _) => "mqtt311",
         ("STOMP", _) => "stomp",
+        ("stream", _) => "stream",
         _ => "amqp091",
     }
 }

@@ -12,7 +12,7 @@ use bytes::BufMut;
 use crate::batch::BatchError;
 use crate::entry::Entry;
 use crate::field::{Field, Malformed, Reader};
-use crate::frame::{Header, end_frame};
+use crate::frame::{Header, end_frame, set_size};
 use crate::numbers::Key;
 
 pub const CHUNK_HEADER_BYTES: usize = 48;
@@ -65,7 +65,7 @@ impl Chunk<'_> {
         Ok(())
     }
 
-    fn header(&self) -> [u8; CHUNK_HEADER_BYTES] {
+    fn header(&self, data_bytes: usize) -> [u8; CHUNK_HEADER_BYTES] {
         let mut header = [0; CHUNK_HEADER_BYTES];
         let mut out = &mut header[..];
         out.put_slice(&[MAGIC, self.kind]);
@@ -75,7 +75,7 @@ impl Chunk<'_> {
         out.put_u64(self.epoch);
         out.put_u64(self.first_offset);
         out.put_u32(self.crc);
-        out.put_u32(self.data.len() as u32);
+        out.put_u32(data_bytes as u32);
         header
     }
 }
@@ -99,7 +99,7 @@ impl<'a> Field<'a> for Chunk<'a> {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.header());
+        out.extend_from_slice(&self.header(self.data.len()));
         out.extend_from_slice(self.data);
     }
 }
@@ -110,6 +110,7 @@ impl<'a> Field<'a> for Chunk<'a> {
 pub struct ChunkWriter {
     frame_start: usize,
     data_start: usize,
+    last_entry_start: usize,
     first_offset: u64,
     messages: u16,
 }
@@ -132,6 +133,7 @@ impl ChunkWriter {
         ChunkWriter {
             frame_start,
             data_start: out.len(),
+            last_entry_start: out.len(),
             first_offset,
             messages: 0,
         }
@@ -145,18 +147,33 @@ impl ChunkWriter {
 
     /// Adds the message that `write` appends to the buffer.
     #[inline]
-    pub fn push(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut BytesMut)) {
+    pub fn push(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         0u32.put(out);
         write(out);
         // An entry's length has the same form as a frame's size.
         end_frame(out, start);
+        self.last_entry_start = start;
         self.messages += 1;
     }
 
     /// Fills in the chunk's header and the frame's size.
-    pub fn finish(self, out: &mut Vec<u8>, timestamp_ms: i64) {
+    pub fn finish(self, out: &mut [u8], timestamp_ms: i64) {
+        self.finish_before(out, timestamp_ms, &[]);
+    }
+
+    /// Like [`Self::finish`], if the caller sends `tail` after the buffer as the end of the last
+    /// message. A large body is then not copied.
+    pub fn finish_before(self, out: &mut [u8], timestamp_ms: i64, tail: &[&[u8]]) {
+        let end = out.len() + tail.iter().map(|part| part.len()).sum::<usize>();
+        set_size(out, self.frame_start, end);
+        if self.messages > 0 {
+            set_size(out, self.last_entry_start, end);
+        }
         let data = &out[self.data_start..];
+        let mut crc = crc32fast::Hasher::new();
+        crc.update(data);
+        tail.iter().for_each(|part| crc.update(part));
         let chunk = Chunk {
             kind: USER_CHUNK,
             entries: self.messages,
@@ -166,11 +183,10 @@ impl ChunkWriter {
             // replaces a committed message, so a stream stays in its first epoch.
             epoch: 1,
             first_offset: self.first_offset,
-            crc: crc32fast::hash(data),
+            crc: crc.finalize(),
             data,
         };
-        let header = chunk.header();
+        let header = chunk.header(end - self.data_start);
         out[self.data_start - CHUNK_HEADER_BYTES..self.data_start].copy_from_slice(&header);
-        end_frame(out, self.frame_start);
     }
 }

@@ -61,8 +61,14 @@ impl Header {
 
 /// Fills in the size of the frame that starts at `start`.
 #[inline]
-pub(crate) fn end_frame(out: &mut Vec<u8>, start: usize) {
-    let size = (out.len() - start - SIZE_BYTES) as u32;
+pub(crate) fn end_frame(out: &mut [u8], start: usize) {
+    set_size(out, start, out.len());
+}
+
+/// Fills in the size field at `start`, for contents that reach up to `end`.
+#[inline]
+pub(crate) fn set_size(out: &mut [u8], start: usize, end: usize) {
+    let size = (end - start - SIZE_BYTES) as u32;
     out[start..start + SIZE_BYTES].copy_from_slice(&size.to_be_bytes());
 }
 

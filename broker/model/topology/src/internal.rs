@@ -26,4 +26,5 @@ pub use crate::placement::moves::{
     OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, requested_replicas,
 };
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
+pub use crate::streams::{SuperStream, partitions_of, stream_arguments, stream_name};
 pub use crate::tasks::{ChangeTask, Task, task, tasks};

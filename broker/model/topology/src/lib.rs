@@ -54,6 +54,7 @@ mod snapshot;
 mod sql;
 mod state;
 mod stored;
+mod streams;
 mod tasks;
 mod term;
 #[cfg(test)]

@@ -24,12 +24,13 @@ pub const SWITCHED: [(&str, &str); 5] = [
 pub const VARIABLE: &str = "RABBITMQ_ENABLED_PLUGINS";
 
 /// The plugins that need another one with a listener, as (plugin, dependency).
-const DEPENDENCIES: [(&str, &str); 11] = [
+const DEPENDENCIES: [(&str, &str); 12] = [
     ("rabbitmq_federation_management", "rabbitmq_management"),
     ("rabbitmq_federation_prometheus", "rabbitmq_prometheus"),
     ("rabbitmq_shovel_management", "rabbitmq_management"),
     ("rabbitmq_shovel_prometheus", "rabbitmq_prometheus"),
     ("rabbitmq_stream_management", "rabbitmq_management"),
+    ("rabbitmq_stream_management", "rabbitmq_stream"),
     ("rabbitmq_top", "rabbitmq_management"),
     ("rabbitmq_tracing", "rabbitmq_management"),
     ("rabbitmq_web_mqtt", "rabbitmq_mqtt"),

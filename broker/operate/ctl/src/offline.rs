@@ -68,6 +68,8 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_shovel",
     "rabbitmq_shovel_management",
     "rabbitmq_stomp",
+    "rabbitmq_stream",
+    "rabbitmq_stream_management",
     "rabbitmq_tracing",
     "rabbitmq_web_amqp",
     "rabbitmq_web_dispatch",

@@ -45,6 +45,7 @@ pub fn protocol_meant(name: &str) -> String {
         "amqp" | "amqp09" | "amqp091" | "amqp10" => ("amqp", "amqp/ssl"),
         "mqtt" | "mqtt31" | "mqtt311" | "mqtt5" | "mqtt50" => ("mqtt", "mqtt/ssl"),
         "stomp" | "stomp10" | "stomp11" | "stomp12" => ("stomp", "stomp/ssl"),
+        "stream" | "streams" => ("stream", "stream/ssl"),
         "http1" | "http11" | "httpapi" | "management" | "managementui" | "ui" => ("http", "https"),
         "webamqp" => ("http/web-amqp", "https/web-amqp"),
         "webmqtt" => ("http/web-mqtt", "https/web-mqtt"),

@@ -1,1 +1,15 @@
-//! Connections of RabbitMQ's stream protocol.
+//! Connections of RabbitMQ's stream protocol, on the streams that all protocols share.
+//!
+//! `connection` handles a client's frames with its session. `subscription` builds chunks, and
+//! `writer` turns the session's confirms into publishing ids. The crate does no I/O, and keeps no
+//! state beyond a connection. docs/internals/stream-connections.md has the design.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+#![forbid(unsafe_code)]
+
+mod connection;
+mod error;
+#[doc(hidden)]
+pub mod internal;
+mod subscription;
+mod writer;

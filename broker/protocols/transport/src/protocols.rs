@@ -43,6 +43,9 @@ fn connect(
                 sessions, peer, protocol, http_login,
             ));
         }
+        Service::Stream => {
+            return Box::new(leveret_stream::internal::Connection::new(sessions, peer));
+        }
         _ if is_amqp_10(header) => (
             Box::new(leveret_amqp10::Connection::new(sessions, peer)),
             "Web AMQP 1-0",

@@ -147,6 +147,8 @@ fn describe_listener(listener: &ListenerReport) -> (String, u16, &'static str) {
         "https/web-mqtt" => "MQTT over WebSockets with TLS",
         "stomp" => "STOMP",
         "stomp/ssl" => "STOMP over TLS",
+        "stream" => "Stream protocol",
+        "stream/ssl" => "Stream protocol over TLS",
         "http/web-stomp" => "STOMP over WebSockets",
         "http/web-amqp" => "AMQP over WebSockets",
         "https/web-stomp" => "STOMP over WebSockets with TLS",

@@ -117,7 +117,8 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
 }
 
 fn is_switched(name: &str) -> bool {
-    leveret_ctl::internal::switched_plugins().any(|switched| switched.0 == name)
+    leveret_ctl::internal::switched_plugins()
+        .any(|switched| enabled_plugins::implies(name, switched.0))
 }
 
 fn names_events(request: &Request) -> bool {
@@ -146,6 +147,9 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
             .any(|listener| protocol == listener.0 || protocol == listener.0.carried());
     }
     match name {
+        "rabbitmq_stream_management" => {
+            serves("http") && plugin_is_enabled(node, "rabbitmq_stream")
+        }
         _ if name.ends_with("_management") => serves("http"),
         events::PLUGIN => node.events().is_on(),
         "rabbitmq_prometheus" => serves("http/prometheus"),

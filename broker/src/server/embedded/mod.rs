@@ -46,7 +46,7 @@ impl Broker {
         &self.url
     }
 
-    /// The URL of the listener `amqp`, `http`, `metrics`, `mqtt`, `stomp`, `web_mqtt` or
+    /// The URL of the listener `amqp`, `http`, `metrics`, `mqtt`, `stomp`, `stream`, `web_mqtt` or
     /// `web_stomp`, if the broker started with it. Append `_tls` to the name of one with TLS.
     pub fn listener_url(&self, name: &str) -> Option<&str> {
         self.listener_urls.get(name).map(String::as_str)

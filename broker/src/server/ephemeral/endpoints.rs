@@ -32,6 +32,7 @@ pub(crate) fn settings(
         (Service::Amqp, "listeners.tcp"),
         (Service::Mqtt, "mqtt.listeners.tcp"),
         (Service::Stomp, "stomp.listeners.tcp"),
+        (Service::Stream, "stream.listeners.tcp"),
     ] {
         let is_disabled = config.explicit.plugins.contains_key(&protocol)
             && !protocol.settings(protocols).is_enabled;
@@ -109,6 +110,7 @@ pub(crate) fn urls(
             "amqp" => ("amqp", "amqp", login.as_str(), Some(&vhost)),
             "mqtt" => ("mqtt", "mqtt", login.as_str(), None),
             "stomp" => ("stomp", "stomp", login.as_str(), None),
+            "stream" => ("stream", "rabbitmq-stream", login.as_str(), Some(&vhost)),
             "http" => ("http", "http", "", Some(&page)),
             "http/prometheus" => ("metrics", "http", "", Some(metrics)),
             "http/web-amqp" => ("web_amqp", "ws", "", Some(web(Service::WebAmqp))),
@@ -118,6 +120,7 @@ pub(crate) fn urls(
         };
         let (key, scheme) = match plain == *name {
             true => (key.to_owned(), scheme.to_owned()),
+            false if key == "stream" => (format!("{key}_tls"), format!("{scheme}+tls")),
             false => (format!("{key}_tls"), format!("{scheme}s")),
         };
         let path = path.map(|path| format!("/{}", path.trim_start_matches('/')));

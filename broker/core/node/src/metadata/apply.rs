@@ -93,11 +93,7 @@ impl MetadataLog {
         }
         for queue in &outcome.queues_deleted {
             history::report(queue.id.0, || history::Event::Deleted);
-            self.base
-                .connections
-                .readers
-                .lock()
-                .remove_queue(queue.id.0);
+            self.base.connections.queue_deleted(queue);
             self.base.tracing().queue_deleted(queue.id.0, now_ms);
             self.base.bodies.retries().set(queue.id.0, None);
             self.base.bodies.retries().set_resending(queue.id.0, false);

@@ -50,12 +50,7 @@ pub fn convert<'a>(
     gets_timestamp: bool,
     out: &mut Vec<u8>,
 ) -> Result<Cow<'a, [u8]>, Malformed> {
-    out.clear();
-    out.extend_from_slice(&NO_PROPERTIES);
-    put_properties(sections, Properties(out))?;
-    if out.len() > METADATA_BYTES_MAX {
-        return Err(TOO_LARGE);
-    }
+    convert_properties(sections, out)?;
     if let Some(data) = plain_data(sections).filter(|_| !gets_timestamp) {
         return Ok(data.into());
     }
@@ -63,19 +58,42 @@ pub fn convert<'a>(
     append_original(out, |out| {
         out.push(ORIGINAL_KIND);
         put(out, sections.annotations);
-        put(out, Value::Binary(sections.bare_head));
-        put(out, Value::Binary(sections.footer));
-        let mut rest = sections.body;
-        while let Some((prefix, part)) = next_part(&mut rest, sections.is_encoded) {
-            put(out, Value::Binary(prefix));
-            put(out, Value::Uint(part.len() as u32));
-            match body.is_empty() {
-                true => body = part.into(),
-                false => body.to_mut().extend_from_slice(part),
-            }
-        }
+        body = put_bare_message(sections, out);
     });
     Ok(body)
+}
+
+/// Replaces `out` with the 0-9-1 properties of a message.
+#[inline]
+pub(super) fn convert_properties(
+    sections: &Sections<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    out.clear();
+    out.extend_from_slice(&NO_PROPERTIES);
+    put_properties(sections, Properties(out))?;
+    if out.len() > METADATA_BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    Ok(())
+}
+
+/// Appends the fields of an original after the first, and returns the stored body.
+#[inline]
+pub(super) fn put_bare_message<'a>(sections: &Sections<'a>, out: &mut Vec<u8>) -> Cow<'a, [u8]> {
+    let mut body = Cow::Borrowed(&[][..]);
+    put(out, Value::Binary(sections.bare_head));
+    put(out, Value::Binary(sections.footer));
+    let mut rest = sections.body;
+    while let Some((prefix, part)) = next_part(&mut rest, sections.is_encoded) {
+        put(out, Value::Binary(prefix));
+        put(out, Value::Uint(part.len() as u32));
+        match body.is_empty() {
+            true => body = part.into(),
+            false => body.to_mut().extend_from_slice(part),
+        }
+    }
+    body
 }
 
 /// The body of a message that needs no original, because the conversion back gives the same bytes.

@@ -9,6 +9,7 @@ pub(crate) mod foreign;
 pub mod inbound;
 pub mod outbound;
 pub mod table;
+pub(crate) mod verbatim;
 
 use crate::descriptor::{
     AMQP_SEQUENCE, AMQP_VALUE, APPLICATION_PROPERTIES, DATA, DELIVERY_ANNOTATIONS, FOOTER, HEADER,
@@ -29,6 +30,10 @@ const ORIGINAL_KIND: u8 = 1;
 const ADDED_KIND: u8 = 2;
 /// The only byte of the original of an MQTT or STOMP message with large headers.
 const CONVERTED_KIND: u8 = 3;
+/// The first byte of the original of a message from the [stream protocol](verbatim).
+const VERBATIM_KIND: u8 = 4;
+/// The same, if the published bytes are not a valid AMQP 1.0 message.
+const OPAQUE_KIND: u8 = 5;
 const UUID_PREFIX: &str = "urn:uuid:";
 
 /// The sections of a message. Absent ones are null or empty.
@@ -129,13 +134,44 @@ struct Original<'a> {
 impl<'a> Original<'a> {
     #[inline]
     fn of(added: added::Added<'a>) -> Option<Original<'a>> {
-        let mut rest = added.original.strip_prefix(&[ORIGINAL_KIND])?;
+        let (kind, mut rest) = added.original.split_first()?;
+        if *kind == ORIGINAL_KIND {
+            return Original::read(Value::read(&mut rest).ok()?, rest);
+        }
+        let (head, mut original) = verbatim::Verbatim::of(added)?.split()?;
+        original.annotations = Sections::parse(head).ok()?.annotations;
+        Some(original)
+    }
+
+    /// Reads the fields after the first.
+    #[inline]
+    fn read(annotations: Value<'a>, mut rest: &'a [u8]) -> Option<Original<'a>> {
         Some(Original {
-            annotations: Value::read(&mut rest).ok()?,
+            annotations,
             bare_head: Value::read(&mut rest).ok()?.bytes()?,
             footer: Value::read(&mut rest).ok()?.bytes()?,
             parts: rest,
         })
+    }
+
+    /// Whether the parts add up to the stored body.
+    #[inline]
+    fn fits(&self, body: &[u8]) -> bool {
+        self.parts().map(|(_, size)| size).sum::<usize>() == body.len()
+    }
+
+    /// Appends the bare message, and returns the end of `body` that has yet to follow.
+    #[inline]
+    fn put_bare_message(&self, mut body: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
+        out.extend_from_slice(self.bare_head);
+        let has_several = self.parts().nth(1).is_some();
+        for (prefix, size) in self.parts() {
+            out.extend_from_slice(prefix);
+            if has_several {
+                out.extend_from_slice(body.split_off(..size).unwrap_or_default());
+            }
+        }
+        body
     }
 
     fn parts(&self) -> impl Iterator<Item = (&'a [u8], usize)> {

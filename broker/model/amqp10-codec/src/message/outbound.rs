@@ -61,12 +61,11 @@ pub fn convert<'a>(
     redelivered: bool,
     out: &mut Vec<u8>,
 ) -> Rest<'a> {
-    let (exchange, _, properties, mut body) = content;
+    let (exchange, _, properties, body) = content;
     let properties = PropertiesRef::new(properties);
     let added = Added::of(stored);
     let first_acquirer_at = put_header(properties, redelivered, added.failures, out);
-    let fits = |it: &Original<'_>| it.parts().map(|(_, size)| size).sum::<usize>() == body.len();
-    let original = Original::of(added).filter(fits);
+    let original = Original::of(added).filter(|original| original.fits(body));
     put_descriptor(out, MESSAGE_ANNOTATIONS);
     put_compound(out, MAP, |out| {
         2 * put_annotations(content, original.as_ref(), added, out)
@@ -85,16 +84,8 @@ pub fn convert<'a>(
             first_acquirer_at,
         };
     };
-    out.extend_from_slice(original.bare_head);
-    let has_several = original.parts().nth(1).is_some();
-    for (prefix, size) in original.parts() {
-        out.extend_from_slice(prefix);
-        if has_several {
-            out.extend_from_slice(body.split_off(..size).unwrap_or_default());
-        }
-    }
     Rest {
-        body,
+        body: original.put_bare_message(body, out),
         footer: original.footer,
         first_acquirer_at,
     }

@@ -33,6 +33,7 @@ const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("rabbitmq_mqtt", Some("mqtt")),
     ("rabbitmq_prometheus", Some("prometheus")),
     ("rabbitmq_stomp", Some("stomp")),
+    ("rabbitmq_stream", Some("stream")),
     ("rabbitmq_trust_store", Some("trust_store")),
     ("rabbitmq_web_dispatch", Some("http_dispatch")),
     ("rabbitmq_web_mqtt", Some("web_mqtt")),

@@ -58,6 +58,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("stomp.num_ssl_acceptors", "stomp.num_acceptors.ssl"),
     ("stomp.default_user.login", "stomp.default_user"),
     ("stomp.default_user.passcode", "stomp.default_pass"),
+    ("stream.num_ssl_acceptors", "stream.num_acceptors.ssl"),
     ("web_mqtt.tcp_config", "web_mqtt.tcp"),
     ("web_mqtt.ssl_config", "web_mqtt.ssl"),
     ("web_stomp.tcp_config", "web_stomp.tcp"),
@@ -100,6 +101,8 @@ impl Translation {
             ("mqtt.ssl_listeners", _) => self.listeners("mqtt.listeners.ssl", term),
             ("stomp.tcp_listeners", _) => self.listeners("stomp.listeners.tcp", term),
             ("stomp.ssl_listeners", _) => self.listeners("stomp.listeners.ssl", term),
+            ("stream.tcp_listeners", _) => self.listeners("stream.listeners.tcp", term),
+            ("stream.ssl_listeners", _) => self.listeners("stream.listeners.ssl", term),
             ("stomp.default_user", Term::List(items)) if items.is_empty() => {
                 self.set(path.clone(), "none")
             }

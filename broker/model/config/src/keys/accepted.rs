@@ -353,21 +353,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
         "" ["aws.prefer_imdsv2" "event_exchange.protocol"]
         "mqtt." ["message_interceptors.$stage.$name.$key"]
+    }
+    "Streams share the journal, the replication and the backpressure of all queues." => {
         "stream." [
-            "advertised_host" "advertised_port" "advertised_tls_host" "advertised_tls_port"
-            "credits_required_for_unblocking" "data_dir" "frame_max" "heartbeat" "initial_credits"
-            "initial_frame_max" "max_connections" "max_super_stream_partitions"
-            "max_uncompressed_sub_entry_batch_size" "num_acceptors.ssl" "num_acceptors.tcp"
-            "read_ahead" "read_ahead_limit" "replication.address_family"
-            "replication.port_range.max" "replication.port_range.min" "ssl_cert_login"
-            "tcp_listen_options"
-        ]
-        "stream.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
-        "stream.tcp_listen_options." [
-            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
-            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
-            "sndbuf" "tos"
+            "credits_required_for_unblocking" "data_dir" "initial_credits" "read_ahead"
+            "read_ahead_limit" "replication.address_family" "replication.port_range.max"
+            "replication.port_range.min"
         ]
     }
     "Retained messages are always stored and replicated." => {
@@ -394,6 +385,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
         "stomp." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
         "stomp.tcp_listen_options." [
+            "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
+            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+        ]
+        "stream." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
+        "stream.tcp_listen_options." [
             "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
             "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
             "port" "priority" "send_timeout" "send_timeout_close" "tos"

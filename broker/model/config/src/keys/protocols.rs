@@ -1,4 +1,4 @@
-//! AMQP 1.0, MQTT, STOMP and WebSockets.
+//! AMQP 1.0, MQTT, STOMP, WebSockets and the stream protocol.
 
 use super::KeySpec;
 use super::net::{CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX};
@@ -6,7 +6,7 @@ use crate::draft::Draft;
 use crate::kind::Kind::{
     AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
 };
-use crate::service::Service::{self, Amqp, Mqtt, Stomp, WebAmqp, WebMqtt, WebStomp};
+use crate::service::Service::{self, Amqp, Mqtt, Stomp, Stream, WebAmqp, WebMqtt, WebStomp};
 use crate::{CertLogin, SanKind, ServiceSettings, TlsVersion};
 
 const U16: u64 = u16::MAX as u64;
@@ -65,13 +65,6 @@ macro_rules! socket {
         $key ".listeners.ssl" = "",
             Choice(&[("none", |c| of(c, $p).endpoints[1].listed = Some(Vec::new()))]),
             "No listener with TLS.";
-        $key ".login_timeout" = "",
-            Int(1, TIME_MS_MAX, "milliseconds", |c, n| of(c, $p).login_timeout_ms = Some(n)),
-            "Replaces `handshake_timeout`.";
-        $key ".default_user" = "", Text(|c, text| of(c, $p).anonymous_user = Some(text)),
-            "Replaces `anonymous_login_user`.";
-        $key ".default_pass" = "", Text(|c, text| of(c, $p).anonymous_password = Some(text)),
-            "Replaces `anonymous_login_pass`.";
         $key ".tcp_listen_options.backlog" = "128",
             Int(1, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
             "Connections that may wait to be accepted.";
@@ -86,6 +79,21 @@ macro_rules! socket {
             Int(1, I32, "bytes", |c, n| of(c, $p).tcp.receive_buffer_bytes = Some(n as u32)),
             "SO_RCVBUF.";
     }};
+}
+
+/// The keys of a protocol with its own rules for logins.
+macro_rules! login {
+    ($key:literal, $p:expr) => {
+        keys! {
+            $key ".login_timeout" = "",
+                Int(1, TIME_MS_MAX, "milliseconds", |c, n| of(c, $p).login_timeout_ms = Some(n)),
+                "Replaces `handshake_timeout`.";
+            $key ".default_user" = "", Text(|c, text| of(c, $p).anonymous_user = Some(text)),
+                "Replaces `anonymous_login_user`.";
+            $key ".default_pass" = "", Text(|c, text| of(c, $p).anonymous_password = Some(text)),
+                "Replaces `anonymous_login_pass`.";
+        }
+    };
 }
 
 /// The address of a WebSocket listener.
@@ -180,7 +188,7 @@ const PLUGINS: &[KeySpec] = keys! {
         c.explicit.all_interfaces = true;
         c.protocols.all_interfaces = on;
     }),
-        "An enabled MQTT, STOMP or WebSocket plugin listens on all interfaces instead of loopback, unless its keys name one. The default of `rabbitmq-server` is `true`.";
+        "An enabled MQTT, STOMP, stream or WebSocket plugin listens on all interfaces instead of loopback, unless its keys name one. The default of `rabbitmq-server` is `true`.";
 };
 
 const MQTT: &[KeySpec] = keys! {
@@ -276,6 +284,35 @@ const STOMP: &[KeySpec] = keys! {
         "The older name of `web_stomp.tcp.port`.";
 };
 
+const STREAM: &[KeySpec] = keys! {
+    "stream.advertised_host" = "", Text(|c, text| c.protocols.stream.advertised_host = Some(text)),
+        "The host that clients are told to dial. The default is the address that the client reached, or the destination in its PROXY header. With TLS or under `rabbitmq-server`, a remote client without that header gets the host in the node's name.";
+    "stream.advertised_port" = "",
+        Int(1, U16, "a port", |c, n| c.protocols.stream.advertised_port = Some(n as u16)),
+        "The port that clients without TLS are told to dial. The default is the port that the client reached, or that in its PROXY header.";
+    "stream.advertised_tls_host" = "",
+        Text(|c, text| c.protocols.stream.advertised_tls_host = Some(text)),
+        "Replaces `stream.advertised_host` for clients with TLS.";
+    "stream.advertised_tls_port" = "",
+        Int(1, U16, "a port", |c, n| c.protocols.stream.advertised_tls_port = Some(n as u16)),
+        "The port that clients with TLS are told to dial.";
+    "stream.frame_max" = "1048576", Int(0, U32, "bytes", |c, n| c.protocols.stream.frame_max = n as u32),
+        "The largest frame of a client. With 0, only `max_message_size` limits it.";
+    "stream.initial_frame_max" = "", Int(1, PACKET_BYTES_MAX, "bytes", |c, n| {
+        c.protocols.stream.initial_frame_max = Some(n as u32);
+    }), "The largest frame before a virtual host is open. The default is 8192, or 131072 if a backend accepts tokens.";
+    "stream.heartbeat" = "60", Int(0, U16, "seconds", |c, n| c.protocols.stream.heartbeat_s = n as u16),
+        "The heartbeat interval that the node proposes. The client decides.";
+    "stream.ssl_cert_login" = "false", Flag(|c, on| c.protocols.stream.ssl_cert_login = on),
+        "A client may log in with its certificate even if `auth_mechanisms` lacks `EXTERNAL`.";
+    "stream.max_super_stream_partitions" = "1000", IntOrInfinity(0, U32, "partitions", |c, n| {
+        c.protocols.stream.partitions_max = n.unwrap_or(U32) as usize;
+    }), "The partitions of a new super stream.";
+    "stream.max_uncompressed_sub_entry_batch_size" = "67108864",
+        Bytes(1, U32, |c, n| c.protocols.stream.batch_bytes_max = n as usize),
+        "The unpacked size of a sub-entry batch. `max_message_size` limits it too.";
+};
+
 pub(super) const TABLES: &[&[KeySpec]] = &[
     AMQP,
     PLUGINS,
@@ -285,6 +322,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
     web!("web_amqp", WebAmqp),
     service!("mqtt", Mqtt),
     socket!("mqtt", Mqtt),
+    login!("mqtt", Mqtt),
     MQTT,
     service!("web_mqtt", WebMqtt),
     endpoint!("web_mqtt.tcp", WebMqtt, 0),
@@ -292,9 +330,13 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
     web!("web_mqtt", WebMqtt),
     service!("stomp", Stomp),
     socket!("stomp", Stomp),
+    login!("stomp", Stomp),
     STOMP,
     service!("web_stomp", WebStomp),
     endpoint!("web_stomp.tcp", WebStomp, 0),
     endpoint!("web_stomp.ssl", WebStomp, 1),
     web!("web_stomp", WebStomp),
+    service!("stream", Stream),
+    socket!("stream", Stream),
+    STREAM,
 ];

@@ -48,7 +48,9 @@ pub(super) const PLUGINS: &[Command] = &[
         .tools(&[Plugins])
         .banner("Enabling plugins on node {node}:\n{lines}"),
     command("disable")
-        .about("Disables the event exchange, MQTT, STOMP or a WebSocket plugin")
+        .about(
+            "Disables the event exchange, MQTT, STOMP, the stream protocol or a WebSocket plugin",
+        )
         .usage("<plugin1> [ <plugin2>] [--offline]")
         .args(1, ANY)
         .switches(PLUGIN_SWITCHES)

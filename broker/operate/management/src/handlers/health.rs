@@ -252,7 +252,7 @@ pub fn ready(call: &Call) -> Result {
 fn is_ready(broker: &dyn Broker) -> Result {
     let node = &broker.node();
     let serves_clients = |listener: &ListenerReport| {
-        ["amqp", "mqtt", "stomp"]
+        ["amqp", "mqtt", "stomp", "stream"]
             .iter()
             .any(|name| listener.protocol.contains(name))
     };

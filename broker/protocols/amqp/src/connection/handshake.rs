@@ -5,11 +5,10 @@
 //! announced `authentication_failure_close`.
 
 use leveret_config::Mechanism;
-use leveret_node::internal::{Configured, deliver_originals};
+use leveret_node::internal::{Configured, deliver_originals, sasl_credentials};
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Negotiated};
+use leveret_node::session::{ClientSession, Negotiated};
 use leveret_protocol::content::CONTENT_HEADER_HEAD;
-use leveret_protocol::field_table::decode_table;
 use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{
     ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionSecureOk, ConnectionStart,
@@ -167,7 +166,7 @@ impl Connection {
             self.abort(&format!("unsupported SASL mechanism '{wanted}'"));
             return Ok(());
         };
-        let Some(credentials) = credentials(mechanism, &m.response) else {
+        let Some(credentials) = sasl_credentials(mechanism, &m.response) else {
             self.abort("malformed SASL response");
             return Ok(());
         };
@@ -275,29 +274,4 @@ impl Connection {
         self.phase = Phase::Running;
         Ok(())
     }
-}
-
-/// Reads a SASL response. Returns `None` for a malformed one at which RabbitMQ closes the socket.
-fn credentials(mechanism: Mechanism, response: &[u8]) -> Option<Credentials> {
-    let secret = |user: &[u8], password: &[u8]| match std::str::from_utf8(user) {
-        Ok(user) => Credentials::Secret(user.to_owned(), password.to_vec()),
-        Err(_) => Credentials::Malformed,
-    };
-    Some(match mechanism {
-        // RFC 4616: an authorisation identity may precede the first zero byte.
-        Mechanism::Plain => {
-            let mut parts = response.split(|b| *b == 0).skip(1);
-            match (parts.next(), parts.next(), parts.next()) {
-                (Some(user), Some(password), None) => secret(user, password),
-                _ => Credentials::Malformed,
-            }
-        }
-        // A field table without its length prefix, as defined by AMQP 0-8.
-        Mechanism::AmqPlain => {
-            let table = decode_table(response).ok()?;
-            let field = |name: &str| table.get(name).and_then(FieldValue::as_longstr);
-            secret(field("LOGIN")?, field("PASSWORD")?)
-        }
-        Mechanism::External => Credentials::Certificate,
-    })
 }

@@ -136,6 +136,7 @@ pub fn service_of(protocol: ProtocolName) -> Service {
         ("mqtt", true) => Service::WebMqtt,
         ("stomp", false) => Service::Stomp,
         ("stomp", true) => Service::WebStomp,
+        ("stream", _) => Service::Stream,
         (_, true) => Service::WebAmqp,
         _ => Service::Amqp,
     }
@@ -499,6 +500,17 @@ impl Connections {
         let readers = self.readers.lock().of(queue);
         for reader in readers.into_iter().filter_map(|id| self.get(id)) {
             reader.outbox.request_consumer_check(check);
+        }
+    }
+
+    /// Forgets the readers of a deleted queue. Those of a stream are woken, because they include the
+    /// publishers of the stream protocol, which have no consumer that could be cancelled.
+    pub(crate) fn queue_deleted(&self, queue: &leveret_topology::QueueInfo) {
+        let readers = self.readers.lock().remove_queue(queue.id.0);
+        if queue.kind == leveret_topology::QueueType::Stream {
+            for reader in readers.into_iter().filter_map(|id| self.get(id)) {
+                reader.outbox.wake();
+            }
         }
     }
 

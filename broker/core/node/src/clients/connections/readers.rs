@@ -25,10 +25,13 @@ impl Readers {
         self.by_queue.range(pairs).map(|it| it.1).collect()
     }
 
-    pub fn remove_queue(&mut self, queue: QueueId) {
-        for connection in self.of(queue) {
-            self.remove(queue, connection);
+    /// Removes and returns the readers of a queue.
+    pub fn remove_queue(&mut self, queue: QueueId) -> Vec<OwnerId> {
+        let readers = self.of(queue);
+        for connection in &readers {
+            self.remove(queue, *connection);
         }
+        readers
     }
 
     pub fn remove_connection(&mut self, connection: OwnerId) {

@@ -1,7 +1,8 @@
 //! Streams: a consumer's start position and filter, message offsets, and the operations that
 //! streams refuse. Error texts are those of RabbitMQ 3.10.
 
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
+use leveret_amqp10_codec::internal::StreamFilter;
+use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
 use leveret_queue::{Seq, Start};
 use leveret_topology::wording::either;
 use leveret_topology::{QueueInfo, QueueType, Resource, parse_max_age};
@@ -59,11 +60,7 @@ fn start(arguments: &FieldTable, now_ms: u64, at_wall: impl Fn(u64) -> u64) -> S
 
 /// The values of the header `x-stream-filter-value` that a consumer asks for.
 #[derive(Debug)]
-pub(super) struct Filter {
-    values: std::collections::BTreeSet<Vec<u8>>,
-    /// Messages without a value match too.
-    matches_unfiltered: bool,
-}
+pub(super) struct Filter(StreamFilter);
 
 impl Filter {
     /// Reads `x-stream-filter`, a string or an array of them. RabbitMQ ignores other types.
@@ -73,21 +70,15 @@ impl Filter {
             other => other.as_array()?,
         };
         let values = values.iter().filter_map(FieldValue::as_longstr);
-        Some(Filter {
+        Some(Filter(StreamFilter {
             values: values.map(<[u8]>::to_vec).collect(),
             matches_unfiltered: arguments.get("x-stream-match-unfiltered")
                 == Some(&FieldValue::Bool(true)),
-        })
+        }))
     }
 
     pub(super) fn matches(&self, properties: &[u8]) -> bool {
-        let headers = PropertiesRef::new(properties)
-            .decode_headers()
-            .unwrap_or_default();
-        let value = headers
-            .get("x-stream-filter-value")
-            .and_then(FieldValue::as_longstr);
-        value.map_or(self.matches_unfiltered, |value| self.values.contains(value))
+        self.0.matches(properties)
     }
 }
 

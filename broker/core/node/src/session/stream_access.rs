@@ -1,0 +1,122 @@
+//! What a connection of the stream protocol needs from the metadata, with its user's permissions.
+
+use leveret_bytes::internal::ClusterFeature;
+use leveret_topology::{Actor, Permission, QueueInfo, Refusal, Resource, Topology};
+
+use super::{ClientSession, Fault};
+
+/// The metadata as one client may see it.
+pub struct MetadataView<'a> {
+    /// The node's metadata.
+    pub topology: &'a Topology,
+    /// The client.
+    pub actor: &'a Actor<'a>,
+    /// The client's virtual host.
+    pub vhost: &'a str,
+    checks_lookups: bool,
+}
+
+impl MetadataView<'_> {
+    /// Checks a permission on a stream.
+    pub fn check(&self, stream: &str, permission: Permission) -> Result<(), Refusal> {
+        let resource = Resource::queue(self.vhost, stream);
+        self.topology
+            .check_permission(self.actor, resource, permission)
+    }
+
+    /// Checks that the client may learn whether `resource` exists. In the modes in which a passive
+    /// declare needs a permission, this needs that to read or to write.
+    pub fn check_lookup(&self, resource: Resource<'_>) -> Result<(), Refusal> {
+        let check = |permission| {
+            self.topology
+                .check_permission(self.actor, resource, permission)
+        };
+        match self.checks_lookups {
+            true => check(Permission::Read).or_else(|_| check(Permission::Write)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The session's interface for the stream protocol's commands that do not concern messages.
+pub trait StreamAccess {
+    /// Checks that all nodes can store the protocol's messages and offsets.
+    fn require_stream_protocol(&self) -> Result<(), Fault>;
+
+    /// A request that reads the current metadata. `read` must be safe to repeat.
+    fn read_metadata<R>(
+        &mut self,
+        read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
+    ) -> Result<R, Fault>;
+
+    /// A number that changes with the node's metadata.
+    fn metadata_version(&self) -> u64;
+
+    /// Makes the deletion of `stream` wake the connection.
+    fn watch_stream(&mut self, stream: &QueueInfo);
+
+    /// Whether the node has applied the deletion of `stream`.
+    fn is_deleted(&self, stream: &QueueInfo) -> bool;
+
+    /// Whether the client has logged in with a token, which `renew_token` replaces.
+    fn has_token(&self) -> bool;
+
+    /// Verifies the password of the connection's user again. With external backends, a password is
+    /// checked only at the login, as for AMQP.
+    fn accepts_password(&self, password: &[u8]) -> bool;
+}
+
+impl StreamAccess for ClientSession {
+    fn require_stream_protocol(&self) -> Result<(), Fault> {
+        let version = ClusterFeature::StreamProtocol.since();
+        Ok(self.base.require_version(version, "the stream protocol")?)
+    }
+
+    fn read_metadata<R>(
+        &mut self,
+        read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
+    ) -> Result<R, Fault> {
+        self.await_metadata()?;
+        self.places += super::REQUEST_FAN_OUT;
+        let vhost = &self.session.vhost.clone();
+        let checks_lookups = self.base.compatibility().checks_passive_declares;
+        self.check(|topology, actor| {
+            read(&MetadataView {
+                topology,
+                actor,
+                vhost,
+                checks_lookups,
+            })
+        })
+    }
+
+    #[inline]
+    fn metadata_version(&self) -> u64 {
+        self.base.topology.version()
+    }
+
+    fn watch_stream(&mut self, stream: &QueueInfo) {
+        self.base
+            .connections()
+            .readers
+            .lock()
+            .add(stream.id.0, self.id);
+    }
+
+    fn is_deleted(&self, stream: &QueueInfo) -> bool {
+        self.base.topology().queue_by_id(stream.id).is_none()
+    }
+
+    fn has_token(&self) -> bool {
+        self.identity().is_some_and(|identity| identity.has_token())
+    }
+
+    fn accepts_password(&self, password: &[u8]) -> bool {
+        self.external.is_some()
+            || self
+                .base
+                .topology()
+                .authenticate(&self.session.user, password)
+                .is_ok()
+    }
+}

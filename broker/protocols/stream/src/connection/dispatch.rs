@@ -1,0 +1,155 @@
+//! Passes each frame to its handler, and answers requests.
+
+use leveret_node::internal::{count_stream_error, streams};
+use leveret_node::session::Lifecycle;
+use leveret_node::session::driver::ClientProtocol;
+use leveret_protocol::ReplyCode;
+use leveret_stream_codec::internal::{
+    ClientFrame, Code, Key, Request, Response, ResponseBody, ServerFrame,
+};
+
+use super::Connection;
+use super::subscribe::start_of;
+use crate::error::{Error, Result, code_of};
+
+/// The shortest time between two logged refusals of one connection, which stays open after them.
+const LOG_INTERVAL_MS: u64 = 1000;
+
+pub(super) fn unexpected_frame() -> Error {
+    Error::Fatal(
+        Code::UNKNOWN_FRAME,
+        "the command is not valid at this point".into(),
+    )
+}
+
+impl Connection {
+    pub(super) fn handle(&mut self, frame: ClientFrame<'_>) -> Result {
+        let is_open = self.lifecycle == Lifecycle::Open;
+        match frame {
+            ClientFrame::Heartbeat => Ok(()),
+            ClientFrame::Request {
+                correlation,
+                request,
+            } => self.respond(correlation, request),
+            ClientFrame::Tune {
+                frame_max,
+                heartbeat_s,
+            } if !is_open => self.tune(frame_max, heartbeat_s),
+            _ if !is_open => Err(unexpected_frame()),
+            ClientFrame::Publish(publish) => self.publish(publish),
+            ClientFrame::Credit {
+                subscription,
+                credit,
+            } => self.add_credit(subscription, credit),
+            ClientFrame::StoreOffset {
+                reference,
+                stream,
+                offset,
+            } => Ok(streams::store_offset(
+                &mut self.client,
+                stream,
+                reference,
+                offset,
+            )?),
+            ClientFrame::ConsumerUpdateResponse {
+                correlation, start, ..
+            } => self.update_answered(correlation, start.map(start_of)),
+            ClientFrame::Tune { .. } | ClientFrame::CloseResponse { .. } => Err(unexpected_frame()),
+        }
+    }
+
+    fn respond(&mut self, correlation: u32, request: Request<'_>) -> Result {
+        self.flush();
+        let (key, is_open) = (request.key(), self.lifecycle == Lifecycle::Open);
+        let result = match is_open {
+            true => self.serve(request),
+            false => self.serve_handshake(request),
+        };
+        let (code, body, error) = match result {
+            Ok(body) => (Code::OK, body, None),
+            Err(error @ (Error::Waits | Error::Fatal(Code::UNKNOWN_FRAME, _))) => {
+                return Err(error);
+            }
+            Err(error) => (
+                self.report(&error),
+                ResponseBody::of_error(key),
+                Some(error),
+            ),
+        };
+        self.writer.send(&ServerFrame::Response(Response {
+            key,
+            correlation,
+            code,
+            body,
+        }));
+        match (key, error) {
+            (_, Some(Error::Fatal(_, reason))) => self.end(false, &reason),
+            (Key::CLOSE, None) => self.terminate(),
+            (Key::SASL_AUTHENTICATE, None) if !is_open => self.propose_tune(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, request: Request<'_>) -> Result<ResponseBody> {
+        match request {
+            Request::DeclarePublisher {
+                publisher,
+                reference,
+                stream,
+            } => self.declare_publisher(publisher, reference, stream)?,
+            Request::DeletePublisher { publisher } => self.delete_publisher(publisher)?,
+            Request::Subscribe {
+                subscription,
+                stream,
+                start,
+                credit,
+                properties,
+            } => self.subscribe(subscription, stream, start_of(start), credit, &properties)?,
+            Request::Unsubscribe { subscription } => self.unsubscribe(subscription)?,
+            _ if self.frame.plan.is_some() => self.continue_plan()?,
+            Request::Create { stream, arguments } => self.create(stream, &arguments)?,
+            Request::Delete { stream } => self.delete(stream)?,
+            Request::CreateSuperStream {
+                name,
+                partitions,
+                binding_keys,
+                arguments,
+            } => self.create_super_stream(name, &partitions, &binding_keys, &arguments)?,
+            Request::DeleteSuperStream { name } => self.delete_super_stream(name)?,
+            Request::SaslAuthenticate { mechanism, data } => self.renew_login(mechanism, data)?,
+            Request::Close { .. } => self.await_confirms_if(self.writer.awaits_confirms())?,
+            Request::ExchangeCommandVersions { versions } => {
+                return Ok(self.exchange_versions(&versions));
+            }
+            query => return self.look_up(query),
+        }
+        Ok(ResponseBody::Empty)
+    }
+
+    /// Counts and logs an error, and returns the code for the client.
+    pub(super) fn report(&mut self, error: &Error) -> Code {
+        let code = match error {
+            Error::Waits => Code::INTERNAL_ERROR,
+            Error::Routine(code) | Error::Fatal(code, _) => *code,
+            Error::Refused(fault) => code_of(fault),
+        };
+        count_stream_error(&self.client, code.0);
+        // Clients find out with any command whether a stream exists.
+        if let Error::Refused(fault) = error
+            && fault.code != ReplyCode::NotFound
+        {
+            self.client.note_refusal(fault);
+            if self.client.polled_ms() >= self.quiet_until_ms {
+                self.quiet_until_ms = self.client.polled_ms() + LOG_INTERVAL_MS;
+                tracing::warn!(
+                    connection = self.client.log_name(),
+                    user = self.client.principal().user.as_str(),
+                    reason = ?fault.text,
+                    "refused a command of a stream client; its connection stays open"
+                );
+            }
+        }
+        code
+    }
+}

@@ -1,0 +1,284 @@
+//! The handshake: peer properties, SASL, Tune, Open and command versions. A client may repeat the
+//! SASL step later, to replace its token.
+
+use std::collections::BTreeSet;
+
+use leveret_config::Mechanism;
+use leveret_node::internal::{Configured, StreamAccess, sasl_credentials};
+use leveret_node::session::{ClientSession, Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
+use leveret_stream_codec::internal::{
+    Code, CommandVersion, Key, Request, ResponseBody, ServerFrame,
+};
+use leveret_topology::Permission;
+use serde_json::Value;
+
+use super::dispatch::unexpected_frame;
+use super::{CHANNEL, Connection, StreamSettings};
+use crate::error::{Error, Result};
+
+/// The default limits on a frame of the handshake, without and with a backend that takes tokens.
+const INITIAL_FRAME_BYTES: u32 = 8 << 10;
+const TOKEN_FRAME_BYTES: u32 = 128 << 10;
+/// A frame may exceed the largest message by this much, whatever size was negotiated.
+const FRAME_EXCESS_BYTES: u64 = 1 << 20;
+/// Intervals without input after which a client counts as gone.
+const MISSED_HEARTBEATS: u64 = 2;
+const ANONYMOUS: &str = "ANONYMOUS";
+
+/// The commands that RabbitMQ lists, in its order. rstream takes the second for Publish.
+const LISTED_COMMANDS: [Key; 20] = [
+    Key::DECLARE_PUBLISHER,
+    Key::PUBLISH,
+    Key::QUERY_PUBLISHER_SEQUENCE,
+    Key::DELETE_PUBLISHER,
+    Key::SUBSCRIBE,
+    Key::CREDIT,
+    Key::STORE_OFFSET,
+    Key::QUERY_OFFSET,
+    Key::UNSUBSCRIBE,
+    Key::CREATE,
+    Key::DELETE,
+    Key::METADATA,
+    Key::CLOSE,
+    Key::HEARTBEAT,
+    Key::ROUTE,
+    Key::PARTITIONS,
+    Key::STREAM_STATS,
+    Key::CREATE_SUPER_STREAM,
+    Key::DELETE_SUPER_STREAM,
+    Key::RESOLVE_OFFSET_SPEC,
+];
+
+/// What the handshake has learned so far.
+#[derive(Default)]
+pub(super) struct Handshake {
+    client_properties: Value,
+    /// The mechanism with which the client has logged in.
+    mechanism: Option<&'static str>,
+    /// The frame size and the heartbeat interval, once Tune is answered.
+    tuned: Option<(u32, u32)>,
+}
+
+pub(super) fn initial_frame_max(client: &ClientSession) -> usize {
+    let default = match client.accepts_tokens() {
+        true => TOKEN_FRAME_BYTES,
+        false => INITIAL_FRAME_BYTES,
+    };
+    StreamSettings::of(client.protocols())
+        .initial_frame_max
+        .unwrap_or(default) as usize
+}
+
+fn credentials(mechanism: &str, data: &[u8]) -> Credentials {
+    let all = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::External];
+    match all.into_iter().find(|known| known.name() == mechanism) {
+        Some(known) => sasl_credentials(known, data).unwrap_or(Credentials::Malformed),
+        None => Credentials::Anonymous,
+    }
+}
+
+fn properties(pairs: &[(&str, &str)]) -> ResponseBody {
+    ResponseBody::Properties(
+        pairs
+            .iter()
+            .map(|&(name, value)| (name.into(), value.into()))
+            .collect(),
+    )
+}
+
+impl Connection {
+    pub(super) fn serve_handshake(&mut self, request: Request<'_>) -> Result<ResponseBody> {
+        match (request, self.handshake.mechanism, self.handshake.tuned) {
+            (Request::PeerProperties { properties: given }, None, _) => {
+                self.handshake.client_properties = Value::from_iter(given);
+                // Clients choose their features by the version.
+                Ok(properties(&[
+                    ("cluster_name", &self.client.cluster_name()),
+                    ("copyright", "Copyright (c) The Leveret authors"),
+                    ("information", "Licensed under the Apache License 2.0"),
+                    ("platform", concat!("Leveret ", env!("CARGO_PKG_VERSION"))),
+                    ("product", "RabbitMQ"),
+                    ("version", self.client.rabbitmq_version()),
+                ]))
+            }
+            (Request::SaslHandshake, None, _) => Ok(ResponseBody::Names(
+                self.mechanisms().map(String::from).collect(),
+            )),
+            (Request::SaslAuthenticate { mechanism, data }, None, _) => {
+                self.log_in(mechanism, data)
+            }
+            (Request::Open { vhost }, _, Some(tuned)) => {
+                self.open(vhost, tuned)
+                    .map_err(|fault| Error::fatal(Code::VIRTUAL_HOST_ACCESS_FAILURE, fault))?;
+                let (host, port) = self.advertised_address();
+                Ok(properties(&[
+                    ("advertised_host", &host),
+                    ("advertised_port", &port.to_string()),
+                ]))
+            }
+            _ => Err(unexpected_frame()),
+        }
+    }
+
+    fn mechanisms(&self) -> impl Iterator<Item = &'static str> {
+        let configured = &self.client.configuration().access.mechanisms;
+        let offers_external = self.client.peer().is_some_and(|peer| peer.tls)
+            && (self.settings().ssl_cert_login || configured.contains(&Mechanism::External));
+        let with_secret = configured
+            .iter()
+            .copied()
+            .filter(|known| *known != Mechanism::External);
+        with_secret
+            .chain(offers_external.then_some(Mechanism::External))
+            .map(Mechanism::name)
+            .chain(self.client.allows_anonymous().then_some(ANONYMOUS))
+    }
+
+    fn log_in(&mut self, wanted: &str, data: &[u8]) -> Result<ResponseBody> {
+        let Some(mechanism) = self.mechanisms().find(|offered| *offered == wanted) else {
+            let reason = format!("unsupported SASL mechanism {wanted:?}");
+            return Err(Error::Fatal(Code::SASL_MECHANISM_NOT_SUPPORTED, reason));
+        };
+        let credentials = credentials(mechanism, data);
+        let is_remote = self
+            .client
+            .peer()
+            .is_some_and(|peer| !peer.peer.ip().is_loopback());
+        let confined = &self.client.configuration().access.loopback_users;
+        let code = match &credentials {
+            Credentials::Malformed => Code::SASL_ERROR,
+            Credentials::Secret(user, _) if is_remote && confined.contains(user) => {
+                Code::AUTHENTICATION_FAILURE_LOOPBACK
+            }
+            _ => Code::AUTHENTICATION_FAILURE,
+        };
+        self.client
+            .log_in(mechanism, credentials)
+            .map_err(|fault| Error::fatal(code, fault))?;
+        self.handshake.mechanism = Some(mechanism);
+        Ok(ResponseBody::Empty)
+    }
+
+    pub(super) fn propose_tune(&mut self) {
+        let (frame_max, heartbeat_s) = (
+            self.settings().frame_max,
+            self.settings().heartbeat_s.into(),
+        );
+        self.writer.send(&ServerFrame::Tune {
+            frame_max,
+            heartbeat_s,
+        });
+    }
+
+    pub(super) fn tune(&mut self, frame_max: u32, heartbeat_s: u32) -> Result {
+        self.handshake.mechanism.ok_or_else(unexpected_frame)?;
+        let frame_max = match (frame_max, self.settings().frame_max) {
+            (0, limit) | (limit, 0) => limit,
+            (asked, configured) => asked.min(configured),
+        };
+        self.handshake.tuned = Some((frame_max, heartbeat_s));
+        Ok(())
+    }
+
+    fn open(
+        &mut self,
+        vhost: &str,
+        (frame_max, heartbeat_s): (u32, u32),
+    ) -> std::result::Result<(), Fault> {
+        // The request is repeated after this step if the channel has to wait.
+        if !self.client.is_open() {
+            self.client.require_stream_protocol()?;
+            let given = &self.handshake.client_properties;
+            let json = given.is_object().then(|| given.to_string());
+            let negotiated = Negotiated {
+                client_name: given["connection_name"].as_str(),
+                client_properties: json.as_deref(),
+                channel_max: 1,
+                frame_max,
+                heartbeat_s: heartbeat_s.try_into().unwrap_or(u16::MAX),
+                cancel_notify: true,
+                ..Negotiated::default()
+            };
+            self.client.open(vhost.into(), &negotiated)?;
+            self.client.end_request();
+            self.client.begin_request();
+        }
+        let mut channel = self.client.open_channel(CHANNEL)?;
+        channel.select_confirms()?;
+        self.channels = [None, Some(Box::new(channel))];
+        self.handshake.client_properties = Value::Null;
+        let bound = (self.client.body_bytes_max() + FRAME_EXCESS_BYTES) as usize;
+        self.writer.frame_max = match frame_max {
+            0 => bound,
+            negotiated => bound.min(negotiated as usize),
+        };
+        let send_ms = u64::from(heartbeat_s) * 1000;
+        self.heartbeats = Heartbeats {
+            send_ms,
+            timeout_ms: send_ms * MISSED_HEARTBEATS,
+        };
+        self.lifecycle = Lifecycle::Open;
+        Ok(())
+    }
+
+    pub(super) fn exchange_versions(&mut self, given: &[CommandVersion]) -> ResponseBody {
+        self.writer.sends_committed_offset |= given
+            .iter()
+            .any(|command| command.key == Key::DELIVER && command.max >= 2);
+        let versions = LISTED_COMMANDS.map(|key| CommandVersion {
+            key,
+            min: 1,
+            max: if key == Key::PUBLISH { 2 } else { 1 },
+        });
+        ResponseBody::Versions(versions.into())
+    }
+
+    /// Handles SaslAuthenticate on an open connection. A refusal ends the connection, so this gives
+    /// one guess of a password for each successful login.
+    pub(super) fn renew_login(&mut self, mechanism: &str, data: &[u8]) -> Result {
+        let refuse = |code, what| Err(Error::Fatal(code, format!("a repeated login has {what}")));
+        if self.handshake.mechanism != Some(mechanism) {
+            return refuse(Code::SASL_CANNOT_CHANGE_MECHANISM, "another mechanism");
+        }
+        match credentials(mechanism, data) {
+            Credentials::Malformed => refuse(Code::SASL_ERROR, "malformed credentials"),
+            Credentials::Secret(_, token) if self.client.has_token() => self.renew_token(&token),
+            Credentials::Secret(user, _) if user != self.client.principal().user.as_str() => {
+                refuse(Code::SASL_CANNOT_CHANGE_USERNAME, "another user")
+            }
+            Credentials::Secret(_, password) if !self.client.accepts_password(&password) => {
+                refuse(Code::AUTHENTICATION_FAILURE, "a wrong password")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the token, and ends the use of the streams that the new one does not permit.
+    fn renew_token(&mut self, token: &[u8]) -> Result {
+        let fatal = |fault| Error::fatal(Code::AUTHENTICATION_FAILURE, fault);
+        // The session gets no channel to check, because it would refuse all subscriptions at once.
+        self.client
+            .renew_token(token, &self.channels[..0])
+            .map_err(fatal)?;
+        let written = self
+            .publishers
+            .values()
+            .map(|publisher| (publisher.stream(), Permission::Write));
+        let read = self
+            .subscriptions
+            .values()
+            .map(|subscription| (&subscription.stream, Permission::Read));
+        let refused = self.client.read_metadata(|view| {
+            let refused = written
+                .chain(read)
+                .filter(|(stream, needed)| view.check(&stream.name, *needed).is_err());
+            Ok(BTreeSet::from_iter(
+                refused.map(|(stream, _)| stream.name.clone()),
+            ))
+        });
+        for stream in refused.map_err(fatal)? {
+            self.end_stream(&stream);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,348 @@
+//! The state of a connection: its input, the changes that it follows, and its end.
+//!
+//! A frame that has to wait stays in the input and is handled again, so a handler must be safe to
+//! repeat. Publishers and subscriptions end only between frames.
+
+mod dispatch;
+mod groups;
+mod handshake;
+mod lookup;
+mod publish;
+mod subscribe;
+mod topology;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_config::internal::StreamSettings;
+use leveret_node::Reservation;
+use leveret_node::internal::{StreamAccess, count_stream_error};
+use leveret_node::session::driver::{
+    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
+};
+use leveret_node::session::{
+    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
+    Sessions, WriteProgress, generations,
+};
+use leveret_protocol::ReplyCode;
+use leveret_stream_codec::internal::{ClientFrame, Code, Key, SIZE_BYTES, ServerFrame, next_frame};
+use leveret_topology::QueueInfo;
+
+use crate::error::{Error, Result};
+use crate::subscription::Subscription;
+use crate::writer::Writer;
+
+/// The number of the connection's one channel, which is also its index in [`ChannelSlots`].
+const CHANNEL: u16 = 1;
+
+type ChannelSlots = [Option<Box<SessionChannel>>; 2];
+
+fn channel_of(slots: &mut ChannelSlots) -> Result<&mut SessionChannel> {
+    slots[usize::from(CHANNEL)]
+        .as_deref_mut()
+        .ok_or(Error::Routine(Code::INTERNAL_ERROR))
+}
+
+/// One client of the stream protocol.
+pub struct Connection {
+    client: ClientSession,
+    channels: ChannelSlots,
+    writer: Writer,
+    lifecycle: Lifecycle,
+    heartbeats: Heartbeats,
+    handshake: handshake::Handshake,
+    publishers: BTreeMap<u8, publish::Publisher>,
+    subscriptions: BTreeMap<u8, Subscription>,
+    frame: FrameProgress,
+    /// The bytes that the current read has unpacked from batches.
+    unpacked_bytes: usize,
+    /// The subscription that delivers first in the next poll.
+    next_subscription: u8,
+    /// The correlation id of the broker's latest request.
+    last_correlation: u32,
+    /// The version of the metadata at which all streams in use existed.
+    checked_version: Option<u64>,
+    /// No refusal is logged before this time.
+    quiet_until_ms: u64,
+}
+
+/// How far the first frame of the input has been handled.
+#[derive(Default)]
+struct FrameProgress {
+    is_repeated: bool,
+    /// The memory of a large frame.
+    reservation: Option<Reservation>,
+    /// The entries of a Publish that the session has taken.
+    published: usize,
+    plan: Option<topology::Plan>,
+    awaited_record: Option<Location>,
+    awaits_confirms: bool,
+}
+
+impl Connection {
+    /// Creates the state machine for an accepted socket.
+    pub fn new(sessions: &Arc<Sessions>, peer: Peer) -> Connection {
+        let client = ClientSession::new(sessions, "stream", peer);
+        let mut writer = Writer::default();
+        writer.frame_max = handshake::initial_frame_max(&client);
+        Connection {
+            client,
+            channels: [None, None],
+            writer,
+            lifecycle: Lifecycle::Handshake,
+            heartbeats: Heartbeats::default(),
+            handshake: Default::default(),
+            publishers: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            frame: FrameProgress::default(),
+            unpacked_bytes: 0,
+            next_subscription: 0,
+            last_correlation: 0,
+            checked_version: None,
+            quiet_until_ms: 0,
+        }
+    }
+
+    fn settings(&self) -> &StreamSettings {
+        StreamSettings::of(self.client.protocols())
+    }
+
+    fn flush(&mut self) {
+        self.client.flush(generations(&self.channels));
+    }
+
+    /// Why the frame with which `input` starts must wait. Reserves memory for a large one.
+    fn hold(&mut self, input: &[u8]) -> Option<Parsed> {
+        let (size, key) = (
+            self.announced_size(input)?,
+            input.get(SIZE_BYTES..)?.first_chunk()?,
+        );
+        // Each further entry of a frame can unpack to much more than the frame has reserved.
+        let arriving = self
+            .frame
+            .reservation
+            .as_ref()
+            .filter(|_| self.frame.published == 0);
+        if Key(u16::from_be_bytes(*key)) == Key::PUBLISH && self.client.blocks_publish(arriving) {
+            self.client.end_request();
+            self.frame.is_repeated = false;
+            return Some(Parsed::Blocked);
+        }
+        if size >= RESERVED_BYTES_MIN && input.len() < size && self.frame.reservation.is_none() {
+            self.frame.reservation = self.client.admit_body(size as u64, true);
+            return self.frame.reservation.is_none().then_some(Parsed::Deferred);
+        }
+        None
+    }
+
+    /// The stream of each publisher and subscription.
+    fn used_streams(&self) -> impl Iterator<Item = &Arc<QueueInfo>> {
+        let written = self.publishers.values().map(publish::Publisher::stream);
+        written.chain(
+            self.subscriptions
+                .values()
+                .map(|subscription| &subscription.stream),
+        )
+    }
+
+    /// Starts to follow the deletion of a stream, which may have happened already.
+    fn watch(&mut self, stream: &QueueInfo) {
+        self.client.watch_stream(stream);
+        self.checked_version = None;
+    }
+
+    fn end_deleted_streams(&mut self) {
+        let version = self.client.metadata_version();
+        if self.checked_version.replace(version) != Some(version) {
+            let deleted = self
+                .used_streams()
+                .filter(|stream| self.client.is_deleted(stream));
+            for stream in BTreeSet::from_iter(deleted.map(|stream| stream.name.clone())) {
+                self.end_stream(&stream);
+            }
+        }
+    }
+
+    /// Ends all publishers and subscriptions of a stream. The protocol cannot end only one of them.
+    fn end_stream(&mut self, stream: &str) {
+        self.publishers
+            .retain(|_, publisher| publisher.stream().name.as_str() != stream);
+        let ended = self
+            .subscriptions
+            .values()
+            .filter(|subscription| subscription.stream.name.as_str() == stream);
+        for id in Vec::from_iter(ended.map(|subscription| subscription.id)) {
+            self.remove_subscription(id);
+        }
+        let code = Code::STREAM_NOT_AVAILABLE;
+        count_stream_error(&self.client, code.0);
+        self.writer
+            .send(&ServerFrame::MetadataUpdate { code, stream });
+    }
+
+    /// Acts on deleted streams, rejected publishes and the roles in consumer groups.
+    fn follow_changes(&mut self) {
+        self.end_deleted_streams();
+        self.end_rejected_publishers();
+        self.follow_groups();
+    }
+
+    /// Ends the connection with a Close frame. A client that has not logged in gets none.
+    fn close_with(&mut self, code: Code, reason: &str) {
+        count_stream_error(&self.client, code.0);
+        if self.lifecycle == Lifecycle::Open {
+            let correlation = self.last_correlation.wrapping_add(1);
+            self.writer.send(&ServerFrame::Close {
+                correlation,
+                code,
+                reason,
+            });
+        }
+        self.end(false, reason);
+    }
+
+    fn end(&mut self, is_forced: bool, reason: &str) {
+        if self.lifecycle != Lifecycle::Closed {
+            self.client
+                .log_close(self.lifecycle, is_forced, None, reason);
+            self.terminate();
+        }
+    }
+}
+
+impl ClientProtocol for Connection {
+    type Channel = SessionChannel;
+
+    #[inline]
+    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
+        (&self.client, &self.channels, self.writer.output.parts())
+    }
+
+    #[inline]
+    fn split(
+        &mut self,
+    ) -> (
+        &mut ClientSession,
+        &mut Channels<SessionChannel>,
+        impl Encoder,
+    ) {
+        (&mut self.client, &mut self.channels, &mut self.writer)
+    }
+
+    #[inline]
+    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        self.writer.output.parts_mut()
+    }
+
+    #[inline]
+    fn status(&self) -> Status {
+        Status {
+            lifecycle: self.lifecycle,
+            heartbeats: self.heartbeats,
+            repeats_frame: self.frame.is_repeated,
+            has_steps: self.frame.awaits_confirms,
+            awaited_record: self.frame.awaited_record,
+            ..Status::default()
+        }
+    }
+
+    fn announced_size(&self, partial: &[u8]) -> Option<usize> {
+        let size = u32::from_be_bytes(*partial.first_chunk()?) as usize;
+        // The task collects a large frame without a further `parse`, so `hold` needs the key first.
+        let has_key = partial.len() >= SIZE_BYTES + size_of::<Key>();
+        (has_key && size <= self.writer.frame_max).then_some(SIZE_BYTES + size)
+    }
+
+    fn parse(&mut self, input: &[u8]) -> Parsed {
+        if let Some(held) = self.hold(input) {
+            return held;
+        }
+        let bytes = match next_frame(input, self.writer.frame_max) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Parsed::Incomplete,
+            Err(error) => {
+                self.close_with(Code::FRAME_TOO_LARGE, &error.to_string());
+                return Parsed::Consumed(input.len());
+            }
+        };
+        let was_repeated = self.frame.is_repeated;
+        if !was_repeated {
+            self.end_deleted_streams();
+        }
+        self.client.begin_request();
+        let frame = ClientFrame::parse(bytes)
+            .map_err(|error| Error::Fatal(Code::UNKNOWN_FRAME, error.to_string()));
+        match frame.and_then(|frame| self.handle(frame)) {
+            Err(Error::Waits) => {
+                self.frame.is_repeated = true;
+                return Parsed::Deferred;
+            }
+            Err(Error::Fatal(code, reason)) => self.close_with(code, &reason),
+            // The frame has no response that could carry the code.
+            Err(error) => _ = self.report(&error),
+            Ok(()) => {}
+        }
+        self.client.end_request();
+        self.frame = FrameProgress::default();
+        if was_repeated {
+            // A client that pipelines requests has an unfinished frame at every poll.
+            self.follow_changes();
+        }
+        Parsed::Consumed(SIZE_BYTES + bytes.len())
+    }
+
+    fn after_input(&mut self) {
+        self.unpacked_bytes = 0;
+    }
+
+    fn resume(&mut self) -> bool {
+        self.frame
+            .awaited_record
+            .take_if(|at| self.client.is_durable(*at));
+        true
+    }
+
+    fn after_deliveries(&mut self) {
+        self.frame.awaits_confirms &= self.writer.awaits_confirms();
+        if !self.frame.is_repeated {
+            self.follow_changes();
+        }
+        self.deliver_chunks();
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::ConsumerCancelled(handle) | Notice::ConsumerFailed(handle, _) => {
+                self.consumer_cancelled(handle)
+            }
+            // As in RabbitMQ, only the socket closes. Clients reconnect after that.
+            Notice::Close(fault) if fault.code == ReplyCode::ConnectionForced => {
+                self.end(true, &fault.text)
+            }
+            // An external backend has revoked a permission.
+            Notice::Close(fault) | Notice::ChannelFailed(_, fault) => {
+                self.close_with(Code::ACCESS_REFUSED, &fault.text)
+            }
+            Notice::HeartbeatDue => self.writer.send(&ServerFrame::Heartbeat),
+            Notice::Tick => self.check_unanswered_updates(),
+            Notice::FreeBuffers => self.writer.free_buffers(),
+            Notice::Alarm | Notice::NoQuorum | Notice::HungUp(_) | Notice::TimedOut(_) => {}
+        }
+    }
+
+    /// The protocol has no mark for a redelivery.
+    fn mark_redeliveries(&mut self) {}
+
+    fn own_bytes(&self) -> usize {
+        self.writer.own_bytes()
+    }
+
+    fn terminate(&mut self) {
+        self.lifecycle = Lifecycle::Closed;
+        self.frame = FrameProgress::default();
+        self.publishers.clear();
+        self.subscriptions.clear();
+        self.client.flush(|_| 0);
+        self.client.release(&mut self.channels);
+    }
+}

@@ -1,0 +1,197 @@
+//! Publishers, and their messages and batches.
+
+use std::sync::Arc;
+
+use leveret_amqp10_codec::internal::store_verbatim;
+use leveret_node::internal::streams::{StreamPublisher, StreamRecord};
+use leveret_node::internal::{ListedPublisher, list_stream_publisher};
+use leveret_node::session::driver::RESERVED_BYTES_MIN;
+use leveret_replication::blocking::run_blocking;
+use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish};
+use leveret_topology::QueueInfo;
+
+use super::{Connection, channel_of};
+use crate::error::{Error, Result};
+
+/// After one read has unpacked this much, its next batch waits for the driver's backpressure. A
+/// frame of 1 MiB can hold batches of many gigabytes.
+const UNPACKED_BYTES_PER_READ: usize = 1 << 20;
+
+pub(super) struct Publisher {
+    session: StreamPublisher,
+    /// It is empty if the publisher has no name.
+    reference: Box<str>,
+    listed: Arc<ListedPublisher>,
+}
+
+impl Publisher {
+    pub fn stream(&self) -> &Arc<QueueInfo> {
+        self.session.stream()
+    }
+}
+
+/// Unpacks a batch, and passes its messages to `publish` in their stored form.
+fn with_records(
+    batch: Batch<'_>,
+    filter: Option<&[u8]>,
+    limit: usize,
+    publish: impl FnOnce(&[StreamRecord<'_>]) -> Result,
+) -> Result {
+    let (mut unpacked, mut properties, mut all_properties) = (Vec::new(), Vec::new(), Vec::new());
+    let mut stored = Vec::new();
+    for message in batch.unpack(limit, &mut unpacked)? {
+        let body = store_verbatim(message, filter, &mut properties);
+        let start = all_properties.len();
+        all_properties.extend_from_slice(&properties);
+        // Properties are stored in two forms, and one of them can be much longer than the input.
+        if all_properties.len() / 3 > limit {
+            return Err(BatchError::TooLarge.into());
+        }
+        stored.push((start..all_properties.len(), body));
+    }
+    let records = stored.iter().map(|(range, body)| StreamRecord {
+        properties: &all_properties[range.clone()],
+        body,
+    });
+    publish(&Vec::from_iter(records))
+}
+
+impl Connection {
+    /// Repeats the current frame once all confirms are sent, if that `is_needed`.
+    pub(super) fn await_confirms_if(&mut self, is_needed: bool) -> Result {
+        self.frame.awaits_confirms = is_needed;
+        if is_needed { Err(Error::Waits) } else { Ok(()) }
+    }
+
+    pub(super) fn declare_publisher(&mut self, id: u8, reference: &str, stream: &str) -> Result {
+        if let Some(alarm) = self.client.alarm() {
+            return Err(Error::precondition(format!(
+                "cannot declare a publisher during an alarm: {alarm}"
+            )));
+        }
+        // The client would take the confirms of an ended publisher for those of the new one.
+        self.await_confirms_if(self.writer.awaits_confirms_of(id))?;
+        let session = StreamPublisher::declare(&mut self.client, stream, reference)?;
+        let has_name = |other: &Publisher| {
+            *other.reference == *reference && other.stream().id == session.stream().id
+        };
+        if self.publishers.contains_key(&id)
+            || !reference.is_empty() && self.publishers.values().any(has_name)
+        {
+            return Err(Error::precondition(
+                "the connection already has a publisher with this id or name",
+            ));
+        }
+        self.writer.rejected.remove(&id);
+        self.watch(session.stream());
+        let publisher = Publisher {
+            listed: list_stream_publisher(&self.client, id, session.stream(), reference),
+            reference: reference.into(),
+            session,
+        };
+        self.publishers.insert(id, publisher);
+        Ok(())
+    }
+
+    pub(super) fn delete_publisher(&mut self, id: u8) -> Result {
+        self.await_confirms_if(self.writer.awaits_confirms_of(id))?;
+        self.publishers
+            .remove(&id)
+            .map(drop)
+            .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))
+    }
+
+    /// As in RabbitMQ, a refused entry takes the rest of its frame along.
+    pub(super) fn publish(&mut self, frame: Publish<'_>) -> Result {
+        let code = match self.publish_entries(frame) {
+            Ok(()) => Code::OK,
+            Err(Error::Waits) => return Err(Error::Waits),
+            Err(error) => self.report(&error),
+        };
+        let mut refused = Vec::new();
+        if code != Code::OK {
+            refused.extend(
+                frame
+                    .entries()
+                    .skip(self.frame.published)
+                    .map(|entry| entry.id),
+            );
+            self.writer.send_outcomes(frame.publisher, &refused, code);
+        }
+        if let Some(publisher) = self.publishers.get(&frame.publisher) {
+            publisher
+                .listed
+                .add_published((self.frame.published + refused.len()) as u64);
+            publisher.listed.add_errored(refused.len() as u64);
+            // The client may resend after any other error, so a higher id must not get ahead.
+            if !matches!(code, Code::OK | Code::PRECONDITION_FAILED) {
+                self.writer.rejected.insert(frame.publisher);
+                self.end_rejected_publishers();
+            }
+        }
+        Ok(())
+    }
+
+    fn publish_entries(&mut self, frame: Publish<'_>) -> Result {
+        let batch_limit = self
+            .settings()
+            .batch_bytes_max
+            .min(self.client.body_bytes_max() as usize);
+        let publisher = self
+            .publishers
+            .get_mut(&frame.publisher)
+            .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))?;
+        let (channel, client) = (channel_of(&mut self.channels)?, &mut self.client);
+        let mut properties = Vec::new();
+        for published in frame.entries().skip(self.frame.published) {
+            let (id, filter) = (published.id, published.filter);
+            match published.entry {
+                Entry::Message(message) => {
+                    let body = &store_verbatim(message, filter, &mut properties);
+                    let record = StreamRecord {
+                        properties: &properties,
+                        body,
+                    };
+                    publisher.session.publish(channel, client, id, &[record])?;
+                }
+                Entry::Batch(_) if self.unpacked_bytes >= UNPACKED_BYTES_PER_READ => {
+                    client.outbox().wake();
+                    return Err(Error::Waits);
+                }
+                Entry::Batch(batch) => {
+                    let bytes = batch_limit.min(batch.unpacked_bytes as usize);
+                    let _reservation = if bytes >= RESERVED_BYTES_MIN {
+                        // A connection must not wait for memory while it holds some.
+                        self.frame.reservation = None;
+                        Some(client.admit_body(bytes as u64, true).ok_or(Error::Waits)?)
+                    } else {
+                        None
+                    };
+                    self.unpacked_bytes +=
+                        bytes + usize::from(batch.records) * filter.map_or(0, <[u8]>::len);
+                    run_blocking(bytes, || {
+                        with_records(batch, filter, batch_limit, |records| {
+                            Ok(publisher.session.publish(channel, client, id, records)?)
+                        })
+                    })?;
+                }
+            }
+            self.writer
+                .expect_confirm(frame.publisher, &publisher.listed, id);
+            self.frame.published += 1;
+        }
+        Ok(())
+    }
+
+    /// Makes the client declare a named publisher again after a rejection. The stream refuses its
+    /// higher ids until then, because they would make the rejected one count as a duplicate.
+    pub(super) fn end_rejected_publishers(&mut self) {
+        while let Some(id) = self.writer.rejected.pop_first() {
+            if let Some(publisher) = self.publishers.get(&id)
+                && !publisher.reference.is_empty()
+            {
+                self.end_stream(&publisher.stream().name.clone());
+            }
+        }
+    }
+}
