@@ -13,19 +13,20 @@ const SHOWN_FIELDS: &str = "ackmode action apply-to arguments auto_delete compon
     correlation-id count default-queue-type default_queue_type definition description download \
     durable encoding exchange for format internal limit limits message-id name node pattern \
     priority queue queue-pattern queue_pattern read routing_key strategy tags truncate type user \
-    users value vhost vhost-pattern vhost_pattern write";
+    users value vhost vhost-pattern vhost_pattern write binding-keys initial-cluster-size max-age \
+    max-length-bytes partitions reference routing-keys stream";
 /// The switches that only affect the client, or that carry bulk data.
 const OMITTED_SWITCHES: &str = "after data data-dir definitions formatter longnames number origin \
     quiet seconds silent socket step timeout vhost";
 /// The commands that act in the virtual host `/` unless they are given another.
 const IN_VHOST: &str = "_permissions _policy set_parameter clear_parameter _queue _shovel \
     _vhost_limits _member _replica _leadership trace trace_on trace_off calls_on calls_off \
-    restart_vhost";
+    restart_vhost _super_stream _stream_consumer reset_offset";
 /// The commands whose entries are [routine](crate::Entry::routine).
 const ROUTINE_COMMANDS: &str =
     "purge_queue delete_queue close_connection export_definitions backup";
 /// The same for the first segment of HTTP routes.
-const ROUTINE_ROUTES: &str = "queues exchanges bindings connections";
+const ROUTINE_ROUTES: &str = "queues exchanges bindings connections stream";
 /// A longer JSON text is not parsed.
 const JSON_BYTES_MAX: usize = 64 << 10;
 /// A shorter secret occurs in error texts by chance.

@@ -7,5 +7,5 @@ pub use crate::activity::{
 pub use crate::connection::{ConnectionProfile, ConnectionStatus};
 pub use crate::priorities::{priority_figures, set_ready_by_priority};
 pub use crate::streams::{
-    StreamConsumerReport, StreamEndpoint, StreamPublisherReport, StreamTrackingReport,
+    StreamConsumerReport, StreamEndpoint, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };

@@ -94,3 +94,20 @@ pub struct StreamTrackingReport {
     /// The highest publishing id of each named publisher.
     pub writers: BTreeMap<String, u64>,
 }
+
+/// The committed messages of a stream.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct StreamExtent {
+    /// The offset behind its last message.
+    pub end: u64,
+    /// The number of its messages.
+    pub messages: u64,
+}
+
+impl StreamExtent {
+    /// The lag of a consumer that continues at `next_offset`. Offsets can have gaps, so this is an
+    /// upper bound on its unread messages.
+    pub fn lag(self, next_offset: u64) -> u64 {
+        self.end.saturating_sub(next_offset).min(self.messages)
+    }
+}

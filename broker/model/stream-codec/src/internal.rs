@@ -4,6 +4,7 @@
 pub use crate::batch::{Batch, BatchError, Compression, Records};
 pub use crate::chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter};
 pub use crate::client_frame::ClientFrame;
+pub use crate::copied::CopiedMessage;
 pub use crate::entry::{Entry, Publish, Published, put_publish};
 pub use crate::field::Malformed;
 pub use crate::frame::{FrameTooLarge, HEARTBEAT, SIZE_BYTES, next_frame};

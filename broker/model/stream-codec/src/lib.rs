@@ -16,6 +16,7 @@
 mod batch;
 mod chunk;
 mod client_frame;
+mod copied;
 mod entry;
 mod field;
 mod frame;
