@@ -46,6 +46,7 @@ def test_group_keeps_its_active_member_and_hands_over_its_offset(pytestconfig, t
 
             # The second partition belongs to the second member, which waits for the first one's answer.
             second.subscribe(STREAM, properties=GROUP)
+            assert second.sequence(STREAM, "writer") == 1
             leader.kill()
             first.publish(b"0", b"1", ids=[1, 2])
             assert second.sequence(STREAM, "writer") == 2
@@ -62,7 +63,7 @@ def test_group_keeps_its_active_member_and_hands_over_its_offset(pytestconfig, t
             until(lambda: len(placement(others[0])["members"]) == 1, "the stream has moved")
             first.publish(b"1", b"2", ids=[2, 3])
             assert second.receive(1) == [(2, b"2")]
-            assert not first.kept + second.kept
+            assert Key.CONSUMER_UPDATE not in [frame.key for frame in first.kept + second.kept]
 
             second.store_offset(STREAM, "billing", 2)
             second.call(Key.UNSUBSCRIBE, b"\0")

@@ -2,6 +2,7 @@
 //! release.
 
 pub use crate::call_view::has_call_view;
+pub use crate::codec::arguments::client_arguments;
 pub use crate::codec::parameters::{
     ShovelId, imported_hash, is_reserved_parameter, kept_cluster_name, restore_marker,
     shovel_position, shovel_positions,
@@ -26,4 +27,5 @@ pub use crate::placement::moves::{
     OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, requested_replicas,
 };
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
+pub use crate::streams::{SuperStream, partitions_of, stream_arguments, stream_name};
 pub use crate::tasks::{ChangeTask, Task, task, tasks};

@@ -2,6 +2,7 @@
 
 mod publishers;
 mod readers;
+pub(crate) mod streams;
 pub(crate) mod unacked;
 mod vhost;
 
@@ -135,6 +136,7 @@ pub fn service_of(protocol: ProtocolName) -> Service {
         ("mqtt", true) => Service::WebMqtt,
         ("stomp", false) => Service::Stomp,
         ("stomp", true) => Service::WebStomp,
+        ("stream", _) => Service::Stream,
         (_, true) => Service::WebAmqp,
         _ => Service::Amqp,
     }
@@ -265,6 +267,7 @@ pub struct Connections {
     /// The socket counters of closed connections. Locked after `vhosts`.
     closed_sockets: Mutex<[u64; 4]>,
     pub(crate) readers: Mutex<readers::Readers>,
+    pub(crate) streams: streams::StreamRegistry,
     pub(crate) unacked: unacked::UnackedQueries,
 }
 
@@ -333,6 +336,7 @@ impl Connections {
     /// Removes a closed connection. Its virtual host keeps its counters.
     pub fn remove(&self, id: OwnerId) {
         self.readers.lock().remove_connection(id);
+        self.streams.remove_connection(id);
         let mut vhosts = self.vhosts.lock();
         let removed = self.all.lock().remove(&id);
         if let Some(info) = removed {
@@ -496,6 +500,17 @@ impl Connections {
         let readers = self.readers.lock().of(queue);
         for reader in readers.into_iter().filter_map(|id| self.get(id)) {
             reader.outbox.request_consumer_check(check);
+        }
+    }
+
+    /// Forgets the readers of a deleted queue. Those of a stream are woken, because they include the
+    /// publishers of the stream protocol, which have no consumer that could be cancelled.
+    pub(crate) fn queue_deleted(&self, queue: &leveret_topology::QueueInfo) {
+        let readers = self.readers.lock().remove_queue(queue.id.0);
+        if queue.kind == leveret_topology::QueueType::Stream {
+            for reader in readers.into_iter().filter_map(|id| self.get(id)) {
+                reader.outbox.wake();
+            }
         }
     }
 
