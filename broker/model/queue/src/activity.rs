@@ -132,3 +132,31 @@ impl Totals {
         self.last_wait.1
     }
 }
+
+/// A queue's counters in the order of their stored and peer encodings.
+pub fn counter_fields(counters: &mut crate::Counters) -> [&mut u64; 10] {
+    let crate::Counters {
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    } = counters;
+    [
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    ]
+}

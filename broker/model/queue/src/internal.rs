@@ -1,7 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::activity::{DiscardRun, Totals, WaitTimes};
+pub use crate::activity::{DiscardRun, Totals, WaitTimes, counter_fields};
 pub use crate::capture::notes::{captured_rates, consumed_keys};
 pub use crate::checkpoint::sections::append_notes;
 pub use crate::dedup::receipt::Receipt;
@@ -9,6 +9,7 @@ pub use crate::entry::restored::{restore_keys, restore_rates};
 pub use crate::handover::GroupNotes;
 pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::backup::skip_numbers;
+pub use crate::machine::bounds::{BoundLog, withdraw_bounds};
 pub use crate::machine::changes::{BacklogBytes, ChangedQueues};
 pub use crate::machine::ext::MachineExt;
 pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};

@@ -3,6 +3,7 @@
 //! Follow-up work (dead letters, consumers of other groups, unused queues) is returned to the
 //! caller, which runs it after the lock is released.
 
+mod bounds;
 mod checkpoint;
 mod commit;
 mod compaction;
@@ -11,6 +12,7 @@ mod operations;
 mod submit;
 mod views;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -34,6 +36,12 @@ struct State {
     machine: Machine,
     log: GroupLog,
     effects: Effects,
+    /// The location and number of each record of delivery bounds that may not be durable.
+    unsynced_bounds: VecDeque<(leveret_storage::Location, u64)>,
+    /// The journal has refused such a record.
+    has_lost_bounds: bool,
+    /// A task runs the group's timers.
+    has_timers: bool,
 }
 
 /// A group of unreplicated queues that share one lock and one log.
@@ -78,6 +86,9 @@ impl QueueGroup {
                     machine,
                     log,
                     effects,
+                    unsynced_bounds: VecDeque::new(),
+                    has_lost_bounds: false,
+                    has_timers: false,
                 },
             ),
             sliced_commit: Mutex::new(()),
@@ -125,6 +136,7 @@ impl QueueGroup {
         }
         allow_notes(&mut state.effects, || keeps_notes(&self.store));
         Self::log_settles(state);
+        self.log_bounds(state);
         if let Some(failure) = state.effects.failure.take() {
             self.store.read_failures().report(self.id, failure);
         }
@@ -177,6 +189,7 @@ impl QueueGroup {
         f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
     ) -> (R, FollowUp) {
         let state = &mut *guard;
+        state.follow_durable_bounds();
         let result = f(&mut state.machine, &self.store, &mut state.effects);
         (result, self.finish(guard))
     }

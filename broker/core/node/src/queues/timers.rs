@@ -43,6 +43,9 @@ impl Queues {
                 .stop()
                 .request(&format!("cannot start the reader threads: {error}"));
         }
+        for group in self.groups() {
+            group.start_bounds();
+        }
         tokio::join!(self.watch_timers(), self.dead_letters.run(&self));
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::internal::Configuration;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
+use leveret_queue::internal::{BoundLog, withdraw_bounds};
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
 use leveret_replication::internal::Tenants;
@@ -18,6 +19,7 @@ use crate::base::topology::SharedTopology;
 use crate::base::topology::log::{Metadata, Replayed};
 use crate::queues::local::QueueGroup;
 use crate::recovery::journal_replay::Recovery;
+use crate::recovery::local_damage::ledger::has_losses;
 use crate::replicas::mode::Mode;
 use crate::{Alarms, Base, StartError, StartReport, Stop, base::scaling, default_name};
 
@@ -113,12 +115,24 @@ pub(super) fn open(
     let mut messages = 0;
     let tracing = Arc::new(leveret_trace::Tracing::default());
     let mut groups = Vec::with_capacity(count as usize);
+    // A repair may have given up the record that raised a delivery bound.
+    let doubts_bounds = !clustered && has_losses(disk, &config.node.data_dir);
     for id in 1..=count {
         let mut machine = machines.remove(&id).unwrap_or_else(|| Machine::new(id));
-        let log = store.group_log(id, &recovered);
+        let mut log = store.group_log(id, &recovered);
         // Messages that expired while the node was down leave work in `effects`. It runs once
         // the node is constructed.
         let mut effects = Effects::default();
+        if doubts_bounds {
+            withdraw_bounds(&mut machine, &mut effects);
+            for entry in BoundLog::of(&mut effects).entries.drain(..) {
+                let journal = store.journal();
+                // A failure of the journal stops the node before it serves.
+                let _ = log
+                    .append(entry.finish(None).to_bytes(), true)
+                    .and_then(|_| journal.wait_durable(journal.end()));
+            }
+        }
         machine.finish_replay(recovered.report.clean, now_ms, &*bodies, &mut effects);
         messages += machine.queues().map(|q| q.depth().ready).sum::<u64>();
         groups.push(Arc::new(

@@ -4,6 +4,7 @@
 //! other op logs become [`Notes`]. Each handover destructures those, so a new field does not compile
 //! until all of them handle it. `docs/internals/handover.md` has the design.
 
+mod bounds;
 mod delivered;
 pub(crate) mod records;
 mod tokens;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 
 use leveret_bytes::ByteReader;
 
+pub(crate) use self::bounds::StoredBounds;
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
@@ -32,6 +34,8 @@ pub(crate) struct Notes {
     pub horizon_ms: Option<u64>,
     /// Set from a planned handover until the queue serves again. The other fields are exact then.
     pub planned: Option<Box<Planned>>,
+    /// Set while a queue of a standalone node has a backlog.
+    pub bounds: Option<Box<StoredBounds>>,
 }
 
 /// The state that only a planned handover keeps.
@@ -108,6 +112,7 @@ impl Notes {
             // Each message of a backup has its own redelivered flag.
             marks: _,
             horizon_ms: _,
+            bounds: _,
             // A restore makes a new queue, which counts its messages as published.
             counters: _,
             planned: _,

@@ -12,6 +12,7 @@
 //!     5  Tokens      now_ms, the queue's bucket, that of any key, { key digest, bucket }*
 //!     6  NoTokens    removes all buckets
 //!     7  Horizon     raises the horizon of expired dead letters
+//!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -19,8 +20,8 @@
 use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
-use super::{Notes, Planned, SeqSet, TURNS_MAX, Tokens, Turns};
-use crate::activity::WaitTimes;
+use super::{Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
+use crate::activity::{WaitTimes, counter_fields};
 use crate::dispatch::Bucket;
 use crate::{Counters, EntryError, Seq, varint};
 
@@ -32,6 +33,7 @@ const COUNTERS: u8 = 4;
 const TOKENS: u8 = 5;
 const NO_TOKENS: u8 = 6;
 const HORIZON: u8 = 7;
+const BOUNDS: u8 = 16;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -59,35 +61,18 @@ pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
     record(HORIZON, [queue_ms])
 }
 
-fn fields(counters: &mut Counters) -> [&mut u64; 10] {
-    let Counters {
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    } = counters;
-    [
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    ]
+pub(crate) fn bounds(
+    StoredBounds {
+        delivered_below,
+        ends,
+    }: &StoredBounds,
+) -> Vec<u8> {
+    let head = [*delivered_below, ends.len() as u64];
+    record(BOUNDS, head.into_iter().chain(ends.iter().copied()))
 }
 
 pub(crate) fn counters(mut counters: Counters) -> Vec<u8> {
-    record(COUNTERS, fields(&mut counters).map(|count| *count))
+    record(COUNTERS, counter_fields(&mut counters).map(|count| *count))
 }
 
 /// The buckets of the queue and of the `changed` keys.
@@ -192,10 +177,12 @@ impl Notes {
             tokens,
             horizon_ms,
             planned,
+            bounds,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
         records.extend(horizon_ms.map(horizon));
+        records.extend(bounds.as_deref().map(self::bounds));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         records
@@ -231,7 +218,7 @@ impl Notes {
                     }
                 }
                 COUNTERS => {
-                    for count in fields(&mut self.counters) {
+                    for count in counter_fields(&mut self.counters) {
                         *count = body.varint::<u64>()?.min(COUNT_MAX);
                     }
                 }
@@ -246,6 +233,13 @@ impl Notes {
                     }
                 }
                 HORIZON => self.horizon_ms = self.horizon_ms.max(Some(body.varint()?)),
+                BOUNDS => {
+                    let (delivered_below, ends) = (body.varint()?, read_list(body)?);
+                    self.bounds = Some(Box::new(StoredBounds {
+                        delivered_below,
+                        ends,
+                    }));
+                }
                 NO_TOKENS => self.tokens = None,
                 _ => return input.malformed(),
             }

@@ -109,7 +109,7 @@ impl Handover for Machine {
             .values()
             .filter(|queue| queue.settings.durable && queue.has_notes());
         GroupNotes(
-            kept.map(|queue| (queue.id, queue.notes(&|_, _| None, 0)))
+            kept.map(|queue| (queue.id, queue.checkpoint_notes()))
                 .collect(),
         )
     }
@@ -215,6 +215,7 @@ impl Handover for Machine {
             tokens,
             marks: _,
             horizon_ms: _,
+            bounds: _,
             counters: _,
             planned: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod activity;
 mod amend;
 pub(crate) mod backup;
+pub(crate) mod bounds;
 pub(crate) mod changes;
 mod damage;
 mod dead_letters;
@@ -109,6 +110,7 @@ pub struct Effects {
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
     pub(crate) notes: handover::NoteLog,
+    pub(crate) bounds: bounds::BoundLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].

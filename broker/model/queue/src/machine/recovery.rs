@@ -62,6 +62,7 @@ impl Machine {
     /// The entry is malformed.
     pub fn replay(&mut self, entry: &Arc<EntryBuf>, location: Location) -> Result<(), EntryError> {
         let reader = EntryReader::new(entry)?;
+        self.replay_withdrawal(&reader);
         self.replay_keys.apply(&reader, |id| {
             let next_seq = self.replay.get(&id).map_or(0, |state| state.next_seq);
             self.queues.contains_key(&id).then_some(next_seq)
@@ -76,7 +77,8 @@ impl Machine {
     }
 
     /// Ends the replay and makes the restored messages ready. After a `clean` shutdown
-    /// `delivered_end` is exact; otherwise every restored message may have been delivered.
+    /// `delivered_end` is exact; otherwise every restored message below its queue's delivery
+    /// bounds may have been delivered.
     pub fn finish_replay(
         &mut self,
         clean: bool,
@@ -97,18 +99,24 @@ impl Machine {
             };
             let mut notes = all_notes.0.remove(&id).unwrap_or_default();
             if !clean {
-                (state.delivered_end, notes.planned) = (state.next_seq, None);
+                notes.planned = None;
+                state.delivered_end = match &notes.bounds {
+                    Some(bounds) => bounds.after_crash(&state, &mut notes.marks),
+                    None => state.next_seq,
+                };
             } else if let Some(planned) = &notes.planned {
                 state.delivered_end = planned.delivered_below;
             }
             queue.amendments = amendments.live(id, &state);
             queue.adopt(state, notes, now_ms);
             if clean && !queue.settings.sure_dead_letters {
-                // A clean shutdown settled every dead letter that was sent. The messages that went
-                // through an earlier crash count as delivered.
+                // A clean shutdown settled every dead letter that was sent.
                 queue.restored_below = 0;
-                let doubt = queue.inherited.doubt_mut();
-                doubt.below = doubt.below.min(queue.delivered_end);
+                if queue.planned.is_none() && queue.bounds.is_none() {
+                    // The messages that went through an earlier crash count as delivered.
+                    let doubt = queue.inherited.doubt_mut();
+                    doubt.below = doubt.below.min(queue.delivered_end);
+                }
             }
         }
         for queue in self.queues.values_mut() {

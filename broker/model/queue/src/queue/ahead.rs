@@ -124,7 +124,7 @@ impl Queue {
                 && self
                     .ready
                     .key_index()
-                    .is_some_and(|it| it.is_complete() && it.next().is_none());
+                    .is_some_and(|index| index.is_complete() && index.next().is_none());
         if is_next && self.consumers.has_free_window() {
             self.keep_ahead(last, now_ms, effects);
         }

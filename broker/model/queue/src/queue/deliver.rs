@@ -177,6 +177,9 @@ impl Queue {
                 self.cover(seq, ctx);
                 return Ok(true);
             }
+            if next.is_some_and(|seq| self.awaits_bound(seq, ctx)) {
+                return Ok(true);
+            }
             if !self.may_take(index, ctx) {
                 continue;
             }

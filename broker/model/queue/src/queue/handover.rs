@@ -45,6 +45,8 @@ impl Queue {
             unacked: _,
             unacked_bytes: _,
             stream: _,
+            // Only a standalone node has these: see `checkpoint_notes`.
+            bounds: _,
             // The successor derives these from the above.
             delivered_end: _,
             ahead: _,
@@ -115,9 +117,26 @@ impl Queue {
                 .map(|ledger| Box::new(ledger.tokens.clone())),
             // A replica has it already, and a standalone node has none.
             horizon_ms: None,
+            bounds: None,
             // The tokens allow for an earlier failure only once the rules are loaded.
             planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
         }
+    }
+
+    /// The notes for a standalone node's checkpoint.
+    pub fn checkpoint_notes(&self) -> Notes {
+        let mut notes = self.notes(&|_, _| None, 0);
+        notes.bounds = self.stored_bounds();
+        if let Some(planned) = notes
+            .planned
+            .as_mut()
+            .filter(|_| !self.settings.sure_dead_letters)
+        {
+            // A clean shutdown settles every dead letter that this process has sent.
+            let own = planned.doubted_below.min(self.delivered_end);
+            planned.doubted_below = own.max(self.inherited.doubt().below);
+        }
+        notes
     }
 
     /// Takes over the notes of restored messages. `watermark` belongs to the notes' marks.
@@ -128,10 +147,12 @@ impl Queue {
             tokens,
             horizon_ms,
             planned,
+            bounds,
         } = notes;
         self.delivered = Delivered::new(watermark, marks, self.next_seq);
         self.delivered_end = self.delivered.end();
         self.counters = counters;
+        self.bounds = bounds.map(|stored| self.new_bounds(stored.ends, began_ms));
         self.ledger = tokens.map(|tokens| Ledger::of(*tokens));
         let below = match planned.as_deref() {
             Some(Planned {

@@ -7,10 +7,12 @@
 //! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
 //! counts towards a length limit; `waiting`: messages that wait for the broker; `usage`:
 //! measurements for operators; `amend`: failed deliveries and annotations; `rules`: message keys
-//! and rates; `handover`: the state for the next leader; `ledger`: the rates' part of that.
+//! and rates; `handover`: the state for the next leader; `ledger`: the rates' part of that;
+//! `bounds`: the limits on a standalone node's deliveries.
 
 mod ahead;
 pub(crate) mod amend;
+mod bounds;
 mod consumers;
 mod counts;
 mod dead;
@@ -135,6 +137,8 @@ pub(crate) struct Queue {
     /// The messages that this machine has delivered, and the `inherited` ones.
     pub delivered: Delivered,
     pub ahead: Ahead,
+    /// Set while the queue of a standalone node has a backlog.
+    pub bounds: Option<Box<bounds::Bounds>>,
     /// The timer's deadline; `u64::MAX` if unset.
     pub timer_ms: u64,
     /// See [`crate::table::Tracked`].
@@ -271,6 +275,7 @@ impl Queue {
             dead: None,
             delivered_end: 0,
             ahead: Ahead::UNLIMITED,
+            bounds: None,
             delivered: Delivered::default(),
             inherited: Inherited::default(),
             planned: None,
@@ -427,6 +432,7 @@ impl Queue {
             return false;
         }
         let (result, is_deferred) = self.bounded(ctx, Queue::try_run);
+        self.maintain_bounds(ctx);
         self.observe_length(ctx.now_ms);
         self.observe_usage(ctx.now_ms);
         if let Err(error) = result
@@ -578,6 +584,14 @@ impl Queue {
         }
         if self.ready.available() == 0 {
             self.counters.got_empty += 1;
+            return Ok(None);
+        }
+        if self
+            .ready
+            .next_seq()
+            .is_some_and(|seq| self.awaits_bound(seq, ctx))
+        {
+            ctx.effects.is_unfinished = true;
             return Ok(None);
         }
         let Some(mut hot) = self.ready.pop() else {

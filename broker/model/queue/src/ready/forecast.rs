@@ -40,6 +40,55 @@ impl Ready {
         }
     }
 
+    /// The level of the message that [`Ready::next_seq`] names.
+    #[inline]
+    pub fn next_level(&self) -> usize {
+        let chosen = match self.key_index() {
+            _ if self.levels.len() == 1 => return 0,
+            Some(index) => index.next_with_level(),
+            None if self.is_rabbitmq_4() => self.choose(),
+            None => {
+                return self
+                    .levels
+                    .iter()
+                    .rposition(|level| level.len() > 0)
+                    .unwrap_or(0);
+            }
+        };
+        chosen.map_or(0, |(_, level)| level.into())
+    }
+
+    /// The number of messages in a level.
+    pub fn len_of(&self, level: usize) -> u64 {
+        self.levels.get(level).map_or(0, |level| level.len())
+    }
+
+    /// About the number of the message that has `count` others of its level before it.
+    pub fn seq_behind(&self, level: usize, count: u64) -> Seq {
+        /// Bounds the work. The messages beyond these runs are taken to be as dense.
+        const RUNS_MAX: usize = 256;
+        let Some((level, first)) = self
+            .levels
+            .get(level)
+            .and_then(|level| Some((level, level.next_seq()?)))
+        else {
+            return Seq::MAX;
+        };
+        if let Some(hot) = level.head.get(count as usize) {
+            return hot.seq;
+        }
+        let mut passed = level.head.len() as u64;
+        let mut end = level.head.back().map_or(first, |hot| hot.seq);
+        for run in level.tail.iter_cached().take(RUNS_MAX) {
+            if count - passed < run.end() - run.first {
+                return run.first + (count - passed);
+            }
+            (passed, end) = (passed + (run.end() - run.first), run.end());
+        }
+        let spacing = (end.saturating_sub(first) / passed.max(1)).max(1);
+        end.saturating_add((count - passed).saturating_mul(spacing))
+    }
+
     /// The lowest level whose new messages would be behind fewer than `count` others.
     pub fn first_short_level(&self, count: u64) -> usize {
         let mut ahead = 0;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{Handover, WholeQueue, allow_notes, append_notes, install_piece};
+use leveret_queue::internal::{
+    BoundLog, Handover, WholeQueue, allow_notes, append_notes, install_piece,
+};
 use leveret_queue::{
-    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Location, Machine, NewMessage,
-    QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
+    NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
 };
 
 use crate::common::{FakeLink, FakeStore, message, spec};
@@ -37,7 +39,7 @@ pub struct Broker {
     pub store: FakeStore,
     /// `None` on a standalone node.
     replica: Option<Replica>,
-    settings: Settings,
+    pub settings: Settings,
     pub now_ms: u64,
     pub clients: BTreeMap<u64, Client>,
     /// All that clients and dead-letter targets have observed.
@@ -46,6 +48,10 @@ pub struct Broker {
     /// The first deliveries that had the redelivered flag.
     pub flagged_unseen: usize,
     pub commits: usize,
+    /// A standalone node's checkpoint, the records after it, and how many of those survive.
+    checkpoint: Vec<u8>,
+    pub journal: Vec<(Arc<EntryBuf>, Location)>,
+    pub synced: usize,
 }
 
 fn effects() -> Effects {
@@ -70,6 +76,9 @@ impl Broker {
             delivered: BTreeSet::new(),
             flagged_unseen: 0,
             commits: 0,
+            checkpoint: checkpoint::encode(&[]),
+            journal: Vec::new(),
+            synced: 0,
         };
         *broker.store.rules.lock().unwrap() = rules;
         match kind {
@@ -89,11 +98,18 @@ impl Broker {
             ..
         } = self;
         let Some(replica) = &mut self.replica else {
-            effects.take_journal().for_each(drop);
+            let bounds = std::mem::take(&mut BoundLog::of(effects).entries);
+            let own = effects.take_journal().chain(bounds);
+            self.journal
+                .extend(own.map(|entry| (entry.finish(None), Location::START)));
             if let Some(entry) = published.map(|entry| entry.finish(None)) {
+                let location = store.append(&entry).0;
                 machine
-                    .apply(&entry, store.append(&entry).0, *now_ms, store, effects)
+                    .apply(&entry, location, *now_ms, store, effects)
                     .unwrap();
+                self.journal.push((entry, location));
+                // The test's store cannot forget a message, so a power cut spares the publishes.
+                self.synced = self.journal.len();
             }
             return false;
         };
@@ -331,11 +347,31 @@ impl Broker {
         self.machine.go(now_ms, &self.store, &mut self.effects);
     }
 
+    /// Makes a standalone node's journal durable.
+    pub fn sync(&mut self) {
+        self.commit(None);
+        self.synced = self.journal.len();
+        let bounds = BoundLog::of(&mut self.effects);
+        bounds.durable = bounds.latest;
+    }
+
     fn restart(&mut self) {
+        self.write_checkpoint();
+        self.recover(true);
+    }
+
+    pub fn write_checkpoint(&mut self) {
+        self.sync();
         let mut bytes = checkpoint::encode(&self.machine.snapshot());
         checkpoint::append_keys(&self.machine.seen_keys(), &mut bytes);
         append_notes(&self.machine.notes(), &mut bytes);
-        let (states, mut sections) = checkpoint::decode_whole(&bytes, &mut |_| None).unwrap();
+        (self.checkpoint, self.journal, self.synced) = (bytes, Vec::new(), 0);
+    }
+
+    /// Starts a standalone node from its checkpoint and its journal.
+    pub fn recover(&mut self, is_clean: bool) {
+        let (states, mut sections) =
+            checkpoint::decode_whole(&self.checkpoint, &mut |_| None).unwrap();
         (self.machine, self.effects) = (Machine::new(0), effects());
         self.clients.clear();
         self.machine.create(Q, self.settings, self.now_ms);
@@ -344,8 +380,12 @@ impl Broker {
         for (id, state) in states {
             self.machine.restore(id, state);
         }
+        for (entry, location) in &self.journal {
+            self.machine.replay(entry, *location).unwrap();
+        }
+        self.synced = self.journal.len();
         self.machine
-            .finish_replay(true, self.now_ms, &self.store, &mut self.effects);
+            .finish_replay(is_clean, self.now_ms, &self.store, &mut self.effects);
     }
 }
 

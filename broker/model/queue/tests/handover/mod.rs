@@ -1,10 +1,11 @@
 //! A planned handover changes nothing that clients observe, and a failure only what was in flight.
 
 mod broker;
+mod crash;
 
 use leveret_queue::dispatch::{Rate, Rules};
 use leveret_queue::internal::{Handover, install_piece};
-use leveret_queue::{EntryBuilder, Retry, Settings, Settle};
+use leveret_queue::{EntryBuilder, Overflow, Retry, Settings, Settle};
 
 use self::broker::{Broker, Kind, Q};
 use crate::common::rng::{Rng, seeds};
@@ -29,6 +30,13 @@ fn random_broker(kind: Kind, rng: &mut Rng) -> Broker {
         single_active_consumer: rng.once_in(5),
         message_ttl_ms: rng.once_in(4).then_some(9500),
         expires_ms: Some(HOUR_MS),
+        max_length: rng.once_in(4).then(|| 2 + rng.below(12) as u64),
+        max_length_bytes: rng.once_in(6).then(|| 8 + rng.below(50) as u64),
+        overflow: [
+            Overflow::DropHead,
+            Overflow::RejectPublish,
+            Overflow::RejectPublishDlx,
+        ][rng.below(3)],
         ..durable()
     };
     if rng.once_in(3) {
@@ -103,6 +111,13 @@ fn observations(kind: Kind, seed: u64, hands_over: bool) -> Vec<String> {
                 broker.hand_over(kind);
             }
             broker.run(0);
+            // A new leader gives consumers 2 s to catch up before it drops any excess.
+            let settings = &broker.settings;
+            if settings.overflow == Overflow::DropHead
+                && settings.max_length.or(settings.max_length_bytes).is_some()
+            {
+                broker.run(2000);
+            }
         }
         let view = broker.machine.queue(Q).unwrap().view();
         let figures = (

@@ -175,6 +175,9 @@ impl Queues {
             ControlFlow::Continue(()) => run_blocking(LONG_BYTES, || {
                 loop {
                     group.store.wait_for_read(id);
+                    if !group.await_bounds() {
+                        break None;
+                    }
                     if let ControlFlow::Break(got) = get(self.base.now_ms()) {
                         break got;
                     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use leveret_queue::internal::counter_fields;
 use leveret_queue::{Counters, Depth, QueueId, QueueView};
 use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
@@ -118,31 +119,26 @@ impl Answer for KeyListing {
 }
 
 fn words_of(view: &QueueView) -> [u64; VIEW_WORDS] {
-    let (depth, counters) = (&view.depth, &view.counters);
+    let (depth, mut counters) = (&view.depth, view.counters);
     // No timestamp or consumer handle reaches `u64::MAX`.
     let or_none = |value: Option<u64>| value.unwrap_or(u64::MAX);
-    [
+    let head = [
         view.id,
         depth.ready,
         depth.unacked,
         depth.ready_bytes,
         depth.unacked_bytes,
         u64::from(depth.consumers),
-        counters.published,
-        counters.delivered,
-        counters.delivered_no_ack,
-        counters.got,
-        counters.got_no_ack,
-        counters.got_empty,
-        counters.redelivered,
-        counters.acked,
-        counters.expired,
-        counters.dropped,
+    ];
+    let counts = counter_fields(&mut counters).map(|count| *count);
+    let tail = [
         or_none(view.idle_since_ms),
         or_none(view.active_consumer),
         view.hot_messages,
         view.journaled_messages,
-    ]
+    ];
+    let mut words = head.into_iter().chain(counts).chain(tail);
+    std::array::from_fn(|_| words.next().unwrap_or(0))
 }
 
 fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
@@ -153,21 +149,16 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
         ready_bytes,
         unacked_bytes,
         consumers,
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
+        counts @ ..,
         idle,
         active,
         hot_messages,
         journaled_messages,
     ] = *words;
+    let mut counters = Counters::default();
+    for (field, count) in counter_fields(&mut counters).into_iter().zip(counts) {
+        *field = count;
+    }
     QueueView {
         id,
         depth: Depth {
@@ -177,18 +168,7 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
             unacked_bytes,
             consumers: u32::try_from(consumers).unwrap_or(u32::MAX),
         },
-        counters: Counters {
-            published,
-            delivered,
-            delivered_no_ack,
-            got,
-            got_no_ack,
-            got_empty,
-            redelivered,
-            acked,
-            expired,
-            dropped,
-        },
+        counters,
         idle_since_ms: (idle != u64::MAX).then_some(idle),
         active_consumer: (active != u64::MAX).then_some(active),
         hot_messages,

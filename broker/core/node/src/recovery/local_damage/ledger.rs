@@ -76,6 +76,11 @@ pub(super) fn queue_loss(vhost: &str, queue: &str, seqs: &[Range<Seq>], cause: &
     loss
 }
 
+/// Whether a data directory has losses that the operator has not acknowledged.
+pub(crate) fn has_losses(disk: &Arc<dyn Disk>, data_dir: &Path) -> bool {
+    !Ledger::open(Arc::clone(disk), data_dir).losses().is_empty()
+}
+
 impl Ledger {
     /// Reads the file. One that cannot be read counts as a loss, because it may have listed some.
     pub(super) fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> Ledger {

@@ -15,7 +15,7 @@
 //! | [`offline`] | `leveret check` |
 
 mod groups;
-mod ledger;
+pub(crate) mod ledger;
 pub mod offline;
 mod replay;
 mod reports;
