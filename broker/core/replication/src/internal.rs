@@ -7,7 +7,7 @@ pub use crate::leader::handover::{begin_handover, cancel_handover, keeps_notes};
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::moves::{
     GroupMoves, Outgoing, Round, Step, StepState, close_account, is_fenced, offer_step,
-    required_metadata,
+    required_metadata, stored_queues,
 };
 pub use crate::leader::suspects::suspend_node;
 pub use crate::proposals::entry::head as metadata_entry_head;

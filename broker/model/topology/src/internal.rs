@@ -18,12 +18,15 @@ pub use crate::history::{history_of, is_history_queue};
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};
+pub use crate::ops::queues::declared_settings;
 pub use crate::ops::unfinished::Unfinished;
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
 pub use crate::placement::moves::{
     Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves,
-    OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, requested_replicas,
+    OpenMove, ReplicaChoice, Wish, can_start_move, destination, is_misplaced, recoveries,
+    replica_count, requested_replicas,
 };
+pub use crate::placement::queue_count;
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
 pub use crate::tasks::{ChangeTask, Task, task, tasks};

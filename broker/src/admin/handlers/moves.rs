@@ -1,11 +1,13 @@
 //! Commands that move queues between groups.
 
+use std::collections::BTreeSet;
+
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
-use leveret_node::internal::{PlannedMove, QueueMoves};
+use leveret_node::internal::{PlannedMove, QueueMoves, name_queues};
 use leveret_topology::internal::{
-    MoveDestination, Moves, ReplicaChoice, destination, is_misplaced,
+    MoveDestination, Moves, ReplicaChoice, destination, is_misplaced, replica_count,
 };
 use leveret_topology::{Pattern, QueueId, QueueInfo};
 use serde_json::json;
@@ -76,6 +78,34 @@ fn choose(node: &Node, request: &Request, queues: &[QueueId], choice: ReplicaCho
         &["vhost", "name", "size", "result"],
         listed.filter_map(row).collect(),
     )
+}
+
+/// Runs a change of policies, and names the queues that lose replicas.
+pub(super) fn naming_shrunk_queues(node: &Node, change: impl FnOnce() -> Result) -> Result {
+    if !node.queues().is_replicated() {
+        return change();
+    }
+    // A small queue may have moved by the time the change returns.
+    let before = Vec::from_iter(
+        node.topology()
+            .queues()
+            .map(|queue| (queue.id, queue.group)),
+    );
+    let mut handled = change()?;
+    let topology = node.topology();
+    let shrinks = |(id, group): &(QueueId, u32)| {
+        topology.queue_by_id(*id).is_some_and(|queue| {
+            (queue.group != *group || Moves::of(&topology).wishes.contains_key(id))
+                && replica_count(&topology, &destination(&topology, queue))
+                    < replica_count(&topology, &MoveDestination::Group(*group))
+        })
+    };
+    let shrunk = BTreeSet::from_iter(before.into_iter().filter(shrinks).map(|(id, _)| id));
+    if !shrunk.is_empty() {
+        let names = name_queues(&topology, |queue| shrunk.contains(&queue.id));
+        handled.output = Output::Message(format!("These queues move to fewer replicas:{names}"));
+    }
+    Ok(handled)
 }
 
 /// `set_replicas QUEUE COUNT|all|policy`.

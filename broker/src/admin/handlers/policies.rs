@@ -7,6 +7,7 @@ use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
 use super::checks::{failed, passed};
+use super::moves::naming_shrunk_queues;
 use super::operations::{changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
@@ -32,12 +33,14 @@ pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
         priority: priority.unwrap_or(0),
         apply_to,
     };
-    changed(operations(node).set_policy(set))
+    naming_shrunk_queues(node, || changed(operations(node).set_policy(set)))
 }
 
 pub fn clear(node: &Node, request: &Request, operator: bool) -> Result {
     let vhost = vhost_to_clear(node, request.vhost())?;
-    changed(vhost.clear_policy(arg(request, 0)?, operator))
+    naming_shrunk_queues(node, || {
+        changed(vhost.clear_policy(arg(request, 0)?, operator))
+    })
 }
 
 const COLUMNS: [&str; 6] = [
@@ -148,7 +151,7 @@ pub fn check_mirroring(node: &Node) -> Result {
     Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
 }
 
-/// Policy keys of classic queue mirroring. They have no effect, because every queue is replicated.
+/// Policy keys of classic queue mirroring.
 const MIRRORING: &[&str] = &[
     "ha-mode",
     "ha-params",
@@ -184,11 +187,15 @@ pub fn remove_mirroring(node: &Node) -> Result {
             }
         }
     }
-    for set in changes {
-        match set.definition.is_empty() {
-            true => changed(find_vhost(node, &set.vhost)?.clear_policy(&set.name, set.operator))?,
-            false => changed(operations(node).set_policy(set))?,
-        };
-    }
-    Ok(Output::Done.into())
+    naming_shrunk_queues(node, || {
+        for set in changes {
+            match set.definition.is_empty() {
+                true => {
+                    changed(find_vhost(node, &set.vhost)?.clear_policy(&set.name, set.operator))?
+                }
+                false => changed(operations(node).set_policy(set))?,
+            };
+        }
+        Ok(Output::Done.into())
+    })
 }

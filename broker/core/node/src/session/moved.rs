@@ -9,6 +9,9 @@ use leveret_topology::QueueInfo;
 use super::ClientSession;
 use crate::GroupId;
 
+/// Bounds the entries of queues that a connection has ceased to use.
+const GROUPS_MAX: usize = 4096;
+
 /// What one connection knows of moves.
 #[derive(Debug, Default)]
 pub(super) struct Moved {
@@ -19,6 +22,9 @@ pub(super) struct Moved {
     /// The groups whose leases the deliveries need. They stay the same while any delivery waits, so
     /// that no later one passes it.
     groups: rustc_hash::FxHashMap<QueueId, GroupId>,
+    /// The version of the moves at the last settle, and the groups of settled queues under it.
+    settling: u64,
+    settle_groups: rustc_hash::FxHashMap<QueueId, GroupId>,
 }
 
 impl ClientSession {
@@ -40,17 +46,29 @@ impl ClientSession {
     #[inline]
     pub(super) fn regroup_settles(&mut self) {
         let queues = &self.parts.queues;
-        if queues.moves_version() == 0 {
+        let version = queues.moves_version();
+        if version == 0 {
             return;
+        }
+        let groups = &mut self.moved.settle_groups;
+        if std::mem::replace(&mut self.moved.settling, version) != version
+            || groups.len() > GROUPS_MAX
+        {
+            groups.clear();
         }
         for at in 0..self.batch.touched.len() {
             let known = self.batch.touched[at];
+            let mut group_of = |queue| {
+                *groups
+                    .entry(queue)
+                    .or_insert_with(|| queues.group_of(queue, known))
+            };
             let settles = &mut self.batch.part(known).settles;
-            for settle in Vec::from_iter(
-                settles.extract_if(.., |settle| queues.group_of(settle.queue, known) != known),
-            ) {
+            for settle in
+                Vec::from_iter(settles.extract_if(.., |settle| group_of(settle.queue) != known))
+            {
                 self.batch
-                    .group(queues.group_of(settle.queue, known))
+                    .group(group_of(settle.queue))
                     .settles
                     .push(settle);
             }
@@ -60,8 +78,6 @@ impl ClientSession {
     /// Looks the groups up again before a run of deliveries, if queues have moved.
     #[inline]
     pub(super) fn follow_moved_deliveries(&mut self) {
-        /// Bounds the entries of queues that the connection has ceased to use.
-        const GROUPS_MAX: usize = 4096;
         let version = self.parts.queues.moves_version();
         if version != self.moved.delivering
             || self.moved.groups.len() > GROUPS_MAX && self.withheld.is_empty()

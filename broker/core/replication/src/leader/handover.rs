@@ -14,9 +14,13 @@ use leveret_queue::{ConsumerSlot, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::state::{AfterCommit, LeaderState, PeerSession};
-use super::{BATCH_BYTES_MAX, ReplicatedGroup};
+use super::{BATCH_BYTES_MAX, ReplicatedGroup, State};
 use crate::BodyStore;
 use crate::protocol::{SessionId, ToLeader};
+use crate::slices::TimedGuard;
+
+/// The queues whose notes are logged before other threads get the group's lock.
+const SLICE_QUEUES: usize = 512;
 
 /// Whether the node's logs and checkpoints may have the notes of queues.
 pub fn keeps_notes(store: &BodyStore) -> bool {
@@ -35,7 +39,7 @@ pub fn begin_handover(group: &ReplicatedGroup) -> Option<DeliveryPause> {
     let mut guard = group.state.lock_for("become_leader");
     let leading = guard.leading.as_mut()?;
     let now_ms = leading.began.0 + leading.began.1.age().as_millis() as u64;
-    group.hand_over(leading, now_ms);
+    let leading = group.hand_over(&mut guard, now_ms)?;
     let barrier = Arc::default();
     group.when_committed(
         leading,
@@ -91,9 +95,15 @@ impl LeaderState {
 
 impl ReplicatedGroup {
     /// Freezes the leader, and adds the notes of all queues to its entries. Needs data version 8.
-    pub(super) fn hand_over(&self, leading: &mut LeaderState, now_ms: u64) {
+    /// Returns `None` if the era has ended between two slices.
+    pub(super) fn hand_over<'a>(
+        &self,
+        guard: &'a mut TimedGuard<'_, State>,
+        now_ms: u64,
+    ) -> Option<&'a mut LeaderState> {
+        let mut leading = guard.leading.as_deref_mut()?;
         if std::mem::replace(&mut leading.is_frozen, true) {
-            return;
+            return guard.leading.as_deref_mut();
         }
         leveret_host::reached("a leader hands its notes over");
         leading.deferred.clear();
@@ -101,7 +111,17 @@ impl ReplicatedGroup {
         allow_notes(&mut leading.effects, || true);
         let names = consumer_names(&leading.peers);
         let name_of = |queue, slot| names.get(&(queue, slot)).copied();
-        for id in leading.machine.stop_serving(now_ms, &mut leading.effects) {
+        let epoch = leading.epoch;
+        for (count, id) in
+            (1_usize..).zip(leading.machine.stop_serving(now_ms, &mut leading.effects))
+        {
+            if count.is_multiple_of(SLICE_QUEUES) {
+                TimedGuard::yield_lock(guard);
+                leading = guard
+                    .leading
+                    .as_deref_mut()
+                    .filter(|leading| leading.epoch == epoch)?;
+            }
             leading
                 .machine
                 .hand_over(id, &name_of, now_ms, &*self.store, &mut leading.effects);
@@ -113,6 +133,7 @@ impl ReplicatedGroup {
         }
         self.collect_effects(leading, now_ms);
         leading.propose_now();
+        guard.leading.as_deref_mut()
     }
 
     /// Adds counters to an entry that is due, so that they cost no commit of their own.

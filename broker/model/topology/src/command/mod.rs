@@ -195,7 +195,9 @@ impl Command {
                     | Command::NodeRemoved(_)
                     | Command::SetMaintenance(_)
                     | Command::FormGroup(_)
-                    | Command::ChangeMoves(MoveChange::Start { .. } | MoveChange::Widen(_))
+                    | Command::ChangeMoves(
+                        MoveChange::Start { .. } | MoveChange::Widen(_) | MoveChange::Choose(..)
+                    )
             )
     }
 }

@@ -182,6 +182,16 @@ impl Topology {
     }
 }
 
+/// The settings that a new queue would get from its arguments and the policies of `vhost`.
+pub fn declared_settings(vhost: &VHost, declare: &DeclareQueue) -> crate::EffectiveQueueSettings {
+    let policies = vhost.queue_policies(
+        &declare.name,
+        vhost.declared_type(declare),
+        &declare.arguments,
+    );
+    policies.queue_settings(&declare.arguments)
+}
+
 impl VHost {
     /// The declared queue type, or else the vhost's default. An unknown type counts as classic
     /// here, and is refused later.

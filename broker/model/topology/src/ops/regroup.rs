@@ -30,6 +30,8 @@ impl Topology {
             }
             self.queues_by_id.insert(after.id, after);
         }
+        self.table
+            .recount(self.queues_by_id.values().map(|queue| queue.group));
         self.version += 1;
     }
 }

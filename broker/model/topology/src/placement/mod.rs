@@ -164,7 +164,7 @@ pub(crate) struct GroupTable {
     nodes: BTreeMap<u64, NodePlacement>,
     #[serde(default, skip_serializing_if = "moves::Moves::is_empty")]
     pub(crate) moves: moves::Moves,
-    /// The number of queues in each placed group. A snapshot's queues restore it.
+    /// The number of queues in each group. A snapshot's queues restore it.
     #[serde(skip)]
     queues: BTreeMap<u32, u64>,
 }
@@ -176,10 +176,17 @@ impl GroupTable {
 
     /// Counts a queue that was created in, or deleted from, `group`.
     pub(crate) fn count_queue(&mut self, group: u32, change: i64) {
-        if self.groups.contains_key(&group) {
-            let queues = self.queues.entry(group).or_default();
-            *queues = queues.saturating_add_signed(change);
+        let queues = self.queues.entry(group).or_default();
+        *queues = queues.saturating_add_signed(change);
+        if *queues == 0 {
+            self.queues.remove(&group);
         }
+    }
+
+    /// Counts the queues again, from the group of each.
+    pub(crate) fn recount(&mut self, groups: impl Iterator<Item = u32>) {
+        self.queues.clear();
+        groups.for_each(|group| self.count_queue(group, 1));
     }
 
     /// Drops all that is known of a node that was removed from the cluster.
@@ -191,6 +198,11 @@ impl GroupTable {
             group.rules.excluded.remove(&node);
         }
     }
+}
+
+/// The number of queues in any group.
+pub fn queue_count(topology: &Topology, group: u32) -> u64 {
+    topology.table.queues.get(&group).copied().unwrap_or(0)
 }
 
 impl Topology {
@@ -219,7 +231,8 @@ impl Topology {
 
     /// The number of queues in a placed group.
     pub fn queues_in(&self, group: u32) -> u64 {
-        self.table.queues.get(&group).copied().unwrap_or(0)
+        self.placed_group(group)
+            .map_or(0, |_| queue_count(self, group))
     }
 
     /// A node's placement settings.

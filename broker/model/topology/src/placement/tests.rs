@@ -216,3 +216,31 @@ fn operators_cannot_send_a_change() {
     });
     assert!(change.check_not_reserved().is_err());
 }
+
+#[test]
+fn forced_recovery_gives_a_queue_to_the_group_with_its_newest_messages() {
+    let mut state = cluster(3, 8);
+    let id = state
+        .apply(Command::from(declaration("q", &[])))
+        .queues_created[0]
+        .id;
+    let topology = &mut state.topology;
+    let other = BASE + 1;
+    for copy in [4, 9] {
+        assert_eq!(
+            moves::recoveries(topology, &[(BASE, id, 9), (other, id, copy)]),
+            []
+        );
+    }
+    let changes = moves::recoveries(topology, &[(other, id, 9)]);
+    assert_eq!(
+        changes,
+        moves::recoveries(topology, &[(BASE, id, 4), (other, id, 9)])
+    );
+    topology.apply_move_change(100, &changes[0]).unwrap();
+    assert_eq!(topology.queue("/", "q").unwrap().group, other);
+    assert_eq!(
+        [BASE, other].map(|group| queue_count(topology, group)),
+        [0, 1]
+    );
+}

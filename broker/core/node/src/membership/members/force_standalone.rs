@@ -11,20 +11,25 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::bootstrap::Answer;
 use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::raft::group::Role;
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
+use leveret_replication::internal::stored_queues;
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, MoveChange, recoveries};
 use leveret_topology::{
-    ChangeNode, NodeInfo, NodeState, PlacedReplica, PlacementChange, ReplicaState, Topology,
+    ChangeNode, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId, ReplicaState,
+    Topology,
 };
 
 use crate::base::data_dir::DataDirError;
 use crate::base::data_dir::forced_file::{self, FILE};
 use crate::membership::members::{Membership, MembershipError};
+use crate::replicas::group_majorities::risk::name_queues;
 use crate::replicas::rpc::PeerRequest;
 
 /// Timeout for a metadata command that only this node has to commit.
@@ -32,6 +37,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the node must have lacked a majority. It also lacks one briefly after a start or a
 /// broken connection.
 const MINORITY_MIN: Duration = Duration::from_secs(5);
+/// How long the groups may take to elect this node and to apply their logs.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Retry interval for a refused command.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for asking another member which cluster it belongs to.
@@ -208,6 +215,57 @@ impl Membership {
         own.is_some_and(|info| info.state == NodeState::Leaving)
     }
 
+    /// Gives each durable queue to the group that has its messages. This must precede the first
+    /// eras, which remove the queues that the metadata place in other groups.
+    async fn find_moved_queues(&self) -> Result<(), MembershipError> {
+        if !ClusterFeature::QueueMoves.is_on(&*self.base) {
+            return Ok(());
+        }
+        let (mut stored, until) = (Vec::new(), leveret_host::now() + REPLAY_TIMEOUT);
+        for mirrored in Vec::from_iter(self.groups.all_groups()) {
+            let group = mirrored.group.id();
+            // The other replicas are about to be deleted or recreated.
+            let is_kept = is_durable(group)
+                && self
+                    .base
+                    .topology()
+                    .holders_of(group)
+                    .contains(&self.groups.id());
+            let Some(raft) = mirrored.raft.get().filter(|_| is_kept) else {
+                continue;
+            };
+            let has_log = raft.log().with_index(|index| index.last().is_some());
+            while has_log && !matches!(raft.role(), Role::Leading { .. }) {
+                if leveret_host::now() >= until {
+                    // A replica that has not applied its log must not lose its queues to a stale copy.
+                    let topology = self.base.topology();
+                    let own = topology.queues().filter(|queue| queue.group == group);
+                    stored.extend(own.map(|queue| (group, queue.id, u64::MAX)));
+                    break;
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            let queues = stored_queues(&mirrored.group).into_iter();
+            stored.extend(queues.map(|(id, next_seq)| (group, QueueId(id), next_seq)));
+        }
+        let changes = recoveries(&self.base.topology(), &stored);
+        for change in changes {
+            if let MoveChange::Recover { queues, .. } = &change {
+                let queues = name_queues(&self.base.topology(), |queue| {
+                    queues.binary_search(&queue.id).is_ok()
+                });
+                tracing::warn!(
+                    queues,
+                    "force_standalone_boot found moving queues in another group; they continue from that copy, and any messages that it lacks are lost. Check their contents"
+                );
+            }
+            self.groups
+                .submit(&Command::ChangeMoves(change), COMMAND_TIMEOUT)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Removes all other nodes from the metadata, then deletes the marker file.
     ///
     /// # Errors
@@ -244,6 +302,7 @@ impl Membership {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
+        self.find_moved_queues().await?;
         let next = || claim_placed_group(&self.base.topology(), self.groups.id());
         let mut until = leveret_host::now() + COMMAND_TIMEOUT;
         while let Some(change) = next() {

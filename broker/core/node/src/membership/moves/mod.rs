@@ -19,7 +19,7 @@ use leveret_replication::internal::{is_fenced, required_metadata};
 use leveret_replication::leader::DeadLetterPause;
 use leveret_topology::internal::{
     Command, MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, Moves, OpenMove,
-    RestoreHold, can_start_move, destination,
+    RestoreHold, can_start_move, destination, queue_count,
 };
 use leveret_topology::{QueueId, Topology};
 use parking_lot::Mutex;
@@ -186,25 +186,17 @@ impl QueueMover {
             .base_groups()
             .iter()
             .map(|mirrored| mirrored.group.id());
-        let mut queues = BTreeMap::from_iter(
-            ids.filter(|id| is_durable(*id) == is_durable(source))
-                .map(|id| (id, 0_u64)),
-        );
-        for queue in topology.queues() {
-            queues.entry(queue.group).and_modify(|count| *count += 1);
-        }
         // Sources that start at the same time break a tie differently.
-        let rank = |(id, count): &(GroupId, u64)| {
+        let rank = |id: &GroupId| {
             (
                 Moves::of(topology).of_group(*id).is_some(),
-                *count,
+                queue_count(topology, *id),
                 id ^ source,
             )
         };
-        queues
-            .into_iter()
+        ids.filter(|id| is_durable(*id) == is_durable(source))
             .min_by_key(rank)
-            .map_or(source, |(id, _)| id)
+            .unwrap_or(source)
     }
 
     /// Starts a driver for each group that this node serves, and that has queues to move.

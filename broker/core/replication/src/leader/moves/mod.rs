@@ -9,12 +9,13 @@ mod target;
 use std::collections::BTreeSet;
 
 use leveret_queue::internal::{MachineExt, MoveMark};
-use leveret_queue::{Machine, QueueId};
+use leveret_queue::{Machine, QueueId, Seq};
 
 pub use self::source::{Outgoing, Round};
 pub use self::target::{Step, StepState, offer_step};
-use super::ReplicatedGroup;
 use super::state::LeaderState;
+use super::{ReplicatedGroup, State};
+use crate::slices::TimedGuard;
 
 /// The lower bits of an era count the node's eras, and the upper ones the group's switches.
 const ERA_BITS: u32 = 32;
@@ -92,6 +93,15 @@ pub fn required_metadata(group: &ReplicatedGroup) -> u64 {
         .max(MoveMark::Incoming.get(replica))
 }
 
+/// The queues in a group's replica, each with the number of its next message.
+pub fn stored_queues(group: &ReplicatedGroup) -> Vec<(QueueId, Seq)> {
+    let replica = &group.state.lock().replica;
+    replica
+        .queues()
+        .map(|(id, queue)| (id, queue.next_seq))
+        .collect()
+}
+
 /// Adds the counts that `group` has of a deleted queue to its total. The queue may have left it earlier.
 pub fn close_account(group: &ReplicatedGroup, queue: QueueId) {
     group.state.lock().accounts.remove(queue);
@@ -104,12 +114,28 @@ impl LeaderState {
 }
 
 impl ReplicatedGroup {
-    /// Proposes the era's last entry, with the leader's own state and the fence of move `id`.
-    fn fence(&self, leading: &mut LeaderState, id: u64, now_ms: u64) {
-        self.hand_over(leading, now_ms);
+    /// Logs the leader's own state. Then it proposes the era's last entry, with the parts that
+    /// `add_parts` adds and the fence of move `id`.
+    fn fence(
+        &self,
+        mut guard: TimedGuard<'_, State>,
+        id: u64,
+        now_ms: u64,
+        add_parts: impl FnOnce(&mut LeaderState),
+    ) {
+        let Some(leading) = self.hand_over(&mut guard, now_ms) else {
+            return;
+        };
+        add_parts(leading);
         MoveMark::Fence.set(&mut leading.batch, id);
         let action = leading.take_batch(&self.gauge);
         self.actions.lock().push_back(action);
         leading.fence = Some(id);
+        // The lock was free between the slices of the notes.
+        let is_aborted = guard.moving.known.open != Some(id);
+        self.unlock_and_flush(guard, now_ms);
+        if is_aborted {
+            self.step_down();
+        }
     }
 }

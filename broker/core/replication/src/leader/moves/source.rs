@@ -280,8 +280,7 @@ impl Outgoing {
         if leading.is_serving() {
             let next_seq = |id: &QueueId| Some((*id, leading.machine.next_seq(*id)?));
             self.next_seqs = self.queues.iter().filter_map(next_seq).collect();
-            self.group.fence(leading, self.id, now_ms);
-            self.group.unlock_and_flush(guard, now_ms);
+            self.group.fence(guard, self.id, now_ms, |_| {});
         }
         Some(false)
     }

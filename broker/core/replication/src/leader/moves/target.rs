@@ -10,6 +10,7 @@ use leveret_queue::internal::MoveMark;
 use leveret_queue::{EntryBuf, QueueId, QueueState, SessionId};
 
 use crate::leader::ReplicatedGroup;
+use crate::leader::state::LeaderState;
 
 /// One entry of the target's log. The source sends a step once the previous one is committed.
 #[derive(Clone, Debug, Default)]
@@ -109,6 +110,16 @@ pub fn offer_step(group: &ReplicatedGroup, step: &Step, now_ms: u64) -> StepStat
         return StepState::Declined;
     }
     leading.last_step = position;
+    if step.is_last {
+        group.fence(guard, step.id, now_ms, |leading| add_step(leading, step));
+    } else {
+        add_step(leading, step);
+        group.unlock_and_flush(guard, now_ms);
+    }
+    StepState::Proposed
+}
+
+fn add_step(leading: &mut LeaderState, step: &Step) {
     for (queue, max_priority) in &step.created {
         // An aborted move may have left a copy.
         leading.batch.remove(*queue);
@@ -122,11 +133,6 @@ pub fn offer_step(group: &ReplicatedGroup, step: &Step, now_ms: u64) -> StepStat
     MoveMark::Incoming.set(&mut leading.batch, step.id);
     MoveMark::Step.set(&mut leading.batch, step.number);
     leading.propose_now();
-    if step.is_last {
-        group.fence(leading, step.id, now_ms);
-    }
-    group.unlock_and_flush(guard, now_ms);
-    StepState::Proposed
 }
 
 impl ReplicatedGroup {

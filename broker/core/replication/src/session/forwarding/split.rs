@@ -206,7 +206,13 @@ impl Session {
             .into_iter()
             .flat_map(queues_of)
             .chain(settles.iter().map(|settle| settle.queue));
-        queues.any(|queue| self.forwarding.group_of(queue, self.group) != self.group)
+        let table = self.forwarding.table.read();
+        queues.any(|queue| {
+            table
+                .queues
+                .get(&queue)
+                .is_some_and(|group| *group != self.group)
+        })
     }
 
     /// Submits to the present groups of the queues, and returns the number to wait for. `split` is

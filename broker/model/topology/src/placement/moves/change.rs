@@ -44,6 +44,16 @@ pub enum MoveChange {
     },
     /// Closes the move with this id, and leaves its queues in the source.
     Abort(u64, MoveObstacle),
+    /// Gives queues to the group that has their messages. Only a forced recovery may propose this,
+    /// before either group serves.
+    Recover {
+        /// The group that the metadata name.
+        source: u32,
+        /// The group that has the messages.
+        target: u32,
+        /// The queues.
+        queues: Vec<QueueId>,
+    },
 }
 
 pub(super) fn is_durable(group: u32) -> bool {
@@ -88,6 +98,7 @@ impl Topology {
                 for id in queues {
                     if let Some(queue) = self.queue_by_id(*id).cloned() {
                         self.choose_replicas(&queue, *choice);
+                        self.leave_resized_group(index, &queue);
                     }
                 }
             }
@@ -120,7 +131,17 @@ impl Topology {
             }
             MoveChange::Switch { id, cut } => {
                 let open = self.table.moves.close(*id).ok_or_else(closed)?;
-                self.switch(&open, cut, &mut outcome);
+                self.switch((open.source, open.target), &open.queues, cut, &mut outcome);
+            }
+            MoveChange::Recover {
+                source,
+                target,
+                queues,
+            } => {
+                // No driver has survived. The wishes start the other moves again.
+                self.table.moves.open.clear();
+                self.table.moves.revision += 1;
+                self.switch((*source, *target), queues, &[], &mut outcome);
             }
             MoveChange::Abort(id, obstacle) => {
                 let open = self.table.moves.close(*id).ok_or_else(closed)?;
@@ -171,8 +192,9 @@ impl Topology {
                 Destination::Everywhere => base,
                 Destination::Class(class) => {
                     let open = self.table.moves.open.iter();
-                    let moving = Vec::from_iter(open.flat_map(|open| [open.source, open.target]));
-                    self.choose_group_except(&moving, id, class, is_durable(source), source)
+                    let mut unfit = self.resized_groups();
+                    unfit.extend(open.flat_map(|open| [open.source, open.target]));
+                    self.choose_group_except(&unfit, id, class, is_durable(source), source)
                         .ok_or_else(busy)?
                 }
             };
@@ -208,29 +230,39 @@ impl Topology {
             })
     }
 
-    fn switch(&mut self, open: &OpenMove, cut: &[(u64, u64, u64)], outcome: &mut Outcome) {
-        let source = self.history(open.source);
+    fn switch(
+        &mut self,
+        (from, to): (u32, u32),
+        queues: &[QueueId],
+        cut: &[(u64, u64, u64)],
+        outcome: &mut Outcome,
+    ) {
+        let source = self.history(from);
         source.switches += 1;
         source
             .cut
             .extend(cut.iter().map(|&(node, boot, batch)| (node, (boot, batch))));
         let highest_range = source.highest_range;
-        let target = self.history(open.target);
+        let target = self.history(to);
         target.switches += 1;
         target.highest_range = target.highest_range.max(highest_range);
-        for id in &open.queues {
-            let Some(before) = self.queue_by_id(*id).cloned() else {
+        for id in queues {
+            let Some(before) = self
+                .queue_by_id(*id)
+                .filter(|queue| queue.group == from)
+                .cloned()
+            else {
                 continue;
             };
             self.table.moves.wishes.remove(id);
-            self.table.count_queue(open.source, -1);
-            self.table.count_queue(open.target, 1);
+            self.table.count_queue(from, -1);
+            self.table.count_queue(to, 1);
             if before.auto_delete {
-                self.history(open.source).arrived.remove(id);
-                self.history(open.target).arrived.insert(*id);
+                self.history(from).arrived.remove(id);
+                self.history(to).arrived.insert(*id);
             }
             let after = QueueInfo {
-                group: open.target,
+                group: to,
                 ..QueueInfo::clone(&before)
             };
             if let Some(vhost) = self.vhosts.get_mut(&before.vhost) {

@@ -2,8 +2,10 @@
 //!
 //! - `wishes` decides which queues are to move.
 //! - `change` has the commands that start, switch and abort a move.
+//! - `recovery` finds moved queues after a forced recovery.
 
 mod change;
+mod recovery;
 mod wishes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{MoveChange, can_start_move};
-pub use self::wishes::{Destination, ReplicaChoice, destination, is_misplaced, requested_replicas};
+pub use self::recovery::recoveries;
+pub use self::wishes::{
+    Destination, ReplicaChoice, destination, is_misplaced, replica_count, requested_replicas,
+};
 use crate::model::QueueId;
 use crate::state::Topology;
 

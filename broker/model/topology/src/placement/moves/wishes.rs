@@ -64,6 +64,18 @@ pub fn destination(topology: &Topology, queue: &QueueInfo) -> Destination {
     }
 }
 
+/// The number of replicas that a queue has at a destination.
+pub fn replica_count(topology: &Topology, destination: &Destination) -> usize {
+    let wanted = match destination {
+        Destination::Group(group) => topology
+            .placed_group(*group)
+            .map(|placed| placed.replicas_wanted()),
+        Destination::Class(class) => Some(class.count.into()),
+        Destination::Everywhere => None,
+    };
+    wanted.unwrap_or(usize::MAX).min(topology.nodes.len())
+}
+
 /// Whether a queue of a cluster is not at its [`destination`].
 pub fn is_misplaced(topology: &Topology, queue: &QueueInfo) -> bool {
     topology.has_placement() && !topology.is_at(queue.group, &destination(topology, queue))
@@ -150,6 +162,32 @@ impl Topology {
             _ => self.table.moves.choices.insert(queue.id, choice),
         };
         self.wish(queue, None);
+    }
+
+    /// The groups to which `add_member` or `delete_member` has given another size than their class has.
+    pub(super) fn resized_groups(&self) -> Vec<u32> {
+        let resized = self
+            .placed_groups()
+            .filter(|(_, group)| group.rules.extra > 0 || group.is_reduced());
+        resized.map(|(id, _)| id).collect()
+    }
+
+    /// Sends a queue to another group of its class if its own does not have the size of that class.
+    pub(super) fn leave_resized_group(&mut self, index: u64, queue: &QueueInfo) {
+        let resized = self.resized_groups();
+        if resized.contains(&queue.group)
+            && let Destination::Class(class) = destination(self, queue)
+            && self.class_in(queue.group) == Some(&class)
+            && let Some(group) = self.choose_group_except(
+                &resized,
+                index,
+                class,
+                is_durable(queue.group),
+                queue.group,
+            )
+        {
+            self.wish(queue, Some(group));
+        }
     }
 
     /// Sends a queue that is not moving to another group of its class and durability.
