@@ -32,15 +32,18 @@ def check(nodes: Nodes) -> None:
     """The queues have their states, the link is paused, and the job continues."""
     api, channel = nodes.apis[0], nodes.connect(0, vhost=VHOST).channel()
     channel.confirm()
+    owing = [queue for queue in ("jobs", "copy") if "x-dead-letter-exchange" in api.get(f"/queues/{VHOST}/{queue}").json["arguments"]]
+    assert "jobs" in owing
     for queue in ("jobs", "copy"):
         channel.put(queue, b"duplicate", message_id="consumed")
         assert channel.get(queue) is None, queue
         assert api.delete(f"/queues/{VHOST}/{queue}/pause").status == 204
-        message = channel.get(queue)
-        assert (message.body, message.headers["x-delivery-count"]) == (b"returned", 3)
+        # A copy without a dead-letter exchange has the owed dead letter as a ready message.
+        ready = [channel.get(queue) for _ in range(1 if queue in owing else 2)]
+        assert [message.headers["x-delivery-count"] for message in ready if message.body == b"returned"] == [3]
         assert channel.get(queue) is None, queue
     channel.declare("failed", durable=True)
-    api.eventually(f"/queues/{VHOST}/failed", lambda queue: queue.get("messages") == 2)
+    api.eventually(f"/queues/{VHOST}/failed", lambda queue: queue.get("messages") == len(owing))
     assert api.delete(f"/queues/{VHOST}/failed").status == 204
     assert [row["name"] for row in rows(nodes.nodes[0], "resume_links", "--global")] == ["far"]
 

@@ -206,10 +206,54 @@ def test_interrupted_append_gives_each_message_once_beside_clients(nodes_of, siz
         put(channel, "jobs", "live")
     assert len(bodies) < len(before) < 2 * len(bodies)
     nodes[-1].kill()
-    assert "Resuming" in run(nodes[-1].start(), *words)
+    assert "Resuming" in run(nodes[-1].start(), *words, "--resume")
     with connect(nodes[-1]) as connection:
         live, *after = drain(connection.channel(), "jobs")
     assert live == b"live" and before + after == bodies * 2
+
+
+def test_interrupted_restore_skips_consumed_messages_but_no_purged_ones(node, tmp_path):
+    words = ["restore", "--queue", "jobs", tmp_path / "backup"]
+    bodies = fill_backlog(node, "jobs")
+    with connect(node) as connection:
+        channel = confirming(connection)
+        channel.queue_bind("jobs", "amq.fanout")
+        run(node, "backup", tmp_path / "backup")
+        channel.queue_delete("jobs")
+        with interrupted(node, words, b'\\"Write\\"', 1):
+            assert channel.queue_purge("jobs").method.message_count > 0
+        assert "--start-over" in run(node, *words, code=69)
+        with interrupted(node, [*words, "--start-over"], b'\\"Write\\"', 1):
+            before = drain(channel, "jobs")
+        assert depth(channel, "jobs") == 0
+        assert "Resuming" in run(node, *words)
+        put(channel, "", "live", exchange="amq.fanout")
+        assert before + drain(channel, "jobs") == [*bodies, b"live"]
+
+
+def test_new_target_drops_nothing_and_a_copy_sends_no_dead_letters(node, tmp_path):
+    file = tmp_path / "backup"
+    with connect(node) as connection:
+        channel = confirming(connection)
+        for queue, arguments in {"short": {"x-max-length": 1}, "owing": OWING}.items():
+            channel.queue_declare(queue, durable=True, arguments=arguments)
+            put(channel, queue, "a")
+            held = channel.basic_get(queue)[0].delivery_tag
+            put(channel, queue, "b")
+        channel.basic_reject(held, requeue=False)
+        until(lambda: ("a", "stuck") in states(node, "owing"), "the dead letter is stuck")
+        run(node, "backup", file)
+        for queue in ("short", "owing"):
+            ctl(node, "delete_queue", queue)
+        assert "length limit" in run(node, "restore", "--queue", "short", file, code=69)
+        assert rows(node, "list_queues", "name") == []
+        channel.queue_declare("failed", durable=True)
+        ctl(node, "set_policy", "dead", "^governed$", json.dumps({"dead-letter-exchange": "", "dead-letter-routing-key": "failed"}))
+        for source, copy in (("short", "long"), ("owing", "copy"), ("owing", "governed")):
+            run(node, "restore", "--queue", source, "--as", copy, file)
+            assert states(node, copy) == [("a", "ready"), ("b", "ready")]
+            channel.basic_reject(channel.basic_get(copy)[0].delivery_tag, requeue=False)
+            assert (drain(channel, copy), depth(channel, "failed")) == ([b"b"], 0)
 
 
 def on_terminal(node, answer, *words):

@@ -49,6 +49,15 @@ pub(crate) struct Totals {
     pub(crate) body_bytes_max: u64,
 }
 
+/// How a restore of one queue treats an unfinished earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum IfUnfinished {
+    /// It resumes, but refuses if restored messages may have been purged.
+    Check,
+    Resume,
+    StartOver,
+}
+
 /// A step of the restore of one queue. Each may be repeated.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum QueueStep {
@@ -60,6 +69,7 @@ pub(crate) enum QueueStep {
         totals: Totals,
         /// The queue may have messages.
         appends: bool,
+        if_unfinished: IfUnfinished,
     },
     /// As [`RestoreStep::Stage`].
     Stage { token: Option<String> },
@@ -178,9 +188,6 @@ pub(crate) struct Done {
     /// After `Begin`: all messages are restored, and only `Finish` is left.
     pub(crate) is_filled: bool,
     pub(crate) counts: Vec<u64>,
-    /// After [`QueueStep::Begin`]: sentences for the operator.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
     /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing_exchanges: Vec<String>,

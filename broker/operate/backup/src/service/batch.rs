@@ -11,6 +11,7 @@ use leveret_queue::internal::{MessageState, Receipt};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{QueueInfo, QueueType};
 
+use super::queue_rules::drops_dead_letters;
 use crate::format::{MessageRecord, Place};
 
 /// Size at which an entry takes no further message.
@@ -128,10 +129,8 @@ fn copies(
     let mut copies: BTreeMap<Sharing, Vec<(QueueId, u64)>> = BTreeMap::new();
     for place in &record.places {
         let queue = queues.get(place.queue as usize)?;
-        // A queue without a dead-letter exchange would drop a dead letter, so it gets a ready message.
-        let would_drop = is_one_queue
-            && place.state.is_dead_letter()
-            && queue.settings.dead_letter_exchange.is_none();
+        // A queue that would drop a dead letter gets a ready message.
+        let would_drop = is_one_queue && place.state.is_dead_letter() && drops_dead_letters(queue);
         let sharing = Sharing {
             state: match would_drop || queue.kind == QueueType::Stream {
                 true => MessageState::default(),

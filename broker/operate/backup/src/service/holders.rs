@@ -9,16 +9,19 @@ use leveret_host::Age;
 use leveret_node::admin::Peers;
 use leveret_node::internal::{AdminRequest, PeerCalls};
 use leveret_node::{GroupId, Node};
+use leveret_topology::internal::Moves;
 
 use super::part::{Part, is_saved};
 use super::temporary;
-use crate::protocol::{Done, PartStep, Step, malformed};
+use crate::protocol::{CapturedQueue, Done, PartStep, Step, malformed};
 
 /// Timeout for a step on another node, which may itself wait twice for a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(130);
 /// A part on another node outlives the backup's own lease by this much. No renewal reaches it while
 /// the backup waits for a third node.
 const LEASE_MARGIN: Duration = Duration::from_secs(150);
+/// How long a backup repeats a capture that moves of queues disturb.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(120);
 /// The least time between two renewals of such a part.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -76,8 +79,33 @@ impl Drop for RemotePart {
 }
 
 impl Holder {
+    /// Captures the queues of a backup. It starts again if a move has ended meanwhile.
+    pub(super) fn capture_all(
+        node: &Node,
+        vhost: Option<&str>,
+        lease: Duration,
+    ) -> Result<Vec<(Holder, Vec<CapturedQueue>)>, Failure> {
+        let finish = |mut holder: Holder| {
+            let vhost = vhost.map(str::to_owned);
+            let queues = holder.run(node, PartStep::Finish { vhost })?.queues;
+            Ok((holder, queues))
+        };
+        let (revision, begun) = (|| Moves::of(&node.topology()).revision, leveret_host::now());
+        loop {
+            let before = revision();
+            let captured: Result<Vec<_>, _> = Holder::start_all(node, vhost, lease)
+                .and_then(|holders| holders.into_iter().map(finish).collect());
+            // Another node may have seen the move first.
+            let has_moved =
+                || node.metadata().await_current_metadata().is_ok() && revision() != before;
+            if captured.is_ok() || begun.age() >= MOVES_TIMEOUT || revision() == 0 || !has_moved() {
+                return captured;
+            }
+        }
+    }
+
     /// Starts to capture every group that has a queue of the backup.
-    pub(super) fn start_all(
+    fn start_all(
         node: &Node,
         vhost: Option<&str>,
         lease: Duration,

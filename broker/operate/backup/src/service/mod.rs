@@ -6,6 +6,7 @@ mod leases;
 mod notes;
 mod one_queue;
 mod part;
+mod queue_rules;
 mod source;
 mod target;
 

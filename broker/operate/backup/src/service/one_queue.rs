@@ -11,14 +11,17 @@ use leveret_node::Node;
 use leveret_node::backup::check_not_held;
 use leveret_node::internal::{QueueCensus, RestoreQueues, SubmitCommands};
 use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange, task, tasks};
+use leveret_topology::internal::{
+    ChangeTask, Command, belongs_to_exchange, declared_settings, task, tasks,
+};
 use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::batch::Append;
+use super::queue_rules::{Balance, exceeds_limit, isolate_copy};
 use super::{notes, refused, target, temporary};
-use crate::protocol::{Done, QueueRestoreId, QueueStep, Totals, malformed};
+use crate::protocol::{Done, IfUnfinished, QueueRestoreId, QueueStep, Totals, malformed};
 
 /// The start of the name of a restore's task.
 const TASK_PREFIX: &str = "restore ";
@@ -31,6 +34,9 @@ struct Progress {
     /// The restore has created the target.
     is_new: bool,
     had_messages: bool,
+    /// The target's totals before the restore.
+    #[serde(default)]
+    balance: Balance,
     /// The number of restored messages. The queue may have one batch more.
     done: u64,
     /// The queue time at which the restore began.
@@ -76,15 +82,20 @@ pub(super) fn run(
             is_paused,
             totals,
             appends,
+            if_unfinished,
         } => {
             target::check_message_size(node, totals.body_bytes_max)?;
             forget_abandoned(node)?;
-            if restore.current().is_err() {
-                restore.begin(*declare, is_paused, totals, appends)?;
+            match (restore.current(), if_unfinished) {
+                (Err(_), _) | (_, IfUnfinished::StartOver) => {
+                    restore.begin(*declare, is_paused, totals, appends)?
+                }
+                (Ok((stored, queue)), IfUnfinished::Check) => {
+                    restore.check_not_purged(&queue, stored.progress)?
+                }
+                (Ok(_), IfUnfinished::Resume) => {}
             }
-            let (stored, queue) = restore.current()?;
-            done.counts = vec![stored.progress.done];
-            done.warnings = warnings(id, &queue, stored.progress, totals);
+            done.counts = vec![restore.current()?.0.progress.done];
         }
         QueueStep::Stage { token } => done.token = Some(target::stage(node, token, &data)?),
         QueueStep::Write { token, messages } => restore.write(token, messages, data)?,
@@ -98,42 +109,6 @@ pub(super) fn run(
     }
     target::await_durable(node)?;
     Ok(done)
-}
-
-/// The consequences of a restore that its operator may not expect.
-fn warnings(
-    id: &QueueRestoreId,
-    queue: &QueueInfo,
-    progress: Progress,
-    totals: Totals,
-) -> Vec<String> {
-    let settings = &queue.settings;
-    let overflows = settings
-        .max_length
-        .is_some_and(|limit| totals.messages > limit)
-        || settings
-            .max_length_bytes
-            .is_some_and(|limit| totals.body_bytes > limit);
-    let all = [
-        (
-            progress.done > 0,
-            "This continues an earlier restore, and skips its messages even if you have purged \
-             them. To start over, delete the queue or choose another with --as.",
-        ),
-        (
-            overflows && settings.overflow == Overflow::DropHead,
-            "The messages exceed the queue's length limit, so it will drop the oldest. To keep \
-             all, declare a queue without a limit and restore into it with --as.",
-        ),
-        (
-            id.source != id.target && settings.dead_letter_exchange.is_some(),
-            "The copy has a dead-letter exchange, which will get its owed and expired messages.",
-        ),
-    ];
-    all.into_iter()
-        .filter(|(applies, _)| *applies)
-        .map(|(_, text)| text.to_owned())
-        .collect()
 }
 
 fn change_task(
@@ -215,6 +190,25 @@ impl Restore<'_> {
         Ok((stored, queue.ok_or_else(|| self.deleted())?))
     }
 
+    /// Refuses to skip restored messages that may have been purged.
+    fn check_not_purged(&self, queue: &QueueInfo, progress: Progress) -> Result<(), Failure> {
+        let (census, resource) = (
+            QueueCensus::take(self.node.queue_reports()),
+            queue.resource(),
+        );
+        let counts = census
+            .of(queue)
+            .ok_or_else(|| temporary(format!("{resource} has no leader")))?;
+        match Balance::of(&counts).missing_since(progress.balance, progress.done) {
+            0 => Ok(()),
+            missing => Err(refused(format!(
+                "an earlier restore into {resource} is unfinished, and {missing} messages may have \
+                 left that queue without being consumed. If it was purged, add --start-over. To \
+                 send only the remaining messages, add --resume"
+            ))),
+        }
+    }
+
     /// Checks or creates the target, and stores it in the task.
     fn begin(
         &self,
@@ -223,25 +217,29 @@ impl Restore<'_> {
         totals: Totals,
         appends: bool,
     ) -> Result<(), Failure> {
-        // An earlier attempt has left a task if it was about to create the queue.
-        let (mut revision, existing) = (
-            self.stored().map_or(0, |stored| stored.revision),
-            self.queue(),
-        );
-        let is_new = revision > 0 || existing.is_none();
+        let (earlier, existing) = (self.stored(), self.queue());
+        let mut revision = earlier.as_ref().map_or(0, |stored| stored.revision);
+        // An earlier attempt may have created the queue.
+        let is_new = earlier.is_some_and(|stored| stored.progress.is_new) || existing.is_none();
         let mut progress = Progress {
             queue: None,
             is_new,
             had_messages: false,
+            balance: Balance::default(),
             done: 0,
             began_ms: self.node.queue_time().now_ms(),
         };
         if let Some(queue) = existing {
-            progress.had_messages = self.check_existing(&queue, totals, appends)?;
+            (progress.had_messages, progress.balance) =
+                self.check_existing(&queue, totals, appends)?;
+            if self.current().is_ok() {
+                // The queue would drop messages with the receipts of the earlier task.
+                self.save(std::mem::take(&mut revision), None)?;
+            }
         } else {
             self.save(revision, Some(progress))?;
             revision += 1;
-            self.create(declare).inspect_err(|failure| {
+            self.create(declare, totals).inspect_err(|failure| {
                 if failure.code != exit::TEMPORARY {
                     // The refusal is the error to report.
                     let _ = self.save(revision, None);
@@ -256,7 +254,7 @@ impl Restore<'_> {
         self.save(revision, Some(progress))
     }
 
-    fn create(&self, declare: Command) -> Result<(), Failure> {
+    fn create(&self, declare: Command, totals: Totals) -> Result<(), Failure> {
         let (
             QueueRestoreId {
                 vhost,
@@ -272,24 +270,39 @@ impl Restore<'_> {
         if name.len() > usize::from(u8::MAX) {
             return Err(refused("the name of a queue has at most 255 bytes"));
         }
-        if self.node.topology().vhost(vhost).is_none() {
-            return Err(refused(format!(
-                "the target has no vhost {vhost:?}. Create it with `leveret ctl add_vhost`"
-            )));
-        }
         (declare.vhost, declare.name) = (vhost.as_str().into(), name.as_str().into());
         declare.server_named &= source == name;
         target::adapt(self.node, &mut declare);
+        let topology = self.node.topology();
+        let Some(vhost) = topology.vhost(vhost) else {
+            return Err(refused(format!(
+                "the target has no vhost {vhost:?}. Create it with `leveret ctl add_vhost`"
+            )));
+        };
+        if source != name {
+            isolate_copy(vhost, &mut declare);
+        }
+        let settings = declared_settings(vhost, &declare);
+        if settings.overflow == Overflow::DropHead
+            && vhost.declared_type(&declare) != QueueType::Stream
+            && exceeds_limit(&settings, totals.messages, totals.body_bytes)
+        {
+            return Err(refused(format!(
+                "queue {name:?} would drop some of the backup's messages for its length limit. \
+                 Restore it with --as, under a name that no policy limits"
+            )));
+        }
+        drop(topology);
         target::apply(self.node, &Command::DeclareQueue(declare))
     }
 
-    /// Checks that a queue may take the messages. Returns whether it has messages of its own.
+    /// Checks that a queue may take the messages. Returns whether it has any, and its totals.
     fn check_existing(
         &self,
         queue: &QueueInfo,
         totals: Totals,
         appends: bool,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(bool, Balance), Failure> {
         let resource = queue.resource();
         if queue.is_exclusive() || belongs_to_exchange(&queue.name) {
             return Err(refused(format!(
@@ -308,15 +321,11 @@ impl Restore<'_> {
             )));
         }
         let (depth, settings) = (counts.view.depth, &queue.settings);
-        let exceeds = |limit: Option<u64>, own: u64, added: u64| {
-            limit.is_some_and(|limit| own.saturating_add(added) > limit)
-        };
-        let overflows = exceeds(settings.max_length, depth.ready, totals.messages)
-            || exceeds(
-                settings.max_length_bytes,
-                depth.ready_bytes,
-                totals.body_bytes,
-            );
+        let overflows = exceeds_limit(
+            settings,
+            depth.ready.saturating_add(totals.messages),
+            depth.ready_bytes.saturating_add(totals.body_bytes),
+        );
         // An empty queue that refuses publishes keeps all restored messages.
         let keeps_all = counts.all == 0 && settings.overflow != Overflow::DropHead;
         if overflows && !keeps_all && queue.kind != QueueType::Stream {
@@ -325,7 +334,7 @@ impl Restore<'_> {
                  limit, or choose another queue with --as"
             )));
         }
-        Ok(counts.all > 0)
+        Ok((counts.all > 0, Balance::of(&counts)))
     }
 
     fn write(

@@ -44,12 +44,7 @@ impl Source {
     ) -> Result<Source, Failure> {
         let is_wanted = |name: &str| vhost.as_deref().is_none_or(|wanted| wanted == name);
         let positions = crate::positions::capture(&node.topology());
-        let mut captured = Vec::new();
-        for mut holder in Holder::start_all(node, vhost.as_deref(), lease)? {
-            let vhost = vhost.clone();
-            let queues = holder.run(node, PartStep::Finish { vhost })?.queues;
-            captured.push((holder, queues));
-        }
+        let captured = Holder::capture_all(node, vhost.as_deref(), lease)?;
         node.metadata()
             .await_current_metadata()
             .map_err(temporary)?;

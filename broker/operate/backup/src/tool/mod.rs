@@ -67,6 +67,17 @@ pub fn commands() -> [Command; 2] {
         )
         .requires("queue"),
         flag(
+            "resume",
+            "Continues that queue's restore although messages have left it",
+        )
+        .requires("queue"),
+        flag(
+            "start-over",
+            "Gives up that queue's unfinished restore, and sends all messages",
+        )
+        .requires("queue")
+        .conflicts_with("resume"),
+        flag(
             "paused",
             "Keeps the backup's shovels and federation links stopped",
         ),

@@ -9,7 +9,9 @@ use leveret_topology::{ChangeBinding, Destination};
 use super::input::{Contents, Input};
 use super::send::{Target, send_messages, with_retries};
 use super::{Client, Options, Progress, with_note};
-use crate::protocol::{Done, QueueName, QueueRestoreId, QueueStep, Step, Totals, malformed};
+use crate::protocol::{
+    Done, IfUnfinished, QueueName, QueueRestoreId, QueueStep, Step, Totals, malformed,
+};
 
 /// The declare of the only queue with this name.
 pub(super) fn find(input: &Input, contents: &Contents, name: &str) -> Result<NewQueue, Failure> {
@@ -68,12 +70,16 @@ pub(super) fn run(
             is_paused,
             totals,
             appends: options.matches.get_flag("append"),
+            if_unfinished: if has_begun || options.matches.get_flag("resume") {
+                IfUnfinished::Resume
+            } else if options.matches.get_flag("start-over") {
+                IfUnfinished::StartOver
+            } else {
+                IfUnfinished::Check
+            },
         };
         let mut begun = restore.call(begin, &[])?;
         let done = begun.counts.pop().ok_or_else(|| malformed(()))?;
-        for warning in begun.warnings.iter().filter(|_| !has_begun) {
-            progress.line(warning);
-        }
         has_begun = true;
         let skip = contents
             .queues
@@ -84,7 +90,7 @@ pub(super) fn run(
     filled.map_err(|failure| match has_begun {
         true => with_note(
             failure,
-            "The restore is unfinished. Run the same command again to resume it.",
+            "The restore is unfinished. Run the same command again to resume it, but without --start-over.",
         ),
         false => failure,
     })?;
