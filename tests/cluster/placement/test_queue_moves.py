@@ -3,10 +3,13 @@
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pika
 import pytest
 from harness.cluster import ctl, name_of, rows
+from test_backup import parse, run
+from test_membership import go_on_alone
 from test_nodes import DEADLINE_S, PERSISTENT, bodies, connect, until
 from test_placement import assert_kept, fill, listed, members, numbered
 from test_power import opened
@@ -17,7 +20,7 @@ ALL = {"ha-mode": "all"}
 
 
 def set_policy(node, prefix, definition):
-    ctl(node, "set_policy", prefix, f"^{prefix}", json.dumps(definition))
+    return ctl(node, "set_policy", prefix, f"^{prefix}", json.dumps(definition))
 
 
 def sizes(node):
@@ -128,12 +131,12 @@ def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(
         assert "from 1 to 255" in ctl(first, "set_replicas", "grown", wrong, code=65)
     assert rows(first, "grow_to_count", "3", "all", "--queue-pattern", "^grown$") == [{"vhost": "/", "name": "grown", "size": 3, "result": "ok"}]
     assert rows(first, "grow_to_count", "1") == []
-    set_policy(first, "sized", {"target-group-size": 3})
+    assert "fewer" not in set_policy(first, "sized", {"target-group-size": 3})
     await_sizes(first, {"grown": 3, "sized": 3, "refused": 1})
     assert listed(first, "requested_replicas") == {"grown": 3, "sized": 3, "refused": [name_of(first)]}
     set_policy(first, "sized", {"ha-mode": "exactly", "ha-params": 3, "target-group-size": 1})
     assert listed(first, "requested_replicas")["sized"] == 3
-    ctl(first, "clear_policy", "sized")
+    assert "fewer replicas:\nqueue 'sized' in vhost '/'" in ctl(first, "clear_policy", "sized")
     ctl(first, "set_replicas", "grown", "policy")
     await_sizes(first, dict.fromkeys(queues, 1))
 
@@ -201,3 +204,129 @@ def test_a_move_finishes_by_itself_after_a_kill_during_the_copy(cluster_of, vict
     target.start()
     with connect(target) as connection:
         assert bodies(connection.channel(), "large", len(sent)) == [body for _, body in sorted(sent, key=lambda message: -message[0])]
+
+
+@contextmanager
+def repeating(action):
+    """Calls `action` again and again on another thread."""
+    is_done = threading.Event()
+
+    def repeat():
+        while not is_done.is_set():
+            action()
+
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            is_done.set()
+        running.result()
+
+
+def on_node(node):
+    return {"ha-mode": "nodes", "ha-params": [name_of(node)]}
+
+
+def test_set_replicas_undoes_a_change_of_members(cluster_of):
+    cluster = cluster_of(SETTINGS)
+    first = cluster.nodes[0]
+    fill(first, ["orders"])
+    assert "fewer replicas:\nqueue 'orders'" in set_policy(first, "orders", ONE)
+    await_sizes(first, {"orders": 1})
+    other = next(name for name in map(name_of, cluster.nodes) if name not in members(first)["orders"])
+    for command, count in (("add_member", 1), ("delete_member", 3)):
+        ctl(first, "set_replicas", "orders", str(count))
+        ctl(first, command, "orders", other)
+        await_sizes(first, {"orders": 2})
+        assert rows(first, "set_replicas", "orders", str(count))[0]["size"] == count
+    assert_kept(first, ["orders"])
+
+
+def test_rebalance_separates_busy_queues(cluster_of):
+    first = cluster_of({**SETTINGS, "cluster.queue_groups": 2}).nodes[0]
+    set_policy(first, "queue", on_node(first))
+    queues = fill(first, numbered(6), {"x-max-length": 1})
+    set_policy(first, "queue", ALL)
+    await_sizes(first, dict.fromkeys(queues, 3))
+    connection, channel = opened(first)
+    for queue in queues[-2:]:
+        channel.queue_bind(queue, "amq.fanout")
+    with repeating(lambda: channel.basic_publish("amq.fanout", "", b"")):
+        plan = rows(first, "rebalance", "all", "--move-queues", "--dry-run")
+    (busy,) = [move for move in plan if move["name"] in queues[-2:]]
+    assert busy["messages_per_second"] > 0
+    connection.close()
+
+
+def test_backups_succeed_while_queues_move(cluster_of, tmp_path):
+    first, second, _ = cluster_of(SETTINGS).nodes
+    queues = fill(first, numbered(4))
+
+    def back_up():
+        run(second, "backup", tmp_path / "backup")
+        assert [len(messages) for messages in parse((tmp_path / "backup").read_bytes())[1].values()] == [1] * len(queues)
+
+    with repeating(back_up):
+        for count in ("1", "3", "all") * 2:
+            for queue in queues:
+                ctl(first, "set_replicas", queue, count)
+
+
+def test_a_federated_queue_gets_each_message_once_while_it_moves(cluster_of):
+    nodes = cluster_of(SETTINGS).nodes
+    first, federated = nodes[0], {"federation-upstream": "far"}
+    ctl(first, "set_parameter", "federation-upstream", "far", json.dumps({"uri": "amqp://", "queue": "far"}))
+    set_policy(first, "near", {**federated, **on_node(first)})
+    connection = connect(first)
+    channel, sent, received = connection.channel(), [], []
+    for queue in ("far", "near"):
+        channel.queue_declare(queue, durable=True)
+    channel.basic_consume("near", lambda *delivery: received.append(delivery[-1]), auto_ack=True)
+
+    def exchange():
+        while len(sent) < len(received) + 200:
+            sent.append(b"%08d" % len(sent))
+            channel.basic_publish("", "far", sent[-1], PERSISTENT)
+        connection.process_data_events(0.01)
+
+    def await_flow():
+        expected = len(sent) + 200
+        until(lambda: len(received) > expected, "the link moves messages")
+
+    with repeating(exchange):
+        for node in [*nodes[1:], *nodes]:
+            await_flow()
+            set_policy(first, "near", {**federated, **on_node(node)})
+            ctl(first, "sync_queue", "near")
+        await_flow()
+        starts = nodes[-1].log_path.read_text().count("federation link started")
+        fill(first, ["neighbour"])
+        set_policy(first, "neighbour", on_node(nodes[-1]))
+        ctl(first, "sync_queue", "neighbour")
+        await_flow()
+    until(lambda: connection.process_data_events(0.05) or set(received) == set(sent), "all messages arrive")
+    assert len(received) == len(sent)
+    assert nodes[-1].log_path.read_text().count("federation link started") == starts
+    connection.close()
+
+
+def test_a_forced_recovery_keeps_the_copy_that_its_metadata_do_not_name(cluster_of):
+    cluster = cluster_of({**SETTINGS, "cluster.catch_up_bytes_per_second": "4MiB"})
+    source, target, third = cluster.nodes
+    set_policy(third, "large", on_node(source))
+    connection, channel = opened(source)
+    channel.queue_declare("large", durable=True)
+    sent = [b"%08d" % at * 25_000 for at in range(200)]
+    for body in sent:
+        channel.basic_publish("", "large", body, PERSISTENT)
+    connection.close()
+    set_policy(third, "large", on_node(target))
+    until(lambda: listed(third, "replica_move")["large"] not in ("waiting", "copying: 0 %"), "the copy has begun")
+    third.kill()
+    source.kill()
+    go_on_alone(target)
+    until(lambda: "found moving queues" in target.log_path.read_text(), "the node finds the copy")
+    ctl(target, "await_startup")
+    with connect(target) as connection:
+        assert bodies(connection.channel(), "large", 50) == sent[:50]

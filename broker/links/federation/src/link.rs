@@ -1,6 +1,5 @@
 //! One link: connects, runs, reports its status, and reconnects after a failure.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,6 +22,9 @@ use crate::{exchange, queue};
 /// The interval between checks while the node lacks its metadata lease.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a retired link may take to finish its messages in flight.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A link that runs on this node. Its task and the supervisor share it.
 pub(crate) struct Link {
     pub spec: Arc<LinkSpec>,
@@ -32,6 +34,8 @@ pub(crate) struct Link {
     /// The bindings of an exchange link's local exchange. The supervisor keeps them current.
     pub bindings: watch::Sender<Vec<Arc<Binding>>>,
     pub restart: Notify,
+    /// Set when another node takes a queue link over.
+    pub is_retired: watch::Sender<bool>,
     pub host: Arc<dyn Host>,
     connection_name: String,
 }
@@ -42,6 +46,7 @@ impl Link {
             report: Mutex::new(spec.report(node_name, host.now_ms())),
             bindings: watch::Sender::new(Vec::new()),
             restart: Notify::new(),
+            is_retired: watch::Sender::new(false),
             dropped: AtomicU64::new(0),
             connection_name: format!(
                 "Federation link (upstream: {}, policy: {})",
@@ -52,23 +57,42 @@ impl Link {
         }
     }
 
-    /// Runs the link until the future is dropped. Unacknowledged messages stay on the upstream.
+    /// Waits until the link is retired.
+    pub async fn retirement(&self) {
+        // The sender lives as long as `self`.
+        let _ = self
+            .is_retired
+            .subscribe()
+            .wait_for(|is_retired| *is_retired)
+            .await;
+    }
+
+    /// Runs the link until it is retired or the future is dropped.
+    /// Unacknowledged messages stay on the upstream.
     pub async fn run(&self, node: &Node) {
         if let Some(problem) = self.spec.upstream.problem {
             return self.set_failed(problem.to_owned());
         }
         loop {
+            let overdue = async {
+                self.retirement().await;
+                tokio::time::sleep(RETIREMENT_TIMEOUT).await;
+            };
             tokio::select! {
-                never = self.keep_connected(node) => match never {},
+                biased;
+                () = self.keep_connected(node) => return,
+                () = overdue => return,
                 () = self.restart.notified() => self.set_state(LinkState::Starting, None),
             }
         }
     }
 
-    async fn keep_connected(&self, node: &Node) -> Infallible {
+    async fn keep_connected(&self, node: &Node) {
         let mut attempt: usize = 0;
-        loop {
-            let Err(failure) = self.connect_and_move(node, attempt).await;
+        while !*self.is_retired.borrow() {
+            let Err(failure) = self.connect_and_move(node, attempt).await else {
+                return;
+            };
             self.set_failed(match failure {
                 Failure::Source(closed) => format!("upstream: {closed}"),
                 Failure::Cancelled => "upstream: the consumer was cancelled".to_owned(),
@@ -80,13 +104,15 @@ impl Link {
         }
     }
 
-    async fn connect_and_move(&self, node: &Node, attempt: usize) -> Result<Infallible, Failure> {
+    async fn connect_and_move(&self, node: &Node, attempt: usize) -> Result<(), Failure> {
         let connector = self.connector();
         let connected = connector.first_of(&self.spec.upstream.uris, attempt).await;
         let (uri, source) = connected.map_err(Failure::Source)?;
         self.report.lock().uri.clone_from(&uri.shown);
         match &self.spec.downstream {
-            Downstream::Exchange(info) => exchange::run(self, node, info, uri, source).await,
+            Downstream::Exchange(info) => exchange::run(self, node, info, uri, source)
+                .await
+                .map(|never| match never {}),
             Downstream::Queue(info) => queue::run(self, node, info, uri, source).await,
         }
     }

@@ -26,7 +26,7 @@ impl PartialEq for Downstream {
                 (a.type_name(), a.durable, a.auto_delete, &a.arguments)
                     == (b.type_name(), b.durable, b.auto_delete, &b.arguments)
             }
-            (Self::Queue(a), Self::Queue(b)) => (a.id, a.group) == (b.id, b.group),
+            (Self::Queue(a), Self::Queue(b)) => a.id == b.id,
             _ => false,
         }
     }

@@ -4,7 +4,6 @@
 //! also keeps a link from counting as demand, so queues that are federated in a ring do not pass
 //! messages around. The link runs on the leader of the local queue, which knows the demand.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use leveret_node::Node;
 use leveret_protocol::FieldTable;
 use leveret_protocol::method::{BasicCancel, BasicConsume, BasicPublish, QueueDeclare};
 use leveret_shovel::definition::{AckMode, Forward};
+use leveret_shovel::internal::wind_down;
 use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::QueueInfo;
 use tokio::time::{Instant, sleep};
@@ -28,14 +28,14 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The demand is also checked after this many messages, or after a smaller prefetch count.
 const MESSAGES_PER_CHECK: u16 = 64;
 
-/// Runs a queue link over one connection to the upstream.
+/// Runs a queue link over one connection to the upstream, until the link is retired.
 pub(crate) async fn run(
     link: &Link,
     node: &Node,
     queue: &QueueInfo,
     uri: &Uri,
     mut source: Client,
-) -> Result<Infallible, Failure> {
+) -> Result<(), Failure> {
     let (upstream, name) = (&link.spec.upstream, &link.spec.key.upstream_name);
     let declared = ensure_queue(&mut source, name, queue).await;
     declared.map_err(Failure::Source)?;
@@ -65,21 +65,25 @@ pub(crate) async fn run(
         prefetch => prefetch.min(MESSAGES_PER_CHECK),
     });
     let (mut is_consuming, mut interval) = (false, POLL_INTERVAL_MIN);
+    let mut retired = pin!(link.retirement());
     let mut timer = pin!(sleep(Duration::ZERO));
     loop {
         tokio::select! {
-            biased;
-            () = &mut timer => {}
-            stepped = transfer.step() => {
-                stepped?;
-                if transfer.watch().moved_since_check < messages_per_check {
-                    continue;
+                    biased;
+        () = &mut retired => break,
+                    () = &mut timer => {}
+                    stepped = transfer.step() => {
+                        stepped?;
+                        if transfer.watch().moved_since_check < messages_per_check {
+                            continue;
+                        }
+                    }
                 }
-            }
-        }
         transfer.watch().moved_since_check = 0;
         interval = (interval * 2).min(POLL_INTERVAL_MAX);
-        if node.queue_reports().has_demand(queue) != is_consuming {
+        // The queue may have moved to another group.
+        let current = node.topology().queue_by_id(queue.id).cloned();
+        if current.is_some_and(|queue| node.queue_reports().has_demand(&queue)) != is_consuming {
             (is_consuming, interval) = (!is_consuming, POLL_INTERVAL_MIN);
             match is_consuming {
                 true => transfer.source().put(consume.clone()),
@@ -88,6 +92,12 @@ pub(crate) async fn run(
         }
         timer.as_mut().reset(Instant::now() + interval);
     }
+    if is_consuming {
+        transfer.source().put(cancel);
+    }
+    wind_down(transfer).await?;
+    source.close().await.map_err(Failure::Source)?;
+    local.close().await.map_err(Failure::Destination)
 }
 
 /// Declares the upstream's queue like the local one, unless it exists.

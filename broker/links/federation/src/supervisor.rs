@@ -2,6 +2,7 @@
 //!
 //! An exchange link runs on the node that [`Node::assignment`] picks, and a queue link on the
 //! leader of its queue. During a failover a link may briefly run on two nodes, which loses nothing.
+//! A queue link whose queue gets another leader first finishes its messages in flight.
 //!
 //! Links and bindings are read only under the metadata lease. A node that catches up passes through
 //! earlier states, in which a link or a binding may be missing that exists now.
@@ -173,6 +174,11 @@ impl Supervisor {
             self.running.insert(spec.key.clone(), running);
         }
         for (key, (link, task)) in before {
+            let is_queue = matches!(link.spec.downstream, Downstream::Queue(_));
+            if is_queue && self.plan.contains_key(&key) {
+                link.is_retired.send_replace(true);
+                continue;
+            }
             task.abort();
             if leaves_objects(&link.spec, &self.plan) {
                 let due = Instant::now() + CLEAN_UP_DELAY;

@@ -322,7 +322,17 @@ impl Node {
 
     /// Whether this node serves the queues of a group, and runs the jobs that follow a queue.
     pub fn runs_jobs_of_group(&self, group: leveret_cluster::GroupId) -> bool {
-        let leads = |it: &ClusterParts| it.majorities.leader_id(group) == Some(it.groups.id());
+        let leads = |cluster: &ClusterParts| match cluster.majorities.leader_id(group) {
+            Some(leader) => leader == cluster.groups.id(),
+            // The switch of a move leaves a group between two eras of the same leader.
+            None => {
+                !cluster.detector.is_cut_off()
+                    && cluster
+                        .groups
+                        .mirrored(group)
+                        .is_some_and(|mirrored| cluster.groups.has_leader_lease(mirrored))
+            }
+        };
         serves_jobs(&self.base, self.mode.member().map(|it| &*it.leadership))
             && self.mode.is_standalone_or(leads)
     }
