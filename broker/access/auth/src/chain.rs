@@ -257,13 +257,16 @@ impl Auth {
         result.unwrap_or_else(|_| Err(failed("the node is stopping")))
     }
 
-    async fn try_steps(&self, login: &Login) -> Result<Identity, Denial> {
-        let steps = match login.protocol {
+    fn steps(&self, protocol: Protocol) -> &[Step] {
+        match protocol {
             Protocol::Amqp => &self.amqp,
             Protocol::Http => &self.http,
-        };
+        }
+    }
+
+    async fn try_steps(&self, login: &Login) -> Result<Identity, Denial> {
         let mut reasons = Vec::new();
-        for step in steps {
+        for step in self.steps(login.protocol) {
             match step.log_in(login).await {
                 Ok(identity) => return Ok(identity.named_by(step.3)),
                 Err(denial) => reasons.push(denial.to_string()),
@@ -280,7 +283,10 @@ impl Auth {
     /// `backend` decides. Returns `None` if that backend cannot be asked without the user's secret,
     /// has failed or is not configured. Run it with [`Auth::spawn`].
     pub async fn resume(&self, backend: &str, login: Login, tags: Vec<String>) -> Option<Identity> {
-        let Step(_, authz, permits, _) = self.amqp.iter().find(|step| step.3 == backend)?;
+        let Step(_, authz, permits, _) = self
+            .steps(login.protocol)
+            .iter()
+            .find(|step| step.3 == backend)?;
         let grant = Grant {
             tags,
             ..authz.resume(&login).await.ok()?

@@ -248,6 +248,25 @@ impl Identity {
     }
 }
 
+/// The address from which a user has logged in.
+pub fn peer_of(identity: &Identity) -> std::net::IpAddr {
+    identity.subject.peer
+}
+
+/// A text that is equal for equal requests. Jobs store it.
+pub fn request_key(request: AccessRequest<'_>) -> String {
+    let Request { vhost, target } = request.into();
+    let target = target.map(|target| {
+        (
+            target.resource,
+            target.name,
+            target.permission,
+            target.routing_key,
+        )
+    });
+    serde_json::json!([vhost, target]).to_string()
+}
+
 impl ExternalPermissions for Identity {
     fn user(&self) -> &str {
         self.name()

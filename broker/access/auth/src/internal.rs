@@ -2,3 +2,4 @@
 //! release.
 
 pub use crate::chain::build_backends;
+pub use crate::identity::{peer_of, request_key};

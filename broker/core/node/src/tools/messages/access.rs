@@ -1,16 +1,17 @@
 //! The permissions of the message tools, which are those of consuming and publishing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use leveret_auth::Identity;
-use leveret_topology::{Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology};
+use leveret_topology::{
+    Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology,
+    with_external_permissions,
+};
 use serde::{Deserialize, Serialize};
 
+use super::external::{BACKEND_TIMEOUT, ExternalUser, SavedLogin};
 use super::{Messages, Result};
 use crate::queues::search::unavailable;
-
-const BACKEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The user on whose behalf a message tool runs.
 #[derive(Clone, Debug)]
@@ -18,7 +19,7 @@ pub struct Caller {
     name: String,
     pub(super) may_impersonate: bool,
     pub(super) is_administrator: bool,
-    identity: Option<Arc<Identity>>,
+    pub(super) external: Option<Arc<ExternalUser>>,
 }
 
 /// A [`Caller`] as a job's task stores it.
@@ -27,8 +28,8 @@ pub(super) struct SavedCaller {
     name: String,
     may_impersonate: bool,
     is_administrator: bool,
-    /// An external backend decides the permissions, from a login that is not stored.
-    pub is_external: bool,
+    /// Set if an external backend decides the permissions.
+    login: Option<SavedLogin>,
 }
 
 impl SavedCaller {
@@ -37,17 +38,23 @@ impl SavedCaller {
             name: caller.name.clone(),
             may_impersonate: caller.may_impersonate,
             is_administrator: caller.is_administrator,
-            is_external: caller.identity.is_some(),
+            login: caller
+                .external
+                .as_ref()
+                .map(|user| user.saved.lock().clone()),
         }
     }
 
-    /// The caller with the permissions of the internal user of that name.
-    pub fn internal(&self) -> Caller {
+    /// The caller of a job that resumes.
+    pub fn restored(&self) -> Caller {
         Caller {
             name: self.name.clone(),
             may_impersonate: self.may_impersonate,
             is_administrator: self.is_administrator,
-            identity: None,
+            external: self
+                .login
+                .clone()
+                .map(|login| ExternalUser::restored(&self.name, login)),
         }
     }
 }
@@ -59,7 +66,7 @@ impl Caller {
             name: INTERNAL_USER.to_owned(),
             may_impersonate: true,
             is_administrator: true,
-            identity: None,
+            external: None,
         }
     }
 
@@ -72,7 +79,9 @@ impl Caller {
             name: name.to_owned(),
             may_impersonate,
             is_administrator: tags.iter().any(|tag| tag == "administrator"),
-            identity,
+            external: identity
+                .filter(|identity| !identity.has_stored_permissions())
+                .map(ExternalUser::logged_in),
         }
     }
 
@@ -81,16 +90,18 @@ impl Caller {
     /// # Errors
     /// 403 if the user's token has expired.
     pub(super) fn forget_decisions(&self) -> Result<()> {
-        let Some(identity) = &self.identity else {
+        let Some(user) = &self.external else {
             return Ok(());
         };
-        identity.forget();
-        match identity.time_left() {
-            Some(Duration::ZERO) => Err(Refusal::access(format!(
+        if let Some(identity) = user.identity.get() {
+            identity.forget();
+        }
+        match user.has_expired() {
+            true => Err(Refusal::access(format!(
                 "the token of user '{}' has expired",
                 self.name
             ))),
-            _ => Ok(()),
+            false => Ok(()),
         }
     }
 
@@ -174,7 +185,7 @@ impl Messages {
             let topology = self.base.topology();
             topology
                 .check_vhost_access(&caller.name, vhost)
-                .map_err(|it| Refusal::access(it.text))?;
+                .map_err(|refusal| Refusal::access(refusal.text))?;
             check(
                 &topology,
                 &Actor {
@@ -184,14 +195,18 @@ impl Messages {
                 },
             )
         };
-        let Some((identity, auth)) = caller.identity.as_ref().zip(self.rules.auth()) else {
+        let Some(user) = &caller.external else {
             return check();
         };
         loop {
-            let result = identity.scope(check);
-            if !identity.has_unresolved() {
+            let result = with_external_permissions(user.clone(), check);
+            let waiting = user
+                .identity
+                .get()
+                .filter(|identity| identity.has_unresolved());
+            let Some((identity, auth)) = waiting.zip(self.rules.auth()) else {
                 return result;
-            }
+            };
             let (identity, (sender, answers)) =
                 (Arc::clone(identity), crossbeam_channel::bounded(1));
             let _task =

@@ -163,7 +163,10 @@ impl Job {
         let status = self.status.lock().clone();
         let saved = SavedJob {
             node: self.tools.own_id(),
-            plan: self.plan.clone(),
+            plan: Plan {
+                caller: SavedCaller::of(&self.caller),
+                ..self.plan.clone()
+            },
             status,
             progress: progress.clone(),
         };
@@ -195,11 +198,14 @@ impl Job {
             if !progress.removals.is_empty() {
                 self.remove(!self.plan.number, std::mem::take(&mut progress.removals))?;
             }
-            if self.plan.caller.is_external {
-                return Err(Refusal::access(
-                    "the job was interrupted, and cannot resume without its user's login at an \
-                     external backend. Start it again",
-                ));
+            if let Some(user) = self
+                .caller
+                .external
+                .as_ref()
+                .filter(|_| !self.is_cancelled())
+            {
+                self.caller.forget_decisions()?;
+                user.log_in_again(&self.tools)?;
             }
         }
         if progress.left.is_none() {
@@ -357,12 +363,12 @@ impl Job {
                 let Some(publisher) = self.publisher() else {
                     continue;
                 };
-                let routed = publisher.route(&found.content).map_err(|it| {
+                let routed = publisher.route(&found.content).map_err(|refusal| {
                     let text = format!(
                         "cannot {} message {}: {}. Nothing was changed",
-                        self.plan.order.action, found.seq, it.text
+                        self.plan.order.action, found.seq, refusal.text
                     );
-                    Refusal::new(it.reply_code, text)
+                    Refusal::new(refusal.reply_code, text)
                 })?;
                 for queue in routed.queues {
                     if self.plan.order.action != "copy" {
@@ -478,15 +484,15 @@ impl Job {
                 is_move,
             },
         );
-        removed.map_err(|it| {
+        removed.map_err(|refusal| {
             let outcome = if is_move {
                 "were copied, and may also be left in the queue"
             } else {
                 "may have been deleted"
             };
             Refusal::new(
-                it.reply_code,
-                format!("{}. Another {count} messages {outcome}", it.text),
+                refusal.reply_code,
+                format!("{}. Another {count} messages {outcome}", refusal.text),
             )
         })
     }

@@ -6,6 +6,7 @@
 //! `docs/internals/message-tools.md`.
 
 mod access;
+mod external;
 mod import;
 mod job;
 mod jobs;

@@ -194,7 +194,7 @@ impl Messages {
         } = saved;
         progress.has_changed_nodes |= node != self.own_id();
         (status.node, status.state) = (self.base.name().to_owned(), "checking");
-        let caller = plan.caller.internal();
+        let caller = plan.caller.restored();
         let is_administrator = caller.is_administrator;
         let job = Job::new(self, caller, queue, plan, status, Some(version));
         self.spawn_job(job, progress, is_administrator)
