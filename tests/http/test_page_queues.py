@@ -3,10 +3,12 @@
 import json
 import re
 import uuid
+from contextlib import closing
 
 import pytest
+from harness.cluster import ctl, name_of
 from harness.doctor import connect
-from harness.management import q
+from harness.management import DEADLINE_S, Three, q
 from harness.page import opened
 from playwright.sync_api import expect
 
@@ -226,3 +228,20 @@ def test_activity_tab_shows_waits_and_publishers(page, channel, vhost):
     page.choose("Activity")
     expect(page.tab.get_by_role("table", name="first delivery").get_by_role("img", name="100 %")).to_be_visible()
     expect(page.row("guest").get_by_role("cell", name="7", exact=True)).to_have_count(2)
+
+
+def test_the_page_shows_the_replicas_and_the_move(pytestconfig, tmp_path, chromium):
+    with closing(Three(pytestconfig.getoption("--binary"), tmp_path)) as cluster:
+        first, _, full = cluster.start().nodes
+        ctl(first, "set_policy", "home", "^orders$", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(first)]}))
+        assert cluster.apis[0].put("/queues/%2F/orders", {"durable": True}).status == 201
+        ctl(full, "set_disk_free_limit", str(1 << 60))
+        ctl(first, "set_replicas", "orders", "3", code=69)
+        cluster.apis[0].eventually("/queues/%2F/orders", lambda queue: queue.get("requested_replicas") == 3 and "no room" in queue["replica_move"])
+        with opened(chromium, cluster.apis[0].port) as page:
+            page.log_in()
+            page.ready("")
+            page.open("queues/%2F/orders")
+            expect(page.tab.get_by_text(f"3 (waiting: {name_of(full)} has no room")).to_be_visible()
+            ctl(full, "set_disk_free_limit", "1000000")
+            expect(page.tab.get_by_text("3 of 3 online").first).to_be_visible(timeout=1000 * DEADLINE_S)

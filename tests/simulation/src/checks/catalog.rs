@@ -49,6 +49,7 @@ names! {
     ConfirmOrder = "confirms are out of order",
     ConfirmedKept = "a confirmed message is lost or stuck",
     ConnectionStays = "a connection fails without a fault",
+    CountedInMove = "a moving queue does not count its messages",
     DeathHeader = "x-death names a removal that did not happen",
     DelayedKept = "a delayed message is lost",
     DelayedNotEarly = "a delayed message is early",

@@ -26,7 +26,7 @@ impl Checker<'_> {
                 let deliveries = Vec::from_iter(
                     self.history
                         .deliveries_of(id)
-                        .filter(|it| it.queue == queue),
+                        .filter(|delivery| delivery.queue == queue),
                 );
                 if !deliveries.is_empty()
                     && let Err(check) = self.judge_repeats(message, queue, &deliveries)
@@ -58,7 +58,7 @@ impl Checker<'_> {
                 Some(Outlet::DeadLetters) => {
                     // Each refused attempt of a shovel or a resend becomes a dead letter.
                     let mut stored = self.ledger.copies_of(id, Stage::Queue(at - 1));
-                    let is_passed_on = stored.any(|it| it.is_passed_on)
+                    let is_passed_on = stored.any(|copy| copy.is_passed_on)
                         && (level >= Duplicates::AfterDisturbance
                             || !self.faults.starts_with_version_7);
                     level = level.max(if is_passed_on {
@@ -69,8 +69,8 @@ impl Checker<'_> {
                     is_dead_letter = true;
                 }
                 Some(Outlet::Worker) => {
-                    let forwards = |it: &&Delivery| {
-                        it.queue == at - 1 && it.verdict() == Some(Verdict::Forward)
+                    let forwards = |delivery: &&Delivery| {
+                        delivery.queue == at - 1 && delivery.verdict() == Some(Verdict::Forward)
                     };
                     copies = self.history.deliveries_of(id).filter(forwards).count();
                     (level, is_dead_letter, has_stable_key) = (Duplicates::Never, false, true);
@@ -78,7 +78,10 @@ impl Checker<'_> {
                 Some(Outlet::Job) => {
                     // A consumer can get a message of the current batch, and requeue it.
                     let is_exact = !self.history.failed_moves.contains(&(at - 1))
-                        && self.history.deliveries_of(id).all(|it| it.queue != at - 1);
+                        && self
+                            .history
+                            .deliveries_of(id)
+                            .all(|delivery| delivery.queue != at - 1);
                     level = level.max(match is_exact {
                         true => Duplicates::AfterDisturbance,
                         false => Duplicates::Always,
@@ -96,7 +99,7 @@ impl Checker<'_> {
             // A job's copy is no duplicate, a queue's keys are deleted with it, and a refused
             // message leaves no key.
             let deduplicates = self.topology.fed_by(at) != Some(Outlet::Job)
-                && !(self.ledger.copies_of(id, Stage::Queue(at))).any(|it| it.is_passed_on)
+                && !(self.ledger.copies_of(id, Stage::Queue(at))).any(|copy| copy.is_passed_on)
                 && self.ledger.deletions_ms(Stage::Queue(at)).next().is_none();
             if deduplicates
                 && (queue.inlet == Inlet::Deduplicating
@@ -130,7 +133,11 @@ impl Checker<'_> {
         );
         // A mover has given up its source's copy soon after the first delivery, unless an earlier
         // message holds back its offset in a stream.
-        let is_held_back = self.topology.path_to(id).iter().any(|it| it.may_refuse());
+        let is_held_back = self
+            .topology
+            .path_to(id)
+            .iter()
+            .any(|queue| queue.may_refuse());
         let moved_ms = if is_held_back || copies > 1 {
             until_ms
         } else {
@@ -150,15 +157,19 @@ impl Checker<'_> {
             Duplicates::Always => false,
         };
         if queue.is_stream() {
-            let offsets =
-                std::collections::BTreeSet::from_iter(deliveries.iter().map(|it| it.offset));
+            let offsets = std::collections::BTreeSet::from_iter(
+                deliveries.iter().map(|delivery| delivery.offset),
+            );
             return match is_exact {
                 true => Check::StreamOnce.judge(offsets.len() <= copies),
                 false => Ok(()),
             };
         }
         // A requeued message that leaves over a link and returns is a new message.
-        let unflagged = deliveries.iter().filter(|it| !it.is_redelivered).count();
+        let unflagged = deliveries
+            .iter()
+            .filter(|delivery| !delivery.is_redelivered)
+            .count();
         if !circulates && (is_exact || level == Duplicates::Flagged) {
             Check::RepeatFlag.judge(unflagged <= copies)?;
         }
@@ -176,10 +187,12 @@ impl Checker<'_> {
             Check::FlagOnlySeen.judge(!deliveries[0].is_redelivered)?;
         }
         let rules = self.rules(id, from_ms, until_ms);
-        let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
+        let limits = rules
+            .iter()
+            .map(|rule| rule.delivery_limit.unwrap_or(u64::MAX));
         if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)
-            && rules.iter().all(|it| match it.retry_ms {
-                Some(_) => it.is_exponential,
+            && rules.iter().all(|rule| match rule.retry_ms {
+                Some(_) => rule.is_exponential,
                 None => !queue.may_spare_nacks,
             })
             && !circulates
@@ -204,10 +217,12 @@ impl Checker<'_> {
             let rules = self.rules(first.queue, from_ms, at_ms);
             if let Some(delay_ms) = rules
                 .iter()
-                .map(|it| it.backoff_ms(earlier))
+                .map(|rule| rule.backoff_ms(earlier))
                 .min()
                 .flatten()
-                && let Some(settled) = first.settlement.filter(|it| it.verdict == Verdict::Requeue)
+                && let Some(settled) = first
+                    .settlement
+                    .filter(|settled| settled.verdict == Verdict::Requeue)
                 && holder
                     .ended_ms
                     .is_none_or(|ms| ms > settled.at_ms + TRANSIT_MS)
@@ -259,7 +274,10 @@ impl Checker<'_> {
                 .iter()
                 .all(|&node| self.faults.spares(node, first.at_ms, until_ms))
         };
-        let Some(settled) = first.settlement.filter(|it| it.at_ms <= second.at_ms) else {
+        let Some(settled) = first
+            .settlement
+            .filter(|settled| settled.at_ms <= second.at_ms)
+        else {
             return Check::HeldOnce.judge(!(is_open_at(second.at_ms) && is_spared(second.at_ms)));
         };
         let is_read = holder.is_closed_in_order || is_open_at(second.at_ms);
@@ -274,7 +292,7 @@ impl Checker<'_> {
         match settled.verdict {
             Verdict::Requeue => {
                 let rules = self.rules(first.queue, settled.at_ms, second.at_ms);
-                match rules.iter().map(|it| it.retry_ms).min().flatten() {
+                match rules.iter().map(|rule| rule.retry_ms).min().flatten() {
                     Some(ms) if is_final => {
                         Check::RetryNotEarly.judge(!self.is_early(settled.at_ms, ms, second.at_ms))
                     }

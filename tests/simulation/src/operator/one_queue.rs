@@ -119,7 +119,8 @@ impl Procedure {
                     .enforce(is_dead.is_some() || self.may_have_lost_queues(), || {
                         body.clone()
                     });
-                expected.push((body, is_dead == Some(true)));
+                // A new copy has no dead-letter exchange.
+                expected.push((body, appends && is_dead == Some(true)));
             }
             self.restore_as(&file, &source, &target, appends).await;
             self.await_content(&target, &expected).await;
@@ -139,14 +140,16 @@ impl Procedure {
     }
 
     async fn restore_as(&self, file: &[u8], source: &str, target: &str, appends: bool) {
-        let (mut attempts, mut is_sent) = (0, false);
+        let (mut attempts, mut is_sent, mut resumes) = (0, false, false);
         self.insist("restore one queue", async || {
             attempts += 1;
             let mut words = vec!["restore", "--queue", source, "--as", target];
             words.extend((appends && !is_sent).then_some("--append"));
+            words.extend(resumes.then_some("--resume"));
             let Err(error) = self.run_tool(self.member(), &words, file).await else {
                 return Ok(());
             };
+            resumes |= error.contains("add --resume");
             is_sent |= error.contains("All messages were sent");
             match is_sent && error.contains("is not empty") || self.may_have_lost_queues() {
                 true => Ok(()),

@@ -195,6 +195,7 @@ impl Workload {
         clients.push(world.spawn(diagnosis::run(cx.clone())));
         if cx.uses(Feature::QueueMoves, 1) {
             clients.push(world.spawn(moves::run(cx.clone())));
+            clients.push(world.spawn(moves::count_during_moves(cx.clone())));
         }
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));

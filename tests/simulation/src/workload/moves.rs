@@ -1,9 +1,15 @@
 //! Moves queues between groups while their clients work. A move is no disturbance, so every check
 //! of a calm period applies to it.
 
+use leveret_protocol::method::QueueDeclare;
+
 use super::Context;
-use super::topology::{Inlet, VHOST, queue_name};
+use super::connection::{Connection, Result};
+use super::methods::short;
+use super::topology::{Address, Inlet, VHOST, queue_name};
+use crate::checks::Check;
 use crate::operator::ctl;
+use crate::world::Stored;
 
 pub(super) async fn run(cx: Context) {
     let longest_ms = cx.longest_pause_ms();
@@ -38,6 +44,7 @@ async fn request(cx: Context) {
                 if cx.one_in(2) { "all" } else { "policy" }.to_owned(),
             )
         }
+        4..=6 => return change_policy(&cx).await,
         _ => draw_count(&cx),
     };
     let _ = run(&[
@@ -50,6 +57,94 @@ async fn request(cx: Context) {
         "5",
     ])
     .await;
+}
+
+/// Uses an operator policy, which leaves the queue's other rules alone.
+async fn change_policy(cx: &Context) {
+    let (name, count) = draw_count(cx);
+    let (pattern, keys) = (
+        format!("^{name}$"),
+        format!(r#"{{"target-group-size":{count}}}"#),
+    );
+    let words = match count.as_str() {
+        "all" => vec!["clear_operator_policy", "-p", VHOST, &name],
+        _ => vec![
+            "set_operator_policy",
+            "-p",
+            VHOST,
+            &name,
+            &pattern,
+            &keys,
+            "--apply-to",
+            "queues",
+        ],
+    };
+    let _ = ctl(&cx.world, cx.any_node(), &words).await;
+}
+
+/// Moves a queue by its mirroring policy, and keeps a request for it in flight at each switch.
+pub(super) async fn count_during_moves(cx: Context) {
+    for keys in [
+        r#"{"ha-mode":"exactly","ha-params":3}"#,
+        r#"{"ha-mode":"all"}"#,
+    ] {
+        cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
+        if !cx.world.has_faults_ended() {
+            // A lost connection ends the round.
+            let _ = count_during_move(&cx, keys).await;
+        }
+    }
+}
+
+async fn count_during_move(cx: &Context, keys: &str) -> Result<()> {
+    const QUEUE: &str = "counted";
+    const REQUESTS_MAX: usize = 500;
+    let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
+    connection
+        .call(QueueDeclare {
+            queue: short(QUEUE),
+            durable: true,
+            ..Default::default()
+        })
+        .await?;
+    if connection.probe(&Address::queue(QUEUE.to_owned())).await? != Some(true) {
+        return Ok(());
+    }
+    let node = connection.node;
+    let moved = async {
+        ctl(
+            &cx.world,
+            node,
+            &["set_policy", "-p", VHOST, QUEUE, "^counted$", keys],
+        )
+        .await?;
+        ctl(&cx.world, node, &["sync_queue", "-p", VHOST, QUEUE]).await
+    };
+    let may_be_lost = || {
+        let mut counts = [None, Some(3), cx.world.plan().default_replicas()].into_iter();
+        counts.any(|replicas| {
+            cx.world.may_have_lost(
+                Stored {
+                    durable: true,
+                    replicas,
+                },
+                0,
+            )
+        })
+    };
+    let counted = async {
+        for _ in 0..REQUESTS_MAX {
+            let counts = connection.counts(QUEUE).await?;
+            Check::CountedInMove.enforce(counts.message_count > 0 || may_be_lost(), || QUEUE);
+            cx.world.sleep(2).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        result = counted => result,
+        _ = moved => Ok(()),
+    }
 }
 
 /// Draws a queue of the topology or its delay queue, and its new replicas.
