@@ -17,6 +17,8 @@ PLUGINS = (
     "prometheus",
     "mqtt",
     "stomp",
+    "stream",
+    "stream_management",
     "shovel",
     "shovel_management",
     "federation",
@@ -38,10 +40,12 @@ class Node:
         self.amqp_port: int = server.port
         self.mqtt_port: int = free_port()
         self.stomp_port: int = free_port()
+        self.stream_port: int = free_port()
         self.api, self.metrics = Api(free_port()), Api(free_port(), None)
         server.settings |= {
             "mqtt.listeners.tcp.default": f"127.0.0.1:{self.mqtt_port}",
             "stomp.listeners.tcp.default": f"127.0.0.1:{self.stomp_port}",
+            "stream.listeners.tcp.default": f"127.0.0.1:{self.stream_port}",
             "management.tcp.ip": "127.0.0.1",
             "management.tcp.port": self.api.port,
             "prometheus.tcp.ip": "127.0.0.1",

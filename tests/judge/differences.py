@@ -16,6 +16,7 @@ AREAS = {
     "amqp10": "AMQP 1.0",
     "mqtt": "MQTT",
     "stomp": "STOMP",
+    "stream": "Stream protocol",
     "policies": "Policies and arguments",
     "config": "Configuration and definitions",
     "http": "HTTP API",

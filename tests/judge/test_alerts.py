@@ -79,7 +79,7 @@ def rabbitmq_cluster(folder):
         nodes = [brokers.Node(server) for server in servers]
         for node, server in zip(nodes, servers, strict=True):
             server.plugins = ("rabbitmq_management", "rabbitmq_prometheus")
-            server.settings = {key: value for key, value in server.settings.items() if not key.startswith(("mqtt", "stomp"))}
+            server.settings = {key: value for key, value in server.settings.items() if not key.startswith(("mqtt", "stomp", "stream"))}
             server.epmd_port, server.epmd = servers[0].epmd_port, servers[0].epmd
             server.data_dir.mkdir()
             (server.data_dir / ".erlang.cookie").write_text("alerts")
