@@ -91,6 +91,18 @@ impl ClientSession {
         );
     }
 
+    /// The batch's entry for the next ops of one queue. A full entry is submitted first.
+    #[inline]
+    pub(super) fn entry_of(&mut self, queue: &QueueInfo) -> &mut EntryBuilder {
+        let group = queue.group;
+        // The second slot is for the check that each op makes.
+        let is_full = |entry: &EntryBuilder| entry.len() >= ENTRY_BYTES_MAX || !entry.has_slots(2);
+        if self.batch.group(group).entry.as_ref().is_some_and(is_full) {
+            self.submit_full_entry(group);
+        }
+        self.batch.part(group).entry(self.base.bodies().gauge())
+    }
+
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
     /// the rest.
     pub(super) fn submit_full_entry(&mut self, group: GroupId) {
@@ -113,6 +125,8 @@ impl ClientSession {
     /// effects. `generation_of` returns the generation of an open channel.
     pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
         self.finish_spread();
+        // A bind may copy a history once the batch is submitted.
+        let _passes = std::mem::take(&mut self.history_passes);
         if self.batch.is_empty() {
             return;
         }
