@@ -40,6 +40,7 @@ pub use crate::startup::markers::{apply_join_file, may_be_member};
 pub use crate::startup::member::open_member;
 pub use crate::startup::start_standalone;
 pub use crate::tools::backup::fill::RestoreQueues;
+pub use crate::tools::backup::stream_import::{ImportError, StreamImport};
 pub use crate::tools::calls::Calls;
 pub use crate::tools::event_exchange::{LogSink, log_sink};
 pub use crate::tools::messages::resume::resume_jobs;

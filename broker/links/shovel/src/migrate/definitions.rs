@@ -47,15 +47,19 @@ impl Definitions {
     ///
     /// # Errors
     /// The source is unreachable or refuses the request.
-    pub async fn fetch(source: &Http, vhost: Option<&str>) -> Result<Definitions, String> {
+    pub async fn fetch(
+        source: &Http,
+        vhost: Option<&str>,
+        with_streams: bool,
+    ) -> Result<Definitions, String> {
         let path = match vhost {
             Some(vhost) => format!("/definitions/{}", quote(vhost)),
             None => "/definitions".to_owned(),
         };
-        Ok(Definitions::of(source.get(&path).await?))
+        Ok(Definitions::of(source.get(&path).await?, with_streams))
     }
 
-    fn of(mut value: Value) -> Definitions {
+    fn of(mut value: Value, with_streams: bool) -> Definitions {
         let mut remarks = Vec::new();
         let mut gone: BTreeSet<(&str, (String, String))> = BTreeSet::new();
         let mut kept = Vec::new();
@@ -63,7 +67,7 @@ impl Definitions {
             let name = key(&queue, "name");
             let arguments = queue.get("arguments").and_then(Value::as_object);
             let kind = arguments.and_then(|a| a.get("x-queue-type")?.as_str());
-            if queues::why_not(&name.1, kind, false).is_some() {
+            if queues::why_not(&name.1, kind.filter(|_| !with_streams), false).is_some() {
                 // The reason is reported with the list of skipped queues.
                 gone.insert(("queue", name));
                 continue;
@@ -310,7 +314,7 @@ mod tests {
         let parameter = |component: &str, value: Value| json!({"vhost": "/", "component": component, "name": "u", "value": value});
         let set = parameter("federation-upstream-set", json!([{"upstream": "u"}]));
         let upstream = parameter("federation-upstream", json!({"uri": "amqp://a:s3cret@h"}));
-        let definitions = Definitions::of(json!({"parameters": [upstream, set]}));
+        let definitions = Definitions::of(json!({"parameters": [upstream, set]}), false);
         assert_eq!(definitions.value["parameters"], json!([set]));
         let remarks = definitions.remarks().join("\n");
         assert!(remarks.starts_with("federation upstream //u is left out"));
@@ -320,10 +324,13 @@ mod tests {
     #[test]
     fn a_bound_exchange_that_the_export_omits_is_named_once() {
         let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "exchange"});
-        let remarks = Definitions::of(json!({
-            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}],
-            "bindings": [bound("x", "hidden"), bound("hidden", "x"), bound("amq.topic", "x")],
-        }))
+        let remarks = Definitions::of(
+            json!({
+                "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}],
+                "bindings": [bound("x", "hidden"), bound("hidden", "x"), bound("amq.topic", "x")],
+            }),
+            false,
+        )
         .remarks();
         assert!(
             remarks.len() == 1 && remarks[0].contains("//hidden"),
@@ -335,22 +342,25 @@ mod tests {
     fn unsupported_objects_and_their_dependents_are_dropped_and_reported() {
         let queue = |name: &str, arguments: Value| json!({"vhost": "/", "name": name, "arguments": arguments});
         let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "queue"});
-        let exported = Definitions::of(json!({
-            "rabbit_version": "3.10.8",
-            "users": [{"name": "ann", "password_hash": "x"}],
-            "queues": [
-                queue("kept", json!({"x-expires": 5, "x-odd": 1})),
-                queue("history", json!({"x-queue-type": "stream"})),
-                queue("reply_0123456789abcdef0123456789abcdef", json!({})),
-            ],
-            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}, {"vhost": "/", "name": "later", "type": "x-lvc"}],
-            "bindings": [bound("x", "kept"), bound("x", "history"), bound("later", "kept")],
-            "parameters": [
-                {"vhost": "/", "component": "shovel", "name": "s", "value": {"src-uri": "amqp://u:s3cret@h"}},
-                {"vhost": "/", "component": "vhost-limits", "name": "limits", "value": {"max-queues": 5}},
-                {"vhost": "/", "component": "odd", "name": "o", "value": 1},
-            ],
-        }));
+        let exported = Definitions::of(
+            json!({
+                "rabbit_version": "3.10.8",
+                "users": [{"name": "ann", "password_hash": "x"}],
+                "queues": [
+                    queue("kept", json!({"x-expires": 5, "x-odd": 1})),
+                    queue("history", json!({"x-queue-type": "stream"})),
+                    queue("reply_0123456789abcdef0123456789abcdef", json!({})),
+                ],
+                "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}, {"vhost": "/", "name": "later", "type": "x-lvc"}],
+                "bindings": [bound("x", "kept"), bound("x", "history"), bound("later", "kept")],
+                "parameters": [
+                    {"vhost": "/", "component": "shovel", "name": "s", "value": {"src-uri": "amqp://u:s3cret@h"}},
+                    {"vhost": "/", "component": "vhost-limits", "name": "limits", "value": {"max-queues": 5}},
+                    {"vhost": "/", "component": "odd", "name": "o", "value": 1},
+                ],
+            }),
+            false,
+        );
         assert_eq!(
             exported.counts(),
             "1 users, 1 exchanges, 1 queues, 1 bindings"

@@ -67,7 +67,16 @@ impl Http {
     /// # Errors
     /// The broker cannot be reached, or refuses.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
-        let body = self.send(Method::GET, path, Bytes::new()).await?;
+        self.json(Method::GET, path, Bytes::new()).await
+    }
+
+    /// Like [`Self::post`], and returns the JSON of the response.
+    pub async fn ask(&self, path: &str, body: &Value) -> Result<Value, String> {
+        self.json(Method::POST, path, body.to_string().into()).await
+    }
+
+    async fn json(&self, method: Method, path: &str, body: Bytes) -> Result<Value, String> {
+        let body = self.send(method, path, body).await?;
         let place = self.address.place();
         serde_json::from_slice(&body).map_err(|e| format!("{place}{path}: no JSON: {e}"))
     }
@@ -139,26 +148,30 @@ impl Http {
     /// The broker is unreachable or has no AMQP listener.
     pub async fn amqp(&self) -> Result<Uri, String> {
         let overview = self.get("/overview").await?;
-        let node = text(&overview, "node");
+        self.listener(&overview, "amqp").ok_or_else(|| {
+            format!(
+                "{} names no listener for AMQP (is the user an administrator?)",
+                self.address.place()
+            )
+        })
+    }
+
+    /// The URI of the same node's listener for a protocol, given the node's `/overview`.
+    pub fn listener(&self, overview: &Value, protocol: &str) -> Option<Uri> {
+        let node = text(overview, "node");
         let listeners = overview.get("listeners").and_then(Value::as_array);
         let port_of = |protocol: &str| {
             let of = |l: &&Value| text(l, "protocol") == protocol && text(l, "node") == node;
             let found = listeners?.iter().find(of)?;
             u16::try_from(count(found, "port")).ok()
         };
-        let plain = port_of("amqp").map(|port| (port, false));
-        let tls = port_of("amqp/ssl").map(|port| (port, true));
-        let found = match self.address.tls().is_some() {
+        let plain = port_of(protocol).map(|port| (port, false));
+        let tls = port_of(&format!("{protocol}/ssl")).map(|port| (port, true));
+        let (port, tls) = match self.address.tls().is_some() {
             true => tls.or(plain),
             false => plain.or(tls),
-        };
-        let (port, tls) = found.ok_or_else(|| {
-            format!(
-                "{} names no listener for AMQP (is the user an administrator?)",
-                self.address.place()
-            )
-        })?;
-        Ok(self.address.amqp(port, tls))
+        }?;
+        Some(self.address.amqp(port, tls))
     }
 
     /// Whether the user has the `impersonator` tag, which preserving another user's `user_id`

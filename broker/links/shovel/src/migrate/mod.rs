@@ -19,6 +19,7 @@ mod pair;
 mod progress;
 mod queues;
 mod state;
+mod streams;
 mod trouble;
 
 use std::collections::BTreeSet;
@@ -41,6 +42,7 @@ use mover::{Mover, Outcome};
 use progress::Progress;
 use queues::Queue;
 use state::State;
+use streams::Streams;
 
 /// Limit on the passes over all queues, so that the migration ends even if clients keep publishing
 /// to the source.
@@ -166,11 +168,16 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     let (vhost, mut state) = open(options, &from, &to)?;
     let source = Http::new(from.clone());
     let destination = Http::new(to.clone());
-    let exported = Definitions::fetch(&source, vhost.as_deref()).await?;
     let found = queues::list(&source, vhost.as_deref()).await?;
-    let (queues, skipped): (Vec<Queue>, Vec<Queue>) =
+    let (queues, mut skipped): (Vec<Queue>, Vec<Queue>) =
         found.into_iter().partition(|queue| queue.why_not.is_none());
+    let mut streams = Streams::take(&source, &destination, &mut skipped).await?;
+    let copied = streams.as_ref().map_or(&[][..], |streams| &streams.list);
+    let exported = Definitions::fetch(&source, vhost.as_deref(), streams.is_some()).await?;
     print_plan(&exported, &queues, &skipped);
+    if !copied.is_empty() {
+        println!("Streams: {}, copied with their offsets.", copied.len());
+    }
     advise_compatibility(&source, &destination, options.dry_run).await;
     if options.dry_run {
         let dry_run = DryRun {
@@ -179,6 +186,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             vhost: vhost.as_deref(),
             state: &state,
             definitions: &exported,
+            streams: streams.as_ref(),
             is_live: false,
             empties_source: true,
         };
@@ -191,7 +199,13 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     match state.definitions_done() {
         true => {
             println!("The definitions were imported by the run before.");
-            import_new(exported, &queues, &destination, vhost.as_deref()).await?;
+            import_new(
+                exported,
+                &[&queues, copied].concat(),
+                &destination,
+                vhost.as_deref(),
+            )
+            .await?;
         }
         false => {
             exported.import(&destination, vhost.as_deref()).await?;
@@ -205,6 +219,9 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             mover::WINDOW,
             headers::AGAIN_HEADER
         );
+    }
+    if let Some(streams) = &mut streams {
+        streams.copy_all().await;
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
     let mover = Mover::new(
@@ -220,7 +237,10 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         vhost: vhost.as_deref(),
         covers: &Queue::must_be_empty,
     };
-    let outcome = move_all(mover, &queues, &survey).await?;
+    let mut outcome = move_all(mover, &queues, &survey).await?;
+    if let Some(streams) = &streams {
+        streams.finish(&mut outcome).await;
+    }
     Ok(summary(&state, (&queues, &skipped), &outcome))
 }
 
@@ -362,7 +382,7 @@ fn summary(state: &State, (queues, skipped): (&[Queue], &[Queue]), outcomes: &Ou
         live::line(&format!("  {}", leftover.text));
     }
     for (queue, why) in &outcomes.failures {
-        println!("  {queue}: {why}");
+        live::line(&format!("  {queue}: {why}"));
     }
     println!("Call it again with the same --state to go on.");
     ExitCode::FAILURE

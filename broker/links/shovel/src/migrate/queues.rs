@@ -31,6 +31,8 @@ pub struct Queue {
     pub is_paused: bool,
     /// Whether it is a quorum queue.
     pub is_quorum: bool,
+    /// Whether it is a stream.
+    pub is_stream: bool,
     /// The bytes of the messages, from the same statistics.
     pub bytes: u64,
     /// Whether a live migration gives the queue a twin.
@@ -79,7 +81,10 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
     if exclusive {
         Some("it is exclusive to a connection of the source")
     } else if kind == Some("stream") {
-        Some("it is a stream, which keeps its messages: its consumers declare a new one here")
+        Some(
+            "it is a stream, whose messages and stored offsets are copied only without --live, from \
+             RabbitMQ 3.13 or later with the plugin rabbitmq_stream_management",
+        )
     } else if name.starts_with(OWN_PREFIX) {
         Some("it belongs to a live migration")
     } else if is_reply {
@@ -147,6 +152,7 @@ fn queue(item: &Value) -> Queue {
             .zip(item["messages_unacknowledged"].as_u64()),
         is_paused: flag("paused"),
         is_quorum: kind == Some("quorum"),
+        is_stream: kind == Some("stream"),
         consumers: count(item, "consumers"),
         auto_delete: flag("auto_delete"),
     }

@@ -6,6 +6,7 @@
 mod capture;
 pub(crate) mod fill;
 mod replicas;
+pub(crate) mod stream_import;
 
 use std::sync::Arc;
 

@@ -27,6 +27,7 @@ use super::live::{LOCK, line};
 use super::pair::{NAME, Pair};
 use super::queues::{self, Queue};
 use super::state::State;
+use super::streams::Streams;
 use super::{count, text};
 
 const SOURCE: &str = "source";
@@ -46,6 +47,8 @@ pub struct DryRun<'a> {
     pub state: &'a State,
     /// The source's definitions, with its queues.
     pub definitions: &'a Definitions,
+    /// The streams that the real run copies.
+    pub streams: Option<&'a Streams<'a>>,
     pub is_live: bool,
     /// Whether the real run fails if messages stay at the source.
     pub empties_source: bool,
@@ -140,6 +143,9 @@ impl DryRun<'_> {
                 Err(why) if why.is(ReplyCode::NotAllowed) => {}
                 Err(why) => problems.add(DESTINATION, why),
             }
+        }
+        if let Some(streams) = self.streams {
+            problems.0.extend(streams.problems().await);
         }
         self.check_space(&queues, problems).await
     }

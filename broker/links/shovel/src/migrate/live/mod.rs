@@ -42,6 +42,7 @@ pub(super) use self::report::line;
 use super::definitions::Definitions;
 use super::dry_run::DryRun;
 use super::state::State;
+use super::streams::warn_of_bridge;
 use super::{Options, advise_compatibility, open, text};
 
 /// The index of the source in a pair. The other side of `side` is `1 - side`.
@@ -85,9 +86,10 @@ pub async fn run(
         advise_compatibility(&source, &destination, options.dry_run),
     )
     .await;
+    let _ = timeout(NODE_TIMEOUT, warn_of_bridge(&source, vhost.as_deref())).await;
     let report = Rc::new(Report::default());
     if options.dry_run || !state.definitions_done() {
-        let definitions = Definitions::fetch(&source, vhost.as_deref()).await?;
+        let definitions = Definitions::fetch(&source, vhost.as_deref(), false).await?;
         if !state.definitions_done() {
             println!("Definitions: {}.", definitions.counts());
             for line in definitions.remarks() {
@@ -102,6 +104,7 @@ pub async fn run(
                 vhost: vhost.as_deref(),
                 state: &state,
                 definitions: &definitions,
+                streams: None,
                 is_live: true,
                 empties_source: finish,
             };

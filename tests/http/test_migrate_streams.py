@@ -1,0 +1,179 @@
+"""`leveret migrate` copies streams with their offsets, from Leveret and from RabbitMQ 4.2."""
+
+import base64
+import gzip
+import struct
+import subprocess
+import time
+
+import pika
+import pytest
+from harness.management import DEADLINE_S, Three
+from harness.protocols import enable, start_with_protocols
+from harness.stream_brokers import rabbitmq_with_streams, stream_client
+from harness.stream_wire import batch, data_section
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.fixture(scope="module")
+def old(launch):
+    managed = start_with_protocols(launch)
+    with managed.server:
+        yield managed
+
+
+@pytest.fixture(scope="module")
+def new(launch):
+    managed = start_with_protocols(launch)
+    with managed.server:
+        yield managed
+
+
+@pytest.fixture
+def migrate(pytestconfig, tmp_path, name):
+    def migrate(source, destination, *words, code=0):
+        addresses = [f"--{side}=amqp+http://guest:guest@127.0.0.1:{broker.api.port}" for side, broker in (("from", source), ("to", destination))]
+        command = [pytestconfig.getoption("--binary"), "migrate", *addresses, "--vhost", name, "--state", tmp_path / "state", *words]
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=DEADLINE_S)
+        assert done.returncode == code, done.stdout
+        return done.stdout
+
+    return migrate
+
+
+def open_orders(broker, vhost):
+    broker.api.put(f"/vhosts/{vhost}")
+    client = stream_client(broker.server, vhost)
+    client.create("orders")
+    client.declare_publisher("orders", "shop")
+    return client
+
+
+def read(broker, vhost, count, start="first", properties=None):
+    with stream_client(broker.server, vhost) as client:
+        client.subscribe("orders", start, properties)
+        return client.receive(count)
+
+
+def amqp_channel(broker, vhost):
+    channel = pika.BlockingConnection(pika.URLParameters(broker.server.url(vhost) + "?heartbeat=0")).channel()
+    channel.confirm_delivery()
+    channel.basic_qos(prefetch_count=10)
+    return channel
+
+
+def check_copy(old, new, name, migrate):
+    """Returns the offsets of the messages that the first run has copied."""
+    tracking = f"/stream/{name}/orders/tracking"
+    with open_orders(old, name) as client:
+
+        def store(reference, offset):
+            client.store_offset("orders", reference, offset)
+            old.api.eventually(tracking, lambda found: dict(found["offsets"]).get(reference) == offset)
+
+        client.create_super_stream("empty", ["empty-0"], ["0"])
+        client.publish(b"raw \xff bytes", data_section(b"one"))
+        store("early", 0)
+        client.publish(data_section(b"filtered"), filter_value="emea")
+        store("early", 1)
+        channel = amqp_channel(old, name)
+        channel.queue_bind("orders", "amq.topic", "#")
+        channel.basic_publish("amq.topic", "order.new", b"routed", pika.BasicProperties(message_id="m", headers={"n": 1}))
+        channel.connection.close()
+        time.sleep(0.3)
+        between = time.time()
+        time.sleep(0.3)
+        for letter in b"abcd":
+            client.publish(data_section(bytes([letter]) * 700_000))
+        messages = read(old, name, 8)
+        store("billing", messages[2][0])
+
+        assert "Streams: 2" in migrate(old, new, "--dry-run")
+        assert "no stored offsets" in migrate(old, new, "--live", "--dry-run")
+        assert new.api.get(f"/vhosts/{name}").status == 404
+        assert f"{name}/orders: 8 messages copied" in migrate(old, new)
+        assert read(new, name, 8) == messages
+        assert read(new, name, 1, between)[0] == messages[4]
+        assert messages[2] in read(new, name, 3, properties={"filter.0": "emea", "match-unfiltered": "true"})
+        assert messages[2] in read(new, name, 1, messages[2][0], {"filter.0": "emea"})
+        assert new.api.get(tracking).json == {"offsets": {"early": 1, "billing": messages[2][0], "leveret-migrate": messages[-1][0]}, "writers": {"shop": 7}}
+        assert [binding["destination"] for binding in new.api.get(f"/exchanges/{name}/empty/bindings/source").json] == ["empty-0"]
+        channel = amqp_channel(new, name)
+        method, properties, body = next(channel.consume("orders", arguments={"x-stream-offset": messages[2][0] + 1}))
+        assert (method.exchange, method.routing_key, properties.message_id, properties.headers["n"], body) == ("amq.topic", "order.new", "m", 1, b"routed")
+        channel.connection.close()
+
+        packed = [data_section(b"packed %d" % number) for number in range(3)]
+        client.send_entries([batch(packed, 1, gzip.compress)])
+        client.outcomes(1)
+    with stream_client(new.server, name) as client:
+        client.store_offset("orders", "billing", messages[4][0])
+        assert client.stored_offset("orders", "billing") == messages[4][0]
+        said = migrate(old, new)
+        assert "orders: 3 messages copied" in said and f"keeps the higher offset {messages[4][0]}" in said
+        client.declare_publisher("orders", "shop")
+        client.publish(b"resent", b"fresh", ids=[8, 9])
+        assert [content for _, content in read(new, name, 4, messages[-1][0] + 1)] == [*packed, b"fresh"]
+    assert "messages copied" not in migrate(old, new)
+    return [offset for offset, _ in messages]
+
+
+def test_consumers_and_publishers_continue_where_they_were(old, new, name, migrate):
+    check_copy(old, new, name, migrate)
+
+
+@pytest.mark.timeout(900)
+def test_the_same_from_rabbitmq_to_a_cluster(pytestconfig, tmp_path, name, migrate):
+    cluster = Three(pytestconfig.getoption("--binary"), tmp_path)
+    try:
+        with rabbitmq_with_streams(tmp_path / "rabbitmq") as rabbitmq:
+            for node in cluster.nodes:
+                enable(node)
+            cluster.start()
+            cluster.whole()
+            assert check_copy(rabbitmq, cluster.managed(0), name, migrate)[:4] == [0, 1, 3, 5]
+        for at in range(3):
+            check_gaps(cluster.managed(at), f"gaps-{at}")
+    finally:
+        cluster.close()
+
+
+def test_stream_with_own_messages_is_refused_until_it_is_deleted(old, new, name, migrate):
+    with open_orders(old, name) as there, open_orders(new, name) as here:
+        there.publish(b"a", b"b")
+        here.publish(b"too early")
+    for words in (["--dry-run"], []):
+        assert "delete the stream at the destination" in migrate(old, new, *words, code=1)
+    assert new.api.get(f"/stream/{name}/orders/tracking").json == {"offsets": {}, "writers": {"shop": 1}}
+    new.api.delete(f"/queues/{name}/orders")
+    migrate(old, new)
+    assert read(new, name, 2) == [(0, b"a"), (1, b"b")]
+
+
+def request(broker, vhost, verb, data):
+    return broker.api.post("/ctl", {"v": 1, "verb": verb, "args": ["orders"], "options": {"vhost": vhost, "data": data}}).json
+
+
+def write(broker, vhost, offsets, time_s):
+    piece = b"".join(struct.pack(">QQBIQ", offset, int(time_s * 1000), 0, 8, offset) for offset in offsets)
+    return request(broker, vhost, "import_stream_write", base64.b64encode(piece).decode())
+
+
+def check_gaps(broker, vhost):
+    offsets, yesterday = range(1000, 3200, 2), time.time() - 86400
+    with open_orders(broker, vhost) as client:
+        assert "ok" in write(broker, vhost, offsets, yesterday)
+        for wrong in ([offsets[-1]], [5001, 5000], [2**64 - 1]):
+            assert "do not continue" in write(broker, vhost, wrong, yesterday)["error"]["text"]
+        assert "error" in request(broker, vhost, "import_stream_write", "AAAA")
+        assert "ok" in write(broker, vhost, [4000], yesterday + 7200)
+        remarks = request(broker, vhost, "import_stream", '{"offsets": {"ahead": 9000, "behind": 5, "fine": 999}}')["ok"]["report"]["value"]
+        assert len(remarks) == 2 and "past the end" in remarks[0] and "before offset 1000" in remarks[1]
+        client.publish(struct.pack(">Q", 4001))
+    assert read(broker, vhost, len(offsets) + 2) == [(offset, struct.pack(">Q", offset)) for offset in [*offsets, 4000, 4001]]
+    assert read(broker, vhost, 1, yesterday + 3600)[0][0] == 4000
+
+
+def test_copy_keeps_gaps_and_times(new, name):
+    check_gaps(new, name)
