@@ -10,6 +10,8 @@ import jsonschema_rs
 import pytest
 from harness.cluster import ctl
 from harness.management import q, start
+from harness.protocols import start_with_protocols
+from harness.stream_brokers import stream_client
 from harness.switches import seed
 
 # Of the same environment.
@@ -20,14 +22,16 @@ SETTINGS = Path(__file__).with_name("schemathesis.toml")
 REFUSED = {
     "/process/{pid}": 404,
     "/connections/{connection}/sessions": 400,
-    "/stream/connections/{vhost}/{connection}": 404,
-    "/stream/{vhost}/{queue}/tracking": 503,
-    # The connection is to another virtual host.
-    "/stream/connections/{vhost}/{connection}/consumers": 404,
-    "/stream/connections/{vhost}/{connection}/publishers": 404,
 }
 # What is never there, or nothing here has made.
-EMPTY = re.compile(r"/(auth/backends|extensions|groups|deprecated-features.*|federation-links.*/down|stream/.*)$")
+EMPTY = re.compile(r"/(auth/backends|extensions|groups|deprecated-features.*|federation-links.*/down)$")
+
+
+@pytest.fixture(scope="module")
+def managed(launch):
+    managed = start_with_protocols(launch)
+    with managed.server:
+        yield managed
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +85,10 @@ def things(managed, api, vhost, name, tmp_path):
         api.put(f"/traces/{vhost}/t", {"format": "json", "pattern": "#", "max_payload_bytes": 10}),
     ]
     assert all(answer.status in (201, 204) for answer in made), [answer.body for answer in made]
-    with managed.connect() as connection:
+    with managed.connect() as connection, stream_client(managed.server, name) as streams:
+        streams.create("stream")
+        streams.declare_publisher("stream")
+        streams.subscribe("stream")
         channel = connection.channel()
         channel.confirm_delivery()
         own = channel.queue_declare("", exclusive=True).method.queue
@@ -101,6 +108,7 @@ def things(managed, api, vhost, name, tmp_path):
             "node": q(api.get("/overview").json["node"]), "user": q(name), "username": "guest", "connection": q(of_own["connection_name"]),
             "channel": q(of_own["name"]), "component": "shovel", "password": "x", "port": str(managed.server.port), "protocol": "amqp",
             "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x",
+            "of streams": {"queue": "stream", "connection": q(api.get(f"/stream/connections/{vhost}").json[0]["name"])},
             # By what is before it in the path.
             "id": {"federation-links": link["id"], "queues": job["id"]},
             "name": {"parameters": "s", "shovels": "s", "traces": "t", "trace-files": "t.log", "global-parameters": q(name), "policies": "p",
@@ -124,6 +132,8 @@ def test_answers_are_as_described(api, description, things):
     def value(path, name):
         if path == "/users/{user}/queues":
             return "guest"
+        if path.startswith("/stream/") and name != "vhost":
+            return things["of streams"][name]
         found = things[name]
         return found if isinstance(found, str) else found[path.split("/")[1]]
 

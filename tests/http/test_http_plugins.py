@@ -161,9 +161,8 @@ def test_there_are_no_streams_and_links(api, vhost):
 
 
 @pytest.mark.leveret_only
-def test_no_super_stream_is_made(api, vhost):
+def test_malformed_request_makes_no_super_stream(api, vhost):
     path = f"/stream/super-streams/{vhost}/s"
-    assert api.put(path, {"partitions": 3}).refusal == (400, "bad_request", "super streams are not supported")
     assert api.put(path, b"{").status == 400
     assert api.put("/stream/super-streams/nobody/s", {"partitions": 3}).refusal == MISSING
     assert api.get(f"/queues/{vhost}").json == []

@@ -16,7 +16,7 @@ use serde_json::to_vec;
 use super::forward::{ForwardedCommand, OK_START};
 use super::{audit, dispatch, encode_remote, handlers};
 use crate::status::query::StatusQuery;
-use crate::status::{activity, details, queries, report, selected};
+use crate::status::{activity, details, queries, report, selected, streams};
 use crate::{doctor, shovels};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
@@ -111,6 +111,8 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
         }
         StatusQuery::QueueChanges(cursors) => to_vec(&selected::own_changes(node, &cursors)),
         StatusQuery::QueueRows(ids) => to_vec(&selected::own_rows(node, &ids)),
+        StatusQuery::StreamPublishers => to_vec(&streams::own(node).publishers()),
+        StatusQuery::StreamConsumers => to_vec(&streams::own(node).consumers()),
         StatusQuery::Shovels => to_vec(&shovels::reports(node)),
         StatusQuery::RestartShovel(vhost, shovel) => {
             to_vec(&shovels::of(node).restart(&vhost, &shovel))

@@ -12,7 +12,7 @@ use std::time::Duration;
 use broker::NodeBroker;
 use leveret_management::internal::{
     set_activity_source, set_call_source, set_command_sink, set_command_stream,
-    set_connection_source, set_queue_source,
+    set_connection_source, set_queue_source, set_stream_source,
 };
 use leveret_management::{Api, Http};
 use leveret_node::Node;
@@ -78,6 +78,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
     let api = Api::new(broker.clone());
     set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
+    set_stream_source(&api, Box::new(status::streams::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
     set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
     let source = Arc::clone(node);

@@ -7,6 +7,7 @@ pub(crate) mod queries;
 pub(crate) mod query;
 pub(crate) mod report;
 pub(crate) mod selected;
+pub(crate) mod streams;
 
 use leveret_node::internal::Configured;
 

@@ -37,6 +37,10 @@ pub(crate) enum StatusQuery {
     QueueChanges(leveret_management::internal::Cursors),
     /// Returns a `QueueRow` for each of these queues that the node leads.
     QueueRows(Vec<u64>),
+    /// Returns a list of `StreamPublisherReport`. From cluster version 8.
+    StreamPublishers,
+    /// Returns a list of `StreamConsumerReport`, without lags. From cluster version 8.
+    StreamConsumers,
     /// Returns a list of `ShovelReport`.
     Shovels,
     /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
@@ -97,6 +101,8 @@ mod tests {
             StatusQuery::CloseConnection(OwnerId(u128::MAX - 5), "why".into()),
             StatusQuery::QueueChanges([(1, (2, 3))].into()),
             StatusQuery::QueueRows(vec![7]),
+            StatusQuery::StreamPublishers,
+            StatusQuery::StreamConsumers,
             StatusQuery::Shovels,
             StatusQuery::RestartShovel("/".into(), "mover".into()),
             StatusQuery::Logins { by_source: true },
@@ -141,9 +147,11 @@ mod tests {
                 StatusQuery::CloseConnection(..) => {
                     r#"{"Close":["fffffffffffffffffffffffffffffffa","why"]}"#
                 }
-                // These two are sent from cluster version 8 on.
+                // These four are sent from cluster version 8 on.
                 StatusQuery::QueueChanges(..) => r#"{"QueueChanges":{"1":[2,3]}}"#,
                 StatusQuery::QueueRows(..) => r#"{"QueueRows":[7]}"#,
+                StatusQuery::StreamPublishers => r#""StreamPublishers""#,
+                StatusQuery::StreamConsumers => r#""StreamConsumers""#,
                 StatusQuery::Shovels => r#""Shovels""#,
                 StatusQuery::RestartShovel(..) => r#"{"RestartShovel":["/","mover"]}"#,
                 StatusQuery::Logins { .. } => r#"{"Logins":{"by_source":true}}"#,

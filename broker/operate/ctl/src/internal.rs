@@ -1,6 +1,8 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::stream_options::{SuperStreamOptions, stream_and_reference};
+
 /// The protocol of the liveness socket.
 pub mod liveness {
     pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};

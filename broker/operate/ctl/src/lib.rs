@@ -48,6 +48,7 @@ pub mod protocol;
 pub mod remote;
 mod reply;
 mod report;
+mod stream_options;
 pub mod suggest;
 mod switched;
 pub mod table_cell;

@@ -67,7 +67,7 @@ fn disk(request: &Request) -> Result<Limit, Failure> {
 }
 
 /// Parses a byte count with one of RabbitMQ's units.
-fn bytes(text: &str) -> Option<u64> {
+pub(crate) fn bytes(text: &str) -> Option<u64> {
     let end = text.find(|c: char| !c.is_ascii_digit());
     let (number, unit) = text.split_at(end.unwrap_or(text.len()));
     let factor: u64 = match unit.trim() {

@@ -17,6 +17,7 @@ use crate::call_source::CallSource;
 use crate::queue_source::QueueSource;
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
+use crate::stream_source::StreamSource;
 use crate::trace_request::TraceRequest;
 use crate::traces::Traces;
 
@@ -74,6 +75,11 @@ pub fn set_call_source(api: &Api, source: Box<dyn CallSource>) {
     api.call_source.get_or_init(|| source);
 }
 
+/// Gives an API the clients of the stream protocol. Without a source, it lists none.
+pub fn set_stream_source(api: &Api, source: Box<dyn StreamSource>) {
+    api.stream_source.get_or_init(|| source);
+}
+
 /// The state that all HTTP requests of a node share.
 pub struct Api {
     broker: Arc<dyn Broker>,
@@ -84,6 +90,7 @@ pub struct Api {
     connection_source: std::sync::OnceLock<ConnectionSource>,
     pub(crate) command_sink: std::sync::OnceLock<CommandSink>,
     pub(crate) call_source: std::sync::OnceLock<Box<dyn CallSource>>,
+    pub(crate) stream_source: std::sync::OnceLock<Box<dyn StreamSource>>,
     scrapes: Arc<Semaphore>,
     pub(crate) changes: Permits,
     pub(crate) searches: Permits,
@@ -114,6 +121,7 @@ impl Api {
             connection_source: Default::default(),
             command_sink: Default::default(),
             call_source: Default::default(),
+            stream_source: Default::default(),
             changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
             searches: Permits::new(SEARCHES_MAX),

@@ -5,6 +5,7 @@ pub use crate::activity::ActivitySource;
 pub use crate::api::{
     CommandSink, CommandStream, ConnectionSource, set_activity_source, set_call_source,
     set_command_sink, set_command_stream, set_connection_source, set_queue_source,
+    set_stream_source,
 };
 pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
@@ -13,10 +14,12 @@ pub use crate::operations::parameters::parameters_of;
 pub use crate::operations::permissions::{PermissionKind, PermissionsHandle};
 pub use crate::operations::policies::policies_of;
 pub use crate::operations::replicas::{check_membership, grows_only_even};
+pub use crate::operations::super_streams::Partitioning;
 pub use crate::operations::users::UserHandle;
 pub use crate::operations::vhosts::{VhostChange, VhostHandle};
 pub use crate::operations::{Backend, OperationError, Operations, named_limits};
 pub use crate::queue_source::{Cursors, GroupChanges, QueueRow, QueueSource, SampledFigures};
+pub use crate::stream_source::StreamSource;
 
 /// Lets the pages of other origins use an API.
 pub fn with_cors(

@@ -49,6 +49,7 @@ mod routes;
 pub mod server;
 mod shares;
 mod stream;
+mod stream_source;
 mod text;
 mod totals;
 mod trace_request;

@@ -58,6 +58,7 @@ pub const FILES: &[File] = files![
     "views/account.js" SCRIPT "views/account.js",
     "views/actions.js" SCRIPT "views/actions.js",
     "views/activity.js" SCRIPT "views/activity.js",
+    "views/streams.js" SCRIPT "views/streams.js",
     "views/admin.js" SCRIPT "views/admin.js",
     "views/bulk.js" SCRIPT "views/bulk.js",
     "views/calls.js" SCRIPT "views/calls.js",

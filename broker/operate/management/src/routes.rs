@@ -6,7 +6,7 @@ use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
-use crate::handlers::{calls, federation, memory, message_tools};
+use crate::handlers::{calls, federation, memory, message_tools, streams};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -285,21 +285,21 @@ routes! {
     "/queues/quorum/{vhost}/{queue}/replicas/delete" => [delete(Admin, replicas::delete, "Takes a node out of a queue's group")],
     "/queues/quorum/replicas/on/{node}/grow" => [post(Admin, replicas::grow, "Gives a node a replica of the groups of matching queues")],
     "/queues/quorum/replicas/on/{node}/shrink" => [delete(Admin, replicas::shrink, "Moves the replicas of queues with a replica count off a node")],
-    "/stream/connections" => [get(Any, absent::nothing, "Connections that speak the stream protocol: none")],
-    "/stream/connections/{vhost}" => [get(VhostVisible, absent::nothing, "Those to a virtual host: none")],
+    "/stream/connections" => [get(Any, streams::list_connections, "Connections of the stream protocol")],
+    "/stream/connections/{vhost}" => [get(VhostVisible, streams::list_connections, "Stream connections to a virtual host")],
     "/stream/connections/{vhost}/{connection}" => [
-        get(Any, absent::missing, "A connection that speaks the stream protocol: there is none"),
-        delete(Any, absent::missing, "Closes it: there is none"),
+        get(Any, streams::get_connection, "A stream connection"),
+        delete(Any, streams::close_connection, "Closes a stream connection"),
     ],
-    "/stream/connections/{vhost}/{connection}/consumers" => [get(Any, absent::nothing_of_connection, "Consumers of streams on a connection: none")],
-    "/stream/connections/{vhost}/{connection}/publishers" => [get(Any, absent::nothing_of_connection, "Publishers to streams on a connection: none")],
-    "/stream/consumers" => [get(Any, absent::nothing, "Consumers by the stream protocol: none")],
-    "/stream/consumers/{vhost}" => [get(Any, absent::nothing, "Those in a virtual host: none")],
-    "/stream/publishers" => [get(Any, absent::nothing, "Publishers by the stream protocol: none")],
-    "/stream/publishers/{vhost}" => [get(Any, absent::nothing, "Those in a virtual host: none")],
-    "/stream/publishers/{vhost}/{queue}" => [get(Any, absent::nothing, "Those to a queue: none")],
-    "/stream/super-streams/{vhost}/{name}" => [put(Vhost, absent::super_stream, "Makes a stream of partitions: refused")],
-    "/stream/{vhost}/{queue}/tracking" => [get(Vhost, absent::tracking, "How far consumers and publishers of a stream are: there is none")],
+    "/stream/connections/{vhost}/{connection}/consumers" => [get(Any, streams::consumers, "Stream consumers of a connection")],
+    "/stream/connections/{vhost}/{connection}/publishers" => [get(Any, streams::publishers, "Stream publishers of a connection")],
+    "/stream/consumers" => [get(Any, streams::consumers, "Consumers of the stream protocol, with their lag")],
+    "/stream/consumers/{vhost}" => [get(Any, streams::consumers, "Stream consumers in a virtual host")],
+    "/stream/publishers" => [get(Any, streams::publishers, "Publishers of the stream protocol")],
+    "/stream/publishers/{vhost}" => [get(Any, streams::publishers, "Stream publishers in a virtual host")],
+    "/stream/publishers/{vhost}/{queue}" => [get(Any, streams::publishers, "Publishers to one stream")],
+    "/stream/super-streams/{vhost}/{name}" => [put(Vhost, streams::put_super_stream, "Creates a super stream")],
+    "/stream/{vhost}/{queue}/tracking" => [get(Vhost, streams::tracking, "A stream's stored offsets and publisher sequences; needs the read permission")],
 
     "/bindings" => [get(Vhost, bindings::list, "Bindings")],
     "/bindings/{vhost}" => [get(Vhost, bindings::list, "Bindings of a virtual host")],

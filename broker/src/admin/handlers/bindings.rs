@@ -199,6 +199,19 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "transfer_leadership" => leaders::transfer,
         "metadata_store_status" => |node, _| leaders::metadata_status(node),
         "stream_status" => replicas::stream_status,
+        "list_stream_connections" => stream_clients::connections,
+        "list_stream_publishers" => stream_clients::publishers,
+        "list_stream_consumers" => stream_clients::consumers,
+        "list_stream_consumer_groups" => stream_clients::groups,
+        "list_stream_group_consumers" => stream_clients::group_consumers,
+        "list_stream_tracking" => streams::list_tracking,
+        "activate_stream_consumer" => streams::activate_consumer,
+        "reset_offset" => streams::reset_offset,
+        "add_super_stream" => streams::add_super_stream,
+        "delete_super_stream" => streams::delete_super_stream,
+        "import_stream_position" => stream_import::position,
+        "import_stream_write" => stream_import::write,
+        "import_stream" => stream_import::finish,
         verb if leveret_backup::VERBS.contains(&verb) => {
             |node, request| leveret_backup::handle(node, request).map(Handled::from)
         }

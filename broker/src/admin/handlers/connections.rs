@@ -45,7 +45,7 @@ pub fn list(_: &Node, request: &Request) -> Result {
     }))
 }
 
-fn connection_cell(node: &Node, connection: &ConnectionStatus, column: &str) -> Value {
+pub(super) fn connection_cell(node: &Node, connection: &ConnectionStatus, column: &str) -> Value {
     let (details, properties) = (
         &connection.profile.details,
         &connection.profile.client_properties,

@@ -131,6 +131,9 @@ pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
 /// `stream_status`: the output of `quorum_status` in other columns. Offsets are indexes of the
 /// group's log.
 pub fn stream_status(node: &Node, request: &Request) -> Result {
+    if request.flag("tracking") {
+        return super::streams::tracking_status(node, request);
+    }
     let mut of_group = request.clone();
     "quorum_status".clone_into(&mut of_group.verb);
     let output = super::cluster_wide::run(node, &of_group)?.output;

@@ -11,6 +11,7 @@ mod diagnostics;
 mod other;
 mod queues;
 mod status;
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Status", status::STATUS),
     ("Queues, exchanges and bindings", queues::QUEUES),
     ("Connections", queues::CONNECTIONS),
+    ("Stream protocol", streams::STREAMS),
     ("Users", access::USERS),
     ("Permissions", access::PERMISSIONS),
     ("Virtual hosts", access::VHOSTS),
@@ -40,13 +42,16 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Other", other::OTHER),
 ];
 
-/// The requests of `leveret backup`, `restore`, `messages`, `eval` and `--dry-run`. No tool lists
-/// them.
+/// The requests of `leveret backup`, `restore`, `migrate`, `messages`, `eval` and `--dry-run`. No
+/// tool lists them.
 const INTERNAL: &[Command] = &[
     command("backup"),
     command("backup_read").step_of("backup"),
     command("restore"),
     command("restore_write").step_of("restore"),
+    command("import_stream"),
+    command("import_stream_position").properties(&[Property::ReadOnly]),
+    command("import_stream_write").step_of("import_stream"),
     command(crate::dry_run::COMMAND).properties(&[Property::ReadOnly, Property::WhileStarting]),
     command("messages_read").properties(&[Property::ReadOnly]),
     command("messages_write").step_of("messages"),

@@ -131,8 +131,9 @@ pub(super) const QUEUES: &[Command] = &[
         .banner("Status of quorum queue {0} on node {node} ...")
         .examples(&["orders"]),
     command("stream_status")
-        .about("Displays the members of a stream's Raft group")
-        .usage("[--vhost <vhost>] <queue>")
+        .about("Displays the members of a stream's Raft group, or its stored offsets")
+        .usage("[--vhost <vhost>] [--tracking] <queue>")
+        .switches(&[flag("tracking")])
         .args(1, 1)
         .tools(&[Diagnostics, Queues, Streams])
         .properties(&[Monitoring, OfVhost, PrettyTable])

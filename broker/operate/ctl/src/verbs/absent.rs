@@ -139,46 +139,11 @@ const ABSENT: &[(&[Tool], &str, &str)] = &[
         "restart_stream",
         "a stream has no process. transfer_leadership moves its leader",
     ),
-    (
-        &[Ctl, Diagnostics, Streams],
-        "list_stream_connections",
-        NO_STREAM_PROTOCOL,
-    ),
-    (
-        &[Ctl, Diagnostics, Streams],
-        "list_stream_consumer_groups",
-        NO_STREAM_PROTOCOL,
-    ),
-    (
-        &[Ctl, Diagnostics, Streams],
-        "list_stream_consumers",
-        NO_STREAM_PROTOCOL,
-    ),
-    (
-        &[Ctl, Diagnostics, Streams],
-        "list_stream_group_consumers",
-        NO_STREAM_PROTOCOL,
-    ),
-    (
-        &[Ctl, Diagnostics, Streams],
-        "list_stream_publishers",
-        NO_STREAM_PROTOCOL,
-    ),
-    (
-        &[Ctl, Streams],
-        "activate_stream_consumer",
-        NO_STREAM_PROTOCOL,
-    ),
-    (&[Streams], "add_super_stream", NO_STREAM_PROTOCOL),
-    (&[Streams], "delete_super_stream", NO_STREAM_PROTOCOL),
-    (&[Streams], "list_stream_tracking", NO_STREAM_PROTOCOL),
-    (&[Streams], "reset_offset", NO_STREAM_PROTOCOL),
 ];
 
 const DISK_MONITOR: &str = "free disk space is always monitored. Use set_disk_free_limit";
 const NO_INTERCEPTORS: &str = "channel interceptors are Erlang plugins, which Leveret cannot load";
 const NO_TRUST_STORE: &str = "Leveret has no trust store. Use ssl_options.cacertfile";
-const NO_STREAM_PROTOCOL: &str = "it concerns the stream protocol, which Leveret lacks";
 const NO_ERLANG: &str = "it concerns the Erlang runtime, which Leveret does not use";
 const NO_ENCRYPTION: &str =
     "Leveret does not encrypt settings. Make the configuration file readable only by its owner";

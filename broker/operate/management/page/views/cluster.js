@@ -130,6 +130,7 @@ const PROTOCOLS = {
   "http/prometheus": "Prometheus metrics", "https/prometheus": "Prometheus metrics over TLS",
   "mqtt": "MQTT", "mqtt/ssl": "MQTT over TLS", "http/web-mqtt": "MQTT over WebSockets", "https/web-mqtt": "MQTT over WebSockets with TLS",
   "stomp": "STOMP", "stomp/ssl": "STOMP over TLS", "http/web-stomp": "STOMP over WebSockets", "https/web-stomp": "STOMP over WebSockets with TLS",
+  "stream": "Stream protocol", "stream/ssl": "Stream protocol over TLS",
   "http/web-amqp": "AMQP over WebSockets", "https/web-amqp": "AMQP over WebSockets with TLS",
 };
 

@@ -5,6 +5,7 @@ import { chart, points } from "../chart.js";
 import { bytes, count, rate, when, rateOf } from "../format.js";
 import { refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
+import { connectionStreams } from "./streams.js";
 
 const listIn = (kind) => session.vhost ? `vhosts/${path(session.vhost)}/${kind}` : kind;
 
@@ -32,6 +33,7 @@ export function connections() {
 export function connection(name) {
   const about = h("section");
   const open = h("section");
+  const streams = connectionStreams(name);
   const traffic = chart("Traffic", (v) => `${bytes(Math.round(v))}/s`, true);
   const where = `connections/${path(name)}`;
   const close = async () => {
@@ -39,7 +41,7 @@ export function connection(name) {
     const gone = await attempt(async () => { await del(where); return true; }, "Closed.");
     if (gone) location.hash = "#/connections";
   };
-  const element = h("div", {}, rangeBar(again), h(".charts", {}, traffic.element), about, open,
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, traffic.element), about, streams.element, open,
     h("section", {}, h("button.danger", { type: "button", onclick: close }, "Close this connection")));
   async function refresh() {
     const [c, channels] = await Promise.all([get(`${where}?${samplesOf("data_rates")}`), get(`${where}/channels`)]);
@@ -53,6 +55,7 @@ export function connection(name) {
     traffic.update([["from the client", "recv_oct"], ["to the client", "send_oct"]].map(([title, field]) =>
       ({ name: title, points: points(c[`${field}_details`], true) })));
     fill(open, h("h2", {}, "Channels"), plainTable(null, channelColumns, channels));
+    if (c.protocol === "stream") await streams.refresh(c.vhost);
   }
   return { title: name, element, refresh };
 }

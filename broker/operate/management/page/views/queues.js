@@ -15,6 +15,7 @@ import { messageDetails, unackedPanel } from "./message.js";
 import { messagesPanel } from "./search.js";
 import { accountView } from "./account.js";
 import { activityPanel } from "./activity.js";
+import { streamClients } from "./streams.js";
 import { deduplicationTable } from "./deduplication.js";
 import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
 
@@ -60,13 +61,13 @@ export function queues() {
     fields: [
       vhostField(),
       { name: "name", label: "Name", required: true },
-      { name: "type", label: "Type", type: "select", options: [["classic", "classic"], ["quorum", "quorum"]] },
+      { name: "type", label: "Type", type: "select", options: [["classic", "classic"], ["quorum", "quorum"], ["stream", "stream"]] },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
       { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line: x-message-ttl, x-expires, x-max-length, x-max-priority, x-dead-letter-exchange, x-single-active-consumer, …", known: deliverySettings("x-") },
     ],
     submit: async ({ vhost, name, type, ...rest }) => {
-      if (type === "quorum") rest.arguments["x-queue-type"] = "quorum";
+      if (type !== "classic") rest.arguments["x-queue-type"] = type;
       await put(`queues/${path(vhost, name)}`, rest);
       again();
       return `Queue ${name} was added.`;
@@ -135,6 +136,7 @@ export function queue(vhost, name) {
   const about = h("section");
   const account = h("section");
   const mirrors = h("section");
+  const clients = streamClients(vhost, name);
   const bound = bindingTable("Bindings", `${where}/bindings`, fromSource);
   const consumers = localTable("Consumers", [
     { name: "Client", cell: (c) => c.channel_details.user_provided_name || h("span.quiet", {}, "unnamed") },
@@ -177,7 +179,7 @@ export function queue(vhost, name) {
     },
   });
   const panels = tabs({
-    Overview: { element: h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), about, account, mirrors) },
+    Overview: { element: h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), clients.element, about, account, mirrors) },
     Messages: messagesPanel(where),
     Unacknowledged: unackedPanel(where),
     Consumers: consumers,
@@ -223,6 +225,7 @@ export function queue(vhost, name) {
     rates.update([["publish", "publish"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([title, field]) =>
       ({ name: title, points: points(q.message_stats?.[`${field}_details`], true) })));
     consumers.update(q.consumer_details || []);
+    if (q.type === "stream") await clients.refresh();
   }
   return { title: `Queue ${name}`, element, refresh };
 }

@@ -53,12 +53,12 @@ fn brief(c: &ConnectionStatus) -> Value {
 }
 
 /// Users without monitoring rights see only their own objects.
-fn is_visible(call: &Call, user: &str, vhost: &str) -> bool {
+pub(super) fn is_visible(call: &Call, user: &str, vhost: &str) -> bool {
     let in_vhost = call.optional("vhost").is_none_or(|only| only == vhost);
     in_vhost && (call.caller.is_monitor() || call.caller.name == user)
 }
 
-fn expect_vhost(call: &Call) -> Result<()> {
+pub(super) fn expect_vhost(call: &Call) -> Result<()> {
     match call.optional("vhost") {
         Some(name) if call.topology().vhost(name).is_none() => Err(Failure::missing()),
         _ => Ok(()),
@@ -66,10 +66,14 @@ fn expect_vhost(call: &Call) -> Result<()> {
 }
 
 pub fn list(call: &Call) -> Result {
+    list_where(call, |_| true)
+}
+
+pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
     let mut all = call.api.connections(Reach::Everywhere, None);
-    all.retain(|c| is_visible(call, &c.user, &c.vhost));
+    all.retain(|c| is_wanted(c) && is_visible(call, &c.user, &c.vhost));
     if call.is_set("disable_stats") {
         return call.list_rows(all, &["vhost", "name"], brief);
     }

@@ -25,6 +25,7 @@ pub mod policies;
 pub mod queues;
 pub mod replicas;
 pub mod shovels;
+pub(crate) mod streams;
 pub mod traces;
 pub mod upgrade;
 pub mod users;

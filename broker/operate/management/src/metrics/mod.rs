@@ -24,6 +24,7 @@ mod queues;
 mod rates;
 mod slices;
 mod space;
+mod streams;
 mod text;
 mod totals;
 mod versions;
@@ -86,6 +87,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
             ages::write(&mut text, broker, &queues, false);
+            streams::highest_lag(&mut text, api);
             totals::write(&mut text, api, &node, &queues, &totals);
         }
         Scope::PerObject => {
@@ -105,6 +107,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             accounts::queues(&mut text, broker, &[]);
             activity::waits(&mut text, api, &[]);
             activity::publishers(&mut text, api, &[]);
+            streams::lags(&mut text, api, &[]);
             let all = own_connections(api, &[]);
             for families in [BYTES, PACKETS] {
                 connections(&mut text, families, &all);
@@ -147,6 +150,7 @@ fn of_node(
     delays::write(text, api.broker(), queues);
     message_keys::write(text, api.broker(), queues);
     federation::write(text, api.broker());
+    streams::errors(text, api);
 }
 
 fn memory(text: &mut Text, api: &Api) {
@@ -251,6 +255,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_message_age" => ages::write(text, api.broker(), &queues, true),
             "queue_wait" => activity::waits(text, api, &vhosts),
             "queue_publishers" => activity::publishers(text, api, &vhosts),
+            "stream_consumer_metrics" => streams::lags(text, api, &vhosts),
             "queue_metrics" => {
                 each(text, FINE, &queues);
                 queues::each_measure(text, &queues);

@@ -139,11 +139,7 @@ mod tests {
     use crate::routes::ROUTES;
 
     /// Paths whose GET never succeeds.
-    const NOTHING: &[&str] = &[
-        "/process/{pid}",
-        "/stream/connections/{vhost}/{connection}",
-        "/stream/{vhost}/{queue}/tracking",
-    ];
+    const NOTHING: &[&str] = &["/process/{pid}"];
 
     #[test]
     fn every_get_has_a_response_schema() {

@@ -9,6 +9,7 @@ pub(crate) mod parameters;
 pub(crate) mod permissions;
 pub(crate) mod policies;
 pub(crate) mod replicas;
+pub(crate) mod super_streams;
 pub(crate) mod users;
 pub(crate) mod vhosts;
 
