@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench import threads
-from bench.figures import keys, scale
+from bench.figures import keys, scale, sustained
 from bench.figures.brokers import MIRRORED, RABBITMQ
 from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
 
@@ -49,7 +49,7 @@ class Section:
     nodes: int
     peer: str | None
     loads: Sequence[Load]
-    mqtt: bool = False
+    plugin: str | None = None
 
 
 def rate(path: str, title: str = "msg/s") -> Figure:
@@ -182,6 +182,20 @@ PROTOCOLS = [
         leveret_only=True,
     ),
 ]
+STREAM_RATES = [rate("publish.per_s", "publish, msg/s"), rate("replay.per_s", "replay, msg/s"), rate("together.per_s", "ten readers, msg/s")]
+STREAMS = [
+    Load("1,000,000 messages of 100 B", command("stream --size 100 --messages {count}", 1_000_000), STREAM_RATES, 3),
+    Load("300,000 messages of 1 KiB", command("stream --size 1024 --messages {count}", 300_000), STREAM_RATES, 3),
+]
+STREAM_LENGTHS = [
+    Load(
+        f"memory with {millions} million messages of 100 B",
+        command("stream --readers 1 --messages {count}", millions * 1_000_000),
+        [Figure("MiB after a replay", "replay.memory.anon_kib", 2**-10)],
+        fresh=True,
+    )
+    for millions in (2, 10)
+]
 FAILOVER = [
     Load("`kill -9`", failover(signal.SIGKILL), SECONDS, 3, headline="pause after `kill -9` of another node, s"),
     Load("hang (SIGSTOP)", failover(signal.SIGSTOP), SECONDS, 3, headline="pause when another node hangs, s"),
@@ -228,6 +242,17 @@ SCALE = [
     ),
     Load("150,000 queues", scale.many_queues(150_000), MANY_QUEUES),
 ]
+PEAK = Figure("peak resident MiB of a node", "peak_kib", 2**-10)
+LARGE_BACKLOG = [rate("fill.rate_per_s", "fill, msg/s"), rate("drain.rate_per_s", "drain, msg/s"), PEAK]
+SUSTAINED = [
+    Load(
+        "ten minutes, three nodes, durable, 1 KiB, window 1,000",
+        sustained.long_run(f"run --size 1024 {DURABLE} --confirm-window 1000", 600),
+        [rate("rate_per_s"), rate("slowest", "slowest minute, msg/s"), P99, PEAK],
+    ),
+    Load("durable backlog of 2 GiB", sustained.large_backlog(DURABLE, 2 << 20), LARGE_BACKLOG),
+    Load("non-durable backlog of 2 GiB", sustained.large_backlog(ACKED, 2 << 20), LARGE_BACKLOG),
+]
 THREADS = [
     Load(
         f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
@@ -242,11 +267,14 @@ SECTIONS = {
     "three-nodes": Section(3, RABBITMQ, THREE_NODES),
     "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),
     "backlogs": Section(1, RABBITMQ, BACKLOGS),
-    "protocols": Section(1, RABBITMQ, PROTOCOLS, mqtt=True),
+    "protocols": Section(1, RABBITMQ, PROTOCOLS, plugin="mqtt"),
+    "streams": Section(1, RABBITMQ, [*STREAMS, *STREAM_LENGTHS], plugin="stream"),
+    "replicated-streams": Section(3, RABBITMQ, STREAMS, plugin="stream"),
     "fleet": Section(3, RABBITMQ, FLEETS),
     "failover": Section(3, RABBITMQ, FAILOVER),
     "oslo": Section(0, None, OSLO),
     "keys": Section(0, None, KEYS),
     "scale": Section(0, None, SCALE),
+    "sustained": Section(0, None, SUSTAINED),
     "threads": Section(0, None, THREADS),
 }

@@ -56,7 +56,7 @@ CLUSTERS_AT_ONCE = 2
 GATE_PROGRAMS = {
     "settings": ["openssl", "jq"],
     "crash": ["strace"],
-    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "openssl", "chromium", "slapd"],
+    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "amqp-client", "stream-js", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
     "http": ["openssl", "chromium", "curl", "slapd"],
@@ -66,10 +66,14 @@ GATE_PROGRAMS = {
 FULL_PROGRAMS = {
     "interop": ["epmd", "chromium"],
     "cluster": ["ocf-tester", "xmllint"],
+    "protocols": ["haproxy"],
     "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
+
+# The programs of single test files. Every run builds them with the profile `dev`.
+DEV_TARGETS = {"test_course.py": "--example=course", "test_budgets.py": "--bin=simulate"}
 
 # The gate simulates the seeds from 1 to this number. The other runs add seeds in release.
 GATE_SEEDS = 16
@@ -163,11 +167,11 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Colle
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
     if needs_generator and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
-    if any(file.name == "test_course.py" for file in files):
+    if targets := sorted({DEV_TARGETS[file.name] for file in files if file.name in DEV_TARGETS}):
         if needs_binary and not full:
-            commands[0].append("--example=course")
+            commands[0] += targets
         else:
-            commands.append(["cargo", "build", *WORKSPACE, "--example=course"])
+            commands.append(["cargo", "build", *WORKSPACE, "--test=config", *targets])
     return commands
 
 

@@ -31,6 +31,8 @@ pub use crate::session::driver::vhost_block::MaxBytesBlock;
 pub use crate::session::full_queues::full_queue_names;
 pub use crate::session::originals::{deliver_originals, fit_properties, stores_all_originals};
 pub use crate::session::returns::OrderedReturns;
+pub use crate::session::sasl::sasl_credentials;
+pub use crate::session::stream_access::{MetadataView, StreamAccess};
 pub use crate::session::stream_listing::{
     count_stream_error, list_stream_publisher, list_stream_subscription,
 };
@@ -47,3 +49,17 @@ pub use crate::tools::messages::resume::resume_jobs;
 pub use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};
 pub use crate::wiring::node::calls_of;
 pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};
+
+/// Publishers, readers, consumer groups and stored offsets of streams.
+pub mod streams {
+    pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
+
+    pub use crate::queues::streams::{StreamAdmin, StreamError};
+    pub use crate::session::channel::streams::OffsetSpec;
+    pub use crate::session::channel::streams::member::GroupMember;
+    pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
+    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::channel::streams::tracking::{
+        publisher_sequence, resolve_offset, store_offset, stored_offset, stream_stats,
+    };
+}
