@@ -88,14 +88,14 @@ impl<B: Backend> VhostHandle<B> {
         }
         let name = new.exchange.name.clone();
         self.backend
-            .commit(Command::DeclareExchange(new.exchange))?;
+            .commit(Command::DeclareExchange(new.exchange.into()))?;
         let created = new
             .partitions
             .into_iter()
             .try_for_each(|(mut declare, binding)| {
                 let group = group_of(&declare.name);
                 (declare.placement.local, declare.placement.mirrored) = (group, group);
-                self.backend.commit(Command::DeclareQueue(declare))?;
+                self.backend.commit(Command::DeclareQueue(declare.into()))?;
                 self.backend.commit(Command::Bind(binding))
             });
         if matches!(&created, Err(OperationError::Refused(refusal)) if refusal.reply_code == ReplyCode::PreconditionFailed)
