@@ -18,6 +18,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 from .authority import Authority
 from .management import DEADLINE_S, q
 from .stomp_wire import StompWire
+from .stream_wire import Code, StreamWire, data_section
 
 # What the clients raise when the broker refuses them or ends their connection.
 REFUSED = (ConnectionError, ssl.SSLError, pika.exceptions.AMQPError, proton.ConnectionException, proton.LinkException,
@@ -40,6 +41,10 @@ class Client(ABC):
 
     @abstractmethod
     def connect(self) -> None: ...
+
+    def prepare(self, key: str) -> Self:
+        """Does what has to precede a publish with `key`, and what an alarm would refuse."""
+        return self
 
     @abstractmethod
     def publish(self, key: str, body: bytes) -> None:
@@ -217,3 +222,45 @@ class Stomp(Client):
 
 class WebStomp(Stomp):
     listener, listed = "web_stomp", "Web STOMP 1.2"
+
+
+class Stream(Client):
+    """The protocol has no exchanges. A key stands for a stream that is bound with it, so only this kind of client gets its publishes."""
+
+    listener = listed = label = "stream"
+
+    def connect(self) -> None:
+        mechanism = "PLAIN" if self.user else "EXTERNAL" if self.identity else "ANONYMOUS"
+        self.wire = StreamWire(self.port, self.tls).connect(self.user or "", self.secret, self.vhost, mechanism)
+        self.publishers: dict[str, int] = {}
+        self.unread: list[tuple[int, bytes]] = []
+
+    def bound_stream(self, key: str) -> str:
+        """Declares the stream for `key`, as the administrator."""
+        self.api.put(f"/queues/{q(self.vhost)}/stream-{key}", {"durable": True, "arguments": {"x-queue-type": "stream"}})
+        assert self.api.post(f"/bindings/{q(self.vhost)}/e/amq.topic/q/stream-{key}", {"routing_key": key}).status == 201
+        return f"stream-{key}"
+
+    def prepare(self, key: str) -> Self:
+        if key not in self.publishers:
+            # The HTTP API would need a connection, which a limit may refuse.
+            if self.wire.metadata(stream := f"stream-{key}")[stream][0] == Code.NO_STREAM:
+                self.wire.create(stream)
+            self.wire.declare_publisher(stream, publisher=len(self.publishers))
+            self.publishers[key] = len(self.publishers)
+        return self
+
+    def publish(self, key: str, body: bytes) -> None:
+        self.wire.publish(data_section(body), publisher=self.prepare(key).publishers[key])
+
+    def subscribe(self, key: str) -> None:
+        self.wire.subscribe(self.bound_stream(key), "next", credit=1000)
+
+    def receive(self) -> bytes:
+        self.unread = self.unread or self.wire.receive(1)
+        message: Any = proton.Message()
+        message.decode(self.unread.pop(0)[1])
+        return bytes(message.body)
+
+    def close(self) -> None:
+        self.wire.socket.close()

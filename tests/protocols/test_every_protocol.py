@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from harness.any_client import REFUSED, Amqp10, Amqp091, Mqtt, Stomp, WebMqtt, WebStomp
+from harness.any_client import REFUSED, Amqp10, Amqp091, Mqtt, Stomp, Stream, WebMqtt, WebStomp
 from harness.authority import Authority
 from harness.cluster import ctl, rows
 from harness.directory import PASSWORD, PATTERN, Directory
@@ -21,9 +21,10 @@ from harness.stomp_wire import encode
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.leveret_only
+# The stream protocol is not in this list, because it has no exchanges and no acks.
 NEW = [Amqp10, Mqtt, WebMqtt, Stomp, WebStomp]
-each = pytest.mark.parametrize("client", NEW)
-every = pytest.mark.parametrize("client", [Amqp091, *NEW])
+each = pytest.mark.parametrize("client", [*NEW, Stream])
+every = pytest.mark.parametrize("client", [Amqp091, *NEW, Stream])
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
 LARGE = bytes(300_000)
 
@@ -77,9 +78,10 @@ def cross(nodes, key):
     """Each protocol receives what each has published."""
     with ExitStack() as stack:
         clients = [stack.enter_context(kind(nodes[at % len(nodes)])) for at, kind in enumerate([Amqp091, *NEW])]
+        senders, clients = clients, [*clients, stack.enter_context(Stream(nodes[-1]))]
         for client in clients:
             client.subscribe(key)
-        for sender in clients:
+        for sender in senders:
             for body in sender.listed.encode(), bytes(range(256)) * 1200:
                 sender.publish(key, body)
                 assert [it.listed for it in clients if it.receive() != body] == []
@@ -105,7 +107,11 @@ def test_acknowledged_messages_survive_the_loss_of_their_node(pytestconfig, tmp_
         for sender in senders:
             listed(nodes[1].api, "guest", protocol=sender.listed, node="node1@127.0.0.1")
             sender.publish("kept", sender.listed.encode())
+        Stream(nodes[0]).publish("streamed", b"kept")
         cluster.nodes[0].kill()
+        reader = stack.enter_context(Stream(nodes[1]))
+        reader.wire.subscribe("stream-streamed")
+        assert reader.receive() == b"kept"
         wire = stack.enter_context(Stomp(nodes[1])).wire.call("SUBSCRIBE", id="s", destination=f"/amq/queue/{queue}")
         assert [wire.receive().body.decode() for _ in NEW] == [it.listed for it in NEW]
 
@@ -159,8 +165,9 @@ def test_every_backend_decides_logins_and_topics(with_backends, client):
         with client(with_backends, user, secret) as known:
             known.id = f"open{known.id}"
             echo(known)
-            with pytest.raises(REFUSED):
-                known.publish("secret", b"")
+            if client is not Stream:
+                with pytest.raises(REFUSED):
+                    known.publish("secret", b"")
         with pytest.raises(REFUSED):
             client(with_backends, user, "wrong")
     with pytest.raises(REFUSED):
@@ -172,8 +179,9 @@ def test_permissions(node, client, user):
     node.api.put(f"/topic-permissions/%2F/{user}", {"exchange": "amq.topic", "write": r"^own\.", "read": ".*"})
     with client(node, user) as limited:
         limited.publish("own.a", b"")
-        with pytest.raises(REFUSED):
-            limited.publish("other.a", b"")
+        if client is not Stream:
+            with pytest.raises(REFUSED):
+                limited.publish("other.a", b"")
     node.api.put(f"/permissions/%2F/{user}", {**ALL, "write": "^$"})
     with client(node, user) as limited, pytest.raises(REFUSED):
         limited.publish("own.a", b"")
@@ -201,6 +209,7 @@ def test_limits(node, client, user):
 def test_alarm_blocks_publishers_and_not_consumers(node, client, user):
     with client(node, user) as sender, client(node) as receiver, ThreadPoolExecutor() as pool:
         receiver.subscribe(user)
+        sender.prepare(user)
         ctl(node.server, "set_vm_memory_high_watermark", "0")
         try:
             listed(node.api, user, state="blocked" if client is Amqp10 else "blocking")
@@ -264,7 +273,9 @@ def fill_until_the_queue_grows(node, user):
 
 
 def ready(node, queue):
-    return next(int(it["messages_ready"]) for it in rows(node.server, "list_queues", "name", "messages_ready") if it["name"] == queue)
+    """The messages that the broker has not sent. A stream also keeps the others."""
+    held = next(int(it["messages_ready"]) for it in rows(node.server, "list_queues", "name", "messages_ready") if it["name"] == queue)
+    return held - sum(reader["consumed"] for reader in node.api.get("/stream/consumers").json if reader["queue"]["name"] == queue)
 
 
 @every
@@ -345,7 +356,7 @@ def test_backup_has_the_messages_of_all_protocols(node, launch, name, tmp_path):
     node.api.put(f"/vhosts/{name}")
     with Amqp091(node, vhost=name) as owner:
         queue = owner.bound_queue("saved")
-    for client in NEW:
+    for client in [*NEW, Stream]:
         with client(node, vhost=name) as sender:
             sender.publish("saved", client.listed.encode())
     with (restored := start_with_protocols(launch)).server:
@@ -353,6 +364,9 @@ def test_backup_has_the_messages_of_all_protocols(node, launch, name, tmp_path):
             subprocess.run([server.binary, *words, "--data-dir", server.data_dir, tmp_path / "backup"], check=True)
         restored.api.put(f"/permissions/{name}/guest", ALL)
         assert [it["payload"] for it in fetch(restored.api, queue, name)] == [it.listed for it in NEW]
+        with Stream(restored, vhost=name) as reader:
+            reader.wire.subscribe("stream-saved")
+            assert reader.receive() == b"stream"
 
 
 @each
@@ -377,7 +391,8 @@ def test_listings_events_and_metrics_name_the_protocol(node, client, user):
         with client(node, user) as shown:
             echo(shown)
             event = next(it.headers for it in iter(observer.wire.receive, None) if it.headers["user"] == user)
-            assert "{" + client.listed.split()[-1].replace("-", ",").replace(".", ",") + "}" in event["protocol"]
+            version = "{" + client.listed.split()[-1].replace("-", ",").replace(".", ",") + "}"
+            assert ("stream" if client is Stream else version) in event["protocol"]
             assert f"{user}\t{event['protocol']}" in ctl(node.server, "list_connections", "user", "protocol")
             connection = listed(node.api, user, protocol=client.listed)
             for family in "amqp10", "mqtt", "stomp":
@@ -397,7 +412,7 @@ def test_listings_events_and_metrics_name_the_protocol(node, client, user):
 def test_page_names_the_protocols(node, chromium, user):
     with opened(chromium, node.api.port) as page, ExitStack() as stack:
         page.log_in()
-        clients = [stack.enter_context(client(node, user)) for client in NEW]
+        clients = [stack.enter_context(client(node, user)) for client in [*NEW, Stream]]
         page.menu("Connections")
         for client in clients:
             expect(page.row(user).get_by_role("cell", name=client.listed, exact=True)).to_be_visible()

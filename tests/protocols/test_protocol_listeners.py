@@ -16,6 +16,7 @@ from harness.management import DEADLINE_S
 from harness.protocols import enable
 from harness.servers import serves
 from harness.stomp_wire import StompError, StompWire
+from harness.stream_wire import StreamWire
 
 pytestmark = pytest.mark.leveret_only
 CLONE_NEWNET = 0x40000000
@@ -74,6 +75,22 @@ def test_plugins_open_and_close_their_default_ports(node):
     assert "stomp" not in listeners() and not listens(61613)
 
 
+@pytest.mark.usefixtures("own_network")
+@pytest.mark.parametrize("plugin", ["rabbitmq_stream", "rabbitmq_stream_management"])
+def test_stream_plugins_open_and_close_the_default_port(node, plugin):
+    def plugins(*words):
+        subprocess.run(["rabbitmq-plugins", "--data-dir", node.data_dir, *words], executable=node.binary, check=True)
+
+    assert "protocol: stream" not in ctl(node, "listeners")
+    plugins("enable", plugin)
+    assert "Interface: 127.0.0.1, port: 5552, protocol: stream" in ctl(node, "listeners")
+    with StreamWire(5552).connect() as wire:
+        plugins("disable", "rabbitmq_stream")
+        with pytest.raises(ConnectionError):
+            wire.frame()
+    assert not listens(5552)
+
+
 def test_config_check_lists_the_ports_of_enabled_plugins(pytestconfig, tmp_path):
     def run(line):
         environment = {"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}
@@ -112,6 +129,7 @@ def test_tls_port_of_an_enabled_plugin_ignores_the_plain_ports_interface(pytestc
     [
         ("mqtt.allow_anonymous=never", "`mqtt.allow_anonymous = never`: expected `true` or `false`"),
         ("stomp.listener.tcp.1=127.0.0.1:0", "unknown key `stomp.listener.tcp.1`"),
+        ("stream.listeners.tcp.1=many", "stream.listeners.tcp.1"),
         ("web_stomp.ssl.port=0", "web_stomp: "),
     ],
 )
@@ -164,5 +182,5 @@ def test_silent_client_is_disconnected(launch):
     node = launch("impatient", **{"mqtt.login_timeout": 100, "stomp.login_timeout": 100, "handshake_timeout": "infinity"})
     ports = enable(node)
     with node.start():
-        clients = [socket.create_connection(("127.0.0.1", port), DEADLINE_S) for name, port in ports.items() if name != "amqp"]
+        clients = [socket.create_connection(("127.0.0.1", port), DEADLINE_S) for name, port in ports.items() if name not in ("amqp", "stream")]
         assert [client.recv(1) for client in clients] == [b""] * 4

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pika
 import proton
 import pytest
-from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp, WebStomp
+from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp, Stream, WebStomp
 from harness.cluster import ctl, name_of
 from harness.federation import until
 from harness.management import DEADLINE_S, Three
@@ -159,6 +159,17 @@ def test_publisher_waits_until_a_consumer_makes_room(node, host, kind, pool):
         sent.result(DEADLINE_S)
         assert consumer.channel.basic_get("q")[2] == b"late"
     sender.close()
+
+
+def test_stream_publisher_waits_until_the_limit_is_raised(host, pool):
+    with host.client(Stream).prepare("events") as sender:
+        host.fill(3)
+        host.limit(2000)
+        until(lambda: [it["state"] for it in host.connections()] == ["blocking"], "the publisher knows of the limit")
+        sent = pool.submit(sender.publish, "events", b"late")
+        host.has_connection("blocked")
+        host.limit(10_000)
+        sent.result(DEADLINE_S)
 
 
 @pytest.mark.parametrize("command", ['set_vhost_limits {"max-bytes":4000}', 'set_vhost_limits {"max-bytes":-1}', "clear_vhost_limits", "purge_queue q", "delete_queue q"])

@@ -327,7 +327,8 @@ def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfi
     [
         ("mqtt.listeners.tcp = none", shovels(STATIC), {}, 0, "Warnings: none"),
         ("", "", {"exchanges": [{"name": "e", "type": "x-delayed-message", "arguments": {"x-delayed-type": "topic"}}]}, 0, "Warnings: none"),
-        ("stream.listeners.tcp.1 = 5552", "", {}, 0, "will not work"),
+        ("reverse_dns_lookups = true", "", {}, 0, "will not work"),
+        ("stream.listeners.tcp.1 = 5552", "", {}, 0, "stream on port 5552"),
         ("", shovels("[{source, [{protocol, amqp10}]}]"), {}, 0, "will not run"),
         ("node_tags.zone = a", "", {}, 0, "are from RabbitMQ 4"),
         ("", "", {"bindings": [{"source": "e", "destination": "q", "destination_type": "queue"}]}, 0, "skipped"),

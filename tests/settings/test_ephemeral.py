@@ -89,7 +89,7 @@ def test_every_url_serves_once_the_line_is_printed(start, temporary):
     assert b"rabbitmq_" in get(ready, ready["metrics"])
     assert first_bytes(ready["mqtt"], b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01c") == b"\x20\x02\x00\x00"
     assert first_bytes(ready["stomp"], b"CONNECT\nlogin:guest\npasscode:guest\n\n\x00") == b"CONN"
-    assert set(ready) == {"amqp", "mqtt", "stomp", "http", "metrics", "user", "password", "data_dir", "pid"}
+    assert set(ready) == {"amqp", "mqtt", "stomp", "stream", "http", "metrics", "user", "password", "data_dir", "pid"}
     assert {urlsplit(it).hostname for it in ready.values() if "://" in str(it)} == {"127.0.0.1"}
     assert ready["pid"] == process.pid
     assert [(it, it.stat().st_mode & 0o777) for it in temporary.iterdir()] == [(Path(ready["data_dir"]), 0o700)]
@@ -207,7 +207,7 @@ def test_reset_keeps_the_ports_and_the_directory(start, command, temporary):
         connection.channel().queue_declare("q", durable=True)
     with ExitStack() as held:
         # The kernel gives no other program a port that still has a connection, even while nothing listens on it.
-        for listener in ("amqp", "mqtt", "stomp", "http", "metrics"):
+        for listener in ("amqp", "mqtt", "stomp", "stream", "http", "metrics"):
             held.enter_context(socket.create_connection(("127.0.0.1", urlsplit(ready[listener]).port), timeout=60))
         for verb in ("stop_app", "reset", "start_app"):
             subprocess.run([command[0], "ctl", "--data-dir", ready["data_dir"], verb], check=True, timeout=60)

@@ -363,9 +363,9 @@ def test_what_is_built_in_is_listed_as_plugins(own):
     tools.call(f"{P} enable rabbitmq_consistent_hash_exchange")
     assert "stays implicitly enabled" in tools.call(f"{P} disable rabbitmq_consistent_hash_exchange")[0]
     tools.call(f"{P} disable rabbitmq_consistent_hash_exchange", 69)
-    assert "plugins_not_found" in tools.call(f"{P} enable rabbitmq_stream", 70)[1]
+    assert "plugins_not_found" in tools.call(f"{P} enable rabbitmq_top", 70)[1]
     tools.call(f"{P} set rabbitmq_shovel rabbitmq_consistent_hash_exchange")
-    assert "not found: rabbitmq_stream" in tools.call(f"{P} set rabbitmq_shovel rabbitmq_stream", 65)[1]
+    assert "not found: rabbitmq_top" in tools.call(f"{P} set rabbitmq_shovel rabbitmq_top", 65)[1]
     tools.call(f"{P} set rabbitmq_management", 69)
     tools.call(f"{P} set", 69)
 

@@ -5,6 +5,7 @@
 //! - [`http`] sends one request to a management API or an authentication service.
 //! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel. It can also stand for
 //!   one AMQP 1.0 link.
+//! - `stream` is a small client of RabbitMQ's stream protocol.
 //! - [`link`] checks the parameters of shovels and federation upstreams.
 //!
 //! The AMQP client is not lapin for three reasons. In-process connections run over a pipe, which

@@ -21,7 +21,7 @@ struct Run {
 #[derive(Default)]
 pub(crate) struct Writer {
     pub output: Output,
-    /// The largest frame, which is negotiated once the connection is open.
+    /// The negotiated frame size.
     pub frame_max: usize,
     /// The client understands version 2 of Deliver.
     pub sends_committed_offset: bool,

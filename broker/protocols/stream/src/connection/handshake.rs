@@ -19,7 +19,10 @@ use crate::error::{Error, Result};
 /// The default limits on a frame of the handshake, without and with a backend that takes tokens.
 const INITIAL_FRAME_BYTES: u32 = 8 << 10;
 const TOKEN_FRAME_BYTES: u32 = 128 << 10;
-/// A frame may exceed the largest message by this much, whatever size was negotiated.
+/// The limit on a client's frame. rstream ignores the negotiated size and sends all that it has
+/// collected, which RabbitMQ 4.2 accepts.
+const INPUT_FRAME_BYTES: usize = 128 << 20;
+/// A frame may also exceed the largest message by this much.
 const FRAME_EXCESS_BYTES: u64 = 1 << 20;
 /// Intervals without input after which a client counts as gone.
 const MISSED_HEARTBEATS: u64 = 2;
@@ -212,6 +215,7 @@ impl Connection {
             0 => bound,
             negotiated => bound.min(negotiated as usize),
         };
+        self.input_frame_max = bound.max(INPUT_FRAME_BYTES);
         let send_ms = u64::from(heartbeat_s) * 1000;
         self.heartbeats = Heartbeats {
             send_ms,

@@ -53,9 +53,11 @@ pub struct Connection {
     handshake: handshake::Handshake,
     publishers: BTreeMap<u8, publish::Publisher>,
     subscriptions: BTreeMap<u8, Subscription>,
+    /// The largest frame that the client may send.
+    input_frame_max: usize,
     frame: FrameProgress,
-    /// The bytes that the current read has unpacked from batches.
-    unpacked_bytes: usize,
+    /// The bytes that the current read has published.
+    published_bytes: usize,
     /// The subscription that delivers first in the next poll.
     next_subscription: u8,
     /// The correlation id of the broker's latest request.
@@ -72,8 +74,9 @@ struct FrameProgress {
     is_repeated: bool,
     /// The memory of a large frame.
     reservation: Option<Reservation>,
-    /// The entries of a Publish that the session has taken.
+    /// The entries of a Publish that are published or refused.
     published: usize,
+    has_batches: bool,
     plan: Option<topology::Plan>,
     awaited_record: Option<Location>,
     awaits_confirms: bool,
@@ -83,19 +86,18 @@ impl Connection {
     /// Creates the state machine for an accepted socket.
     pub fn new(sessions: &Arc<Sessions>, peer: Peer) -> Connection {
         let client = ClientSession::new(sessions, "stream", peer);
-        let mut writer = Writer::default();
-        writer.frame_max = handshake::initial_frame_max(&client);
         Connection {
+            input_frame_max: handshake::initial_frame_max(&client),
             client,
             channels: [None, None],
-            writer,
+            writer: Writer::default(),
             lifecycle: Lifecycle::Handshake,
             heartbeats: Heartbeats::default(),
             handshake: Default::default(),
             publishers: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             frame: FrameProgress::default(),
-            unpacked_bytes: 0,
+            published_bytes: 0,
             next_subscription: 0,
             last_correlation: 0,
             checked_version: None,
@@ -117,12 +119,12 @@ impl Connection {
             self.announced_size(input)?,
             input.get(SIZE_BYTES..)?.first_chunk()?,
         );
-        // Each further entry of a frame can unpack to much more than the frame has reserved.
+        // Batches can unpack to much more than the frame has reserved.
         let arriving = self
             .frame
             .reservation
             .as_ref()
-            .filter(|_| self.frame.published == 0);
+            .filter(|_| !self.frame.has_batches);
         if Key(u16::from_be_bytes(*key)) == Key::PUBLISH && self.client.blocks_publish(arriving) {
             self.client.end_request();
             self.frame.is_repeated = false;
@@ -250,14 +252,14 @@ impl ClientProtocol for Connection {
         let size = u32::from_be_bytes(*partial.first_chunk()?) as usize;
         // The task collects a large frame without a further `parse`, so `hold` needs the key first.
         let has_key = partial.len() >= SIZE_BYTES + size_of::<Key>();
-        (has_key && size <= self.writer.frame_max).then_some(SIZE_BYTES + size)
+        (has_key && size <= self.input_frame_max).then_some(SIZE_BYTES + size)
     }
 
     fn parse(&mut self, input: &[u8]) -> Parsed {
         if let Some(held) = self.hold(input) {
             return held;
         }
-        let bytes = match next_frame(input, self.writer.frame_max) {
+        let bytes = match next_frame(input, self.input_frame_max) {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Parsed::Incomplete,
             Err(error) => {
@@ -292,7 +294,7 @@ impl ClientProtocol for Connection {
     }
 
     fn after_input(&mut self) {
-        self.unpacked_bytes = 0;
+        self.published_bytes = 0;
     }
 
     fn resume(&mut self) -> bool {

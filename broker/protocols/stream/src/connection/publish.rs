@@ -1,5 +1,6 @@
 //! Publishers, and their messages and batches.
 
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use leveret_amqp10_codec::internal::store_verbatim;
@@ -7,15 +8,17 @@ use leveret_node::internal::streams::{StreamPublisher, StreamRecord};
 use leveret_node::internal::{ListedPublisher, list_stream_publisher};
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_replication::blocking::run_blocking;
-use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish};
+use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish, Published};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};
 use crate::error::{Error, Result};
 
-/// After one read has unpacked this much, its next batch waits for the driver's backpressure. A
+/// After one read has published this much, its next entry waits for the driver's backpressure. A
 /// frame of 1 MiB can hold batches of many gigabytes.
-const UNPACKED_BYTES_PER_READ: usize = 1 << 20;
+const PUBLISHED_BYTES_PER_READ: usize = 2 << 20;
+/// What an entry counts for beyond its size.
+const ENTRY_COST_BYTES: usize = 64;
 
 pub(super) struct Publisher {
     session: StreamPublisher,
@@ -101,52 +104,62 @@ impl Connection {
             .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))
     }
 
-    /// As in RabbitMQ, a refused entry takes the rest of its frame along.
+    /// An invalid entry is refused alone. If the valid ones after it were refused too, a named
+    /// publisher's next frame would make their resends count as duplicates.
     pub(super) fn publish(&mut self, frame: Publish<'_>) -> Result {
-        let code = match self.publish_entries(frame) {
-            Ok(()) => Code::OK,
-            Err(Error::Waits) => return Err(Error::Waits),
-            Err(error) => self.report(&error),
-        };
-        let mut refused = Vec::new();
-        if code != Code::OK {
-            refused.extend(
-                frame
-                    .entries()
-                    .skip(self.frame.published)
-                    .map(|entry| entry.id),
-            );
-            self.writer.send_outcomes(frame.publisher, &refused, code);
-        }
-        if let Some(publisher) = self.publishers.get(&frame.publisher) {
-            publisher
-                .listed
-                .add_published((self.frame.published + refused.len()) as u64);
-            publisher.listed.add_errored(refused.len() as u64);
-            // The client may resend after any other error, so a higher id must not get ahead.
-            if !matches!(code, Code::OK | Code::PRECONDITION_FAILED) {
-                self.writer.rejected.insert(frame.publisher);
-                self.end_rejected_publishers();
+        let publisher = frame.publisher;
+        let mut entries = frame.entries().skip(self.frame.published).peekable();
+        while let Err(error) = self.publish_entries(publisher, &mut entries) {
+            if matches!(error, Error::Waits) {
+                return Err(error);
             }
+            let code = self.report(&error);
+            let is_entry_invalid = code == Code::PRECONDITION_FAILED;
+            let count = if is_entry_invalid { 1 } else { usize::MAX };
+            let refused = Vec::from_iter(entries.by_ref().take(count).map(|entry| entry.id));
+            self.frame.published += refused.len();
+            self.writer.send_outcomes(publisher, &refused, code);
+            if let Some(known) = self.publishers.get(&publisher) {
+                known.listed.add_errored(refused.len() as u64);
+            }
+            if !is_entry_invalid {
+                self.writer.rejected.insert(publisher);
+                self.end_rejected_publishers();
+                break;
+            }
+        }
+        if let Some(known) = self.publishers.get(&publisher) {
+            known.listed.add_published(self.frame.published as u64);
         }
         Ok(())
     }
 
-    fn publish_entries(&mut self, frame: Publish<'_>) -> Result {
+    /// Publishes entries until one fails, which then stays first in `entries`.
+    fn publish_entries<'a>(
+        &mut self,
+        publisher_id: u8,
+        entries: &mut Peekable<impl Iterator<Item = Published<'a>>>,
+    ) -> Result {
         let batch_limit = self
             .settings()
             .batch_bytes_max
             .min(self.client.body_bytes_max() as usize);
         let publisher = self
             .publishers
-            .get_mut(&frame.publisher)
+            .get_mut(&publisher_id)
             .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))?;
         let (channel, client) = (channel_of(&mut self.channels)?, &mut self.client);
         let mut properties = Vec::new();
-        for published in frame.entries().skip(self.frame.published) {
+        while let Some(&published) = entries.peek() {
+            if self.published_bytes >= PUBLISHED_BYTES_PER_READ {
+                client.outbox().wake();
+                return Err(Error::Waits);
+            }
             let (id, filter) = (published.id, published.filter);
+            self.published_bytes += ENTRY_COST_BYTES;
             match published.entry {
                 Entry::Message(message) => {
+                    self.published_bytes += message.len() + filter.map_or(0, <[u8]>::len);
                     let body = &store_verbatim(message, filter, &mut properties);
                     let record = StreamRecord {
                         properties: &properties,
@@ -154,12 +167,12 @@ impl Connection {
                     };
                     publisher.session.publish(channel, client, id, &[record])?;
                 }
-                Entry::Batch(_) if self.unpacked_bytes >= UNPACKED_BYTES_PER_READ => {
-                    client.outbox().wake();
-                    return Err(Error::Waits);
+                Entry::Batch(batch) if batch.unpacked_bytes as usize > batch_limit => {
+                    return Err(BatchError::TooLarge.into());
                 }
                 Entry::Batch(batch) => {
-                    let bytes = batch_limit.min(batch.unpacked_bytes as usize);
+                    self.frame.has_batches = true;
+                    let bytes = batch.unpacked_bytes as usize;
                     let _reservation = if bytes >= RESERVED_BYTES_MIN {
                         // A connection must not wait for memory while it holds some.
                         self.frame.reservation = None;
@@ -167,7 +180,7 @@ impl Connection {
                     } else {
                         None
                     };
-                    self.unpacked_bytes +=
+                    self.published_bytes +=
                         bytes + usize::from(batch.records) * filter.map_or(0, <[u8]>::len);
                     run_blocking(bytes, || {
                         with_records(batch, filter, batch_limit, |records| {
@@ -177,8 +190,9 @@ impl Connection {
                 }
             }
             self.writer
-                .expect_confirm(frame.publisher, &publisher.listed, id);
+                .expect_confirm(publisher_id, &publisher.listed, id);
             self.frame.published += 1;
+            entries.next();
         }
         Ok(())
     }
