@@ -7,6 +7,7 @@ Build first: `cargo build --release -p leveret`. The script needs pika.
 
 import argparse
 import json
+import subprocess
 import sys
 import tempfile
 import threading
@@ -62,6 +63,10 @@ def fill(node: Leveret, queues: int, messages: int) -> None:
         json.dump(definitions, file)
         file.flush()
         ctl(node, "import_definitions", file.name)
+    if queues == 1:
+        # pika would take many minutes for a large backlog.
+        subprocess.run([node.binary, "publish", "--url", node.url(), "--count", str(messages), names[0]], input=BODY, stdout=subprocess.DEVNULL, check=True)
+        return
     with pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
         channel = connection.channel()
         for name in names:
