@@ -108,6 +108,17 @@ def test_config_check_lists_the_ports_of_enabled_plugins(pytestconfig, tmp_path)
         assert line in report
 
 
+def test_key_closes_the_stream_port_and_keeps_the_http_api(pytestconfig, tmp_path):
+    (etc := tmp_path / "etc/rabbitmq").mkdir(parents=True)
+    (etc / "enabled_plugins").write_text("[rabbitmq_stream_management].")
+    words = [pytestconfig.getoption("--binary"), "config", "check", "--rabbitmq-server"]
+    for setting in "", "leveret.plugins.stream = false":
+        (etc / "rabbitmq.conf").write_text(setting)
+        report = subprocess.check_output(words, env={"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}, text=True)
+        assert ("stream on port 5552 of all interfaces" in report) == (not setting)
+        assert "http on 0.0.0.0:15672" in report
+
+
 def test_tls_port_of_an_enabled_plugin_ignores_the_plain_ports_interface(pytestconfig, tmp_path):
     certificate, key = Authority(tmp_path / "ca", "http").server()
     (etc := tmp_path / "etc/rabbitmq").mkdir(parents=True)

@@ -162,7 +162,7 @@ def test_configured_host_is_advertised(node, wire, name):
 def dial_proxied(launch, tmp_path_factory):
     """Connects to a node that expects a PROXY header and accepts tokens. Nothing dials the addresses in the header."""
     (key := tmp_path_factory.mktemp("keys") / "k.json").write_text(json.dumps({"kty": "oct", "k": encoded(KEY)}))
-    settings = {"stream.proxy_protocol": "true", "auth_backends.1": "internal", "auth_backends.2": "oauth2",
+    settings = {"stream.proxy_protocol": "true", "stream.frame_max": 4096, "auth_backends.1": "internal", "auth_backends.2": "oauth2",
                 "auth_oauth2.resource_server_id": "mq", "auth_oauth2.signing_keys.k": key}
     with (node := start_with_protocols(launch, settings)).server:
         yield lambda: dial(node, preamble=b"PROXY TCP4 192.0.2.1 192.0.2.9 40000 7000\r\n")
@@ -175,6 +175,13 @@ def test_proxy_header_gives_the_addresses_of_the_client_and_the_balancer(dial_pr
         wire.create(name)
         assert wire.advertised == {"advertised_host": "192.0.2.9", "advertised_port": "7000"}
         assert wire.metadata(name)[name][1] == ("192.0.2.9", 7000)
+
+
+def test_configured_frame_size_is_enforced(dial_proxied):
+    with dial_proxied().connect("", token("read:*/*"), frame_max=0) as wire:
+        assert wire.tune == (4096, 60)
+        with pytest.raises(StreamError, match="FRAME_TOO_LARGE"):
+            wire.metadata("s" * 4096)
 
 
 def test_new_token_ends_only_the_streams_that_it_does_not_permit(dial_proxied):

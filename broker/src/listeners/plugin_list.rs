@@ -14,6 +14,8 @@ use leveret_ctl::internal::switched_plugins;
 use leveret_ctl::protocol::Request;
 use parking_lot::Mutex;
 
+const MANAGEMENT: &str = "rabbitmq_management";
+
 static LIST: OnceLock<PluginList> = OnceLock::new();
 
 /// The plugins, and the settings that apply without them.
@@ -45,7 +47,11 @@ impl PluginList {
                 None => config.explicit.event_exchange && !config.event_exchange.enabled,
             };
             if is_switched_off {
-                names.retain(|name| !implies(name, plugin));
+                let removed = Vec::from_iter(names.extract_if(.., |name| implies(name, plugin)));
+                // `rabbitmq_stream_management` may be the only name that opens the HTTP API.
+                if removed.iter().any(|name| implies(name, MANAGEMENT)) {
+                    names.push(MANAGEMENT.to_owned());
+                }
             }
         }
         let mut protocols = config.protocols.clone();

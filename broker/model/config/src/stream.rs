@@ -15,8 +15,8 @@ settings! {
         pub advertised_tls_host: Option<String>,
         /// The port that clients with TLS are told to dial.
         pub advertised_tls_port: Option<u16>,
-        /// The largest frame in bytes; 0 leaves only the limit on messages.
-        pub frame_max: u32 = 1 << 20,
+        /// The largest frame in bytes, if the key is given; 0 proposes no limit.
+        pub frame_max: Option<u32>,
         /// The largest frame before a virtual host is open, if the key is given.
         pub initial_frame_max: Option<u32>,
         /// The proposed heartbeat interval.

@@ -98,6 +98,33 @@ impl<'a> Publish<'a> {
         })
     }
 
+    /// Continues a parsed `frame` at [`Self::unread_bytes`], without checking its entries again.
+    pub fn resume(frame: &'a [u8], unread_bytes: usize) -> Result<Self, Malformed> {
+        let mut reader = Reader(frame);
+        let has_filters = matches!(Header::read(&mut reader)?, Header::Command(_, 2));
+        let publisher = reader.read()?;
+        reader.take(reader.0.len().saturating_sub(unread_bytes))?;
+        Ok(Publish {
+            publisher,
+            has_filters,
+            entries: reader,
+        })
+    }
+
+    /// The length of the remaining entries.
+    pub fn unread_bytes(&self) -> usize {
+        self.entries.0.len()
+    }
+
+    /// The first entry, and the frame without it.
+    #[inline]
+    pub fn split_first(mut self) -> Option<(Published<'a>, Self)> {
+        Some((
+            Published::read(self.has_filters, &mut self.entries).ok()?,
+            self,
+        ))
+    }
+
     #[inline]
     pub fn entries(mut self) -> impl Iterator<Item = Published<'a>> {
         std::iter::from_fn(move || Published::read(self.has_filters, &mut self.entries).ok())

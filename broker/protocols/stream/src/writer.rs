@@ -93,8 +93,16 @@ impl Writer {
             if run.count == 0 {
                 self.runs.pop_front();
             }
-            let ids = Vec::from_iter(self.unconfirmed.drain(..count));
+            let mut ids = Vec::from_iter(self.unconfirmed.drain(..count));
+            // RabbitMQ confirms repeated ids in a later frame. Its Rust client drops the rest of a
+            // frame at the first id that it has seen before.
+            let mut repeated = Vec::new();
+            if !ids.is_sorted_by(|earlier, later| earlier < later) {
+                let mut seen = BTreeSet::new();
+                repeated.extend(ids.extract_if(.., |id| !seen.insert(*id)));
+            }
             self.send_outcomes(publisher, &ids, code);
+            self.send_outcomes(publisher, &repeated, code);
         }
     }
 

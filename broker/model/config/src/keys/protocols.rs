@@ -296,8 +296,8 @@ const STREAM: &[KeySpec] = keys! {
     "stream.advertised_tls_port" = "",
         Int(1, U16, "a port", |c, n| c.protocols.stream.advertised_tls_port = Some(n as u16)),
         "The port that clients with TLS are told to dial.";
-    "stream.frame_max" = "1048576", Int(0, U32, "bytes", |c, n| c.protocols.stream.frame_max = n as u32),
-        "The largest frame of a client. With 0, only `max_message_size` limits it.";
+    "stream.frame_max" = "", Int(0, U32, "bytes", |c, n| c.protocols.stream.frame_max = Some(n as u32)),
+        "The largest frame of a client. By default the node proposes 1 MiB but accepts 128 MiB, because some clients ignore the proposal. With 0, it proposes no limit.";
     "stream.initial_frame_max" = "", Int(1, PACKET_BYTES_MAX, "bytes", |c, n| {
         c.protocols.stream.initial_frame_max = Some(n as u32);
     }), "The largest frame before a virtual host is open. The default is 8192, or 131072 if a backend accepts tokens.";

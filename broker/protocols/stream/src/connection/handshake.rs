@@ -19,8 +19,10 @@ use crate::error::{Error, Result};
 /// The default limits on a frame of the handshake, without and with a backend that takes tokens.
 const INITIAL_FRAME_BYTES: u32 = 8 << 10;
 const TOKEN_FRAME_BYTES: u32 = 128 << 10;
-/// The limit on a client's frame. rstream ignores the negotiated size and sends all that it has
-/// collected, which RabbitMQ 4.2 accepts.
+/// The frame size that the broker proposes by default.
+const FRAME_BYTES: u32 = 1 << 20;
+/// The default limit on a client's frame. rstream ignores the negotiated size and sends all that it
+/// has collected, which RabbitMQ 4.2 accepts.
 const INPUT_FRAME_BYTES: usize = 128 << 20;
 /// A frame may also exceed the largest message by this much.
 const FRAME_EXCESS_BYTES: u64 = 1 << 20;
@@ -164,7 +166,7 @@ impl Connection {
 
     pub(super) fn propose_tune(&mut self) {
         let (frame_max, heartbeat_s) = (
-            self.settings().frame_max,
+            self.settings().frame_max.unwrap_or(FRAME_BYTES),
             self.settings().heartbeat_s.into(),
         );
         self.writer.send(&ServerFrame::Tune {
@@ -175,7 +177,7 @@ impl Connection {
 
     pub(super) fn tune(&mut self, frame_max: u32, heartbeat_s: u32) -> Result {
         self.handshake.mechanism.ok_or_else(unexpected_frame)?;
-        let frame_max = match (frame_max, self.settings().frame_max) {
+        let frame_max = match (frame_max, self.settings().frame_max.unwrap_or(FRAME_BYTES)) {
             (0, limit) | (limit, 0) => limit,
             (asked, configured) => asked.min(configured),
         };
@@ -215,7 +217,10 @@ impl Connection {
             0 => bound,
             negotiated => bound.min(negotiated as usize),
         };
-        self.input_frame_max = bound.max(INPUT_FRAME_BYTES);
+        self.input_frame_max = match self.settings().frame_max {
+            None | Some(0) => bound.max(INPUT_FRAME_BYTES),
+            Some(configured) => bound.max(INPUT_FRAME_BYTES).min(configured as usize),
+        };
         let send_ms = u64::from(heartbeat_s) * 1000;
         self.heartbeats = Heartbeats {
             send_ms,

@@ -25,7 +25,9 @@ use leveret_node::session::{
     Sessions, WriteProgress, generations,
 };
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{ClientFrame, Code, Key, SIZE_BYTES, ServerFrame, next_frame};
+use leveret_stream_codec::internal::{
+    ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame,
+};
 use leveret_topology::QueueInfo;
 
 use crate::error::{Error, Result};
@@ -76,6 +78,8 @@ struct FrameProgress {
     reservation: Option<Reservation>,
     /// The entries of a Publish that are published or refused.
     published: usize,
+    /// The length of the remaining entries, once the Publish has had to wait.
+    unread_bytes: Option<usize>,
     has_batches: bool,
     plan: Option<topology::Plan>,
     awaited_record: Option<Location>,
@@ -272,8 +276,11 @@ impl ClientProtocol for Connection {
             self.end_deleted_streams();
         }
         self.client.begin_request();
-        let frame = ClientFrame::parse(bytes)
-            .map_err(|error| Error::Fatal(Code::UNKNOWN_FRAME, error.to_string()));
+        let frame = match self.frame.unread_bytes {
+            Some(unread) => Publish::resume(bytes, unread).map(ClientFrame::Publish),
+            None => ClientFrame::parse(bytes),
+        };
+        let frame = frame.map_err(|error| Error::Fatal(Code::UNKNOWN_FRAME, error.to_string()));
         match frame.and_then(|frame| self.handle(frame)) {
             Err(Error::Waits) => {
                 self.frame.is_repeated = true;

@@ -1,6 +1,5 @@
 //! Publishers, and their messages and batches.
 
-use std::iter::Peekable;
 use std::sync::Arc;
 
 use leveret_amqp10_codec::internal::store_verbatim;
@@ -8,7 +7,7 @@ use leveret_node::internal::streams::{StreamPublisher, StreamRecord};
 use leveret_node::internal::{ListedPublisher, list_stream_publisher};
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_replication::blocking::run_blocking;
-use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish, Published};
+use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};
@@ -106,27 +105,32 @@ impl Connection {
 
     /// An invalid entry is refused alone. If the valid ones after it were refused too, a named
     /// publisher's next frame would make their resends count as duplicates.
-    pub(super) fn publish(&mut self, frame: Publish<'_>) -> Result {
+    pub(super) fn publish(&mut self, mut frame: Publish<'_>) -> Result {
         let publisher = frame.publisher;
-        let mut entries = frame.entries().skip(self.frame.published).peekable();
-        while let Err(error) = self.publish_entries(publisher, &mut entries) {
+        while let Err(error) = self.publish_entries(&mut frame) {
             if matches!(error, Error::Waits) {
+                self.frame.unread_bytes = Some(frame.unread_bytes());
                 return Err(error);
             }
             let code = self.report(&error);
-            let is_entry_invalid = code == Code::PRECONDITION_FAILED;
-            let count = if is_entry_invalid { 1 } else { usize::MAX };
-            let refused = Vec::from_iter(entries.by_ref().take(count).map(|entry| entry.id));
+            let invalid = frame
+                .split_first()
+                .filter(|_| code == Code::PRECONDITION_FAILED);
+            let refused = match invalid {
+                Some((entry, _)) => vec![entry.id],
+                None => frame.entries().map(|entry| entry.id).collect(),
+            };
             self.frame.published += refused.len();
             self.writer.send_outcomes(publisher, &refused, code);
             if let Some(known) = self.publishers.get(&publisher) {
                 known.listed.add_errored(refused.len() as u64);
             }
-            if !is_entry_invalid {
+            let Some((_, rest)) = invalid else {
                 self.writer.rejected.insert(publisher);
                 self.end_rejected_publishers();
                 break;
-            }
+            };
+            frame = rest;
         }
         if let Some(known) = self.publishers.get(&publisher) {
             known.listed.add_published(self.frame.published as u64);
@@ -134,23 +138,19 @@ impl Connection {
         Ok(())
     }
 
-    /// Publishes entries until one fails, which then stays first in `entries`.
-    fn publish_entries<'a>(
-        &mut self,
-        publisher_id: u8,
-        entries: &mut Peekable<impl Iterator<Item = Published<'a>>>,
-    ) -> Result {
+    /// Publishes entries until one fails, which then stays first in `frame`.
+    fn publish_entries(&mut self, frame: &mut Publish<'_>) -> Result {
         let batch_limit = self
             .settings()
             .batch_bytes_max
             .min(self.client.body_bytes_max() as usize);
         let publisher = self
             .publishers
-            .get_mut(&publisher_id)
+            .get_mut(&frame.publisher)
             .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))?;
         let (channel, client) = (channel_of(&mut self.channels)?, &mut self.client);
         let mut properties = Vec::new();
-        while let Some(&published) = entries.peek() {
+        while let Some((published, rest)) = frame.split_first() {
             if self.published_bytes >= PUBLISHED_BYTES_PER_READ {
                 client.outbox().wake();
                 return Err(Error::Waits);
@@ -190,9 +190,9 @@ impl Connection {
                 }
             }
             self.writer
-                .expect_confirm(publisher_id, &publisher.listed, id);
+                .expect_confirm(frame.publisher, &publisher.listed, id);
             self.frame.published += 1;
-            entries.next();
+            *frame = rest;
         }
         Ok(())
     }
