@@ -16,6 +16,7 @@
 //!     9  Offset      offset, the bytes of a reference: stores an offset
 //!    10  NoOffset    the bytes of a reference: removes its offset
 //!    11  Floor       raises the lowest sequence number of a stream's new messages
+//!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -23,8 +24,8 @@
 use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
-use super::{Notes, Planned, SeqSet, TURNS_MAX, Tokens, Turns};
-use crate::activity::WaitTimes;
+use super::{Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
+use crate::activity::{WaitTimes, counter_fields};
 use crate::dispatch::Bucket;
 use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
 use crate::{Counters, EntryError, Seq, varint};
@@ -41,6 +42,7 @@ const SEQUENCE: u8 = 8;
 const OFFSET: u8 = 9;
 const NO_OFFSET: u8 = 10;
 const FLOOR: u8 = 11;
+const BOUNDS: u8 = 16;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -75,35 +77,18 @@ pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
     record(HORIZON, [queue_ms])
 }
 
-fn fields(counters: &mut Counters) -> [&mut u64; 10] {
-    let Counters {
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    } = counters;
-    [
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    ]
+pub(crate) fn bounds(
+    StoredBounds {
+        delivered_below,
+        ends,
+    }: &StoredBounds,
+) -> Vec<u8> {
+    let head = [*delivered_below, ends.len() as u64];
+    record(BOUNDS, head.into_iter().chain(ends.iter().copied()))
 }
 
 pub(crate) fn counters(mut counters: Counters) -> Vec<u8> {
-    record(COUNTERS, fields(&mut counters).map(|count| *count))
+    record(COUNTERS, counter_fields(&mut counters).map(|count| *count))
 }
 
 /// The buckets of the queue and of the `changed` keys.
@@ -242,10 +227,12 @@ impl Notes {
             horizon_ms,
             planned,
             tracking,
+            bounds,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
         records.extend(horizon_ms.map(horizon));
+        records.extend(bounds.as_deref().map(self::bounds));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         records.extend(tracking.as_deref().map(tracking_pieces).unwrap_or_default());
@@ -282,7 +269,7 @@ impl Notes {
                     }
                 }
                 COUNTERS => {
-                    for count in fields(&mut self.counters) {
+                    for count in counter_fields(&mut self.counters) {
                         *count = body.varint::<u64>()?.min(COUNT_MAX);
                     }
                 }
@@ -297,6 +284,13 @@ impl Notes {
                     }
                 }
                 HORIZON => self.horizon_ms = self.horizon_ms.max(Some(body.varint()?)),
+                BOUNDS => {
+                    let (delivered_below, ends) = (body.varint()?, read_list(body)?);
+                    self.bounds = Some(Box::new(StoredBounds {
+                        delivered_below,
+                        ends,
+                    }));
+                }
                 NO_TOKENS => self.tokens = None,
                 SEQUENCE..=FLOOR => read_tracking(tag, body)?.apply(&mut self.tracking),
                 _ => return input.malformed(),
