@@ -54,6 +54,22 @@ def publish(reference: str, frames: list[list[int]], client: Client) -> Any:
     return outcomes, client.query(Key.QUERY_PUBLISHER_SEQUENCE, reference), contents(client)
 
 
+def oversized_frame(client: Client) -> Any:
+    """rstream ignores the negotiated frame size."""
+    client.declare()
+    return client.publish((number, sized(bytes(100_000))) for number in range(30))
+
+
+def confirm_of_repeated_ids(client: Client) -> Any:
+    """The Rust client drops the rest of a frame after a repeated id."""
+    client.declare(0, "a")
+    client.send(Key.PUBLISH, 0, [(number.to_bytes(8), sized(b"")) for number in (0, 0, 1, 1)])
+    confirm = client.take(Key.PUBLISH_CONFIRM)
+    confirm.number(1)
+    ids = confirm.each(lambda: confirm.number(8))
+    return len(ids) - len(set(ids))
+
+
 def start_from(start: bytes, earlier: list[bytes], client: Client) -> Any:
     client.append(*earlier)
     code = client.subscribe(0, start)
@@ -172,6 +188,7 @@ CASES: dict[str, Case] = {
     "unknown ids": lambda client: [client.publish(ONE), client.code(Key.DELETE_PUBLISHER, 0), client.code(Key.UNSUBSCRIBE, 0)],
     **{f"ids {frames} of {reference!r}": partial(publish, reference, frames) for frames in IDS for reference in ("", "a")},
     "empty frame and message": lambda client: [client.declare(), client.publish([]), client.publish([(1, sized(b""))]), contents(client)],
+    "oversized frame": oversized_frame,
     "batches": lambda client: [client.declare(), client.publish([(1, batch([b"a", b""])), (2, batch([b"c", b"d"], True))]), contents(client)],
     **{f"start at {name}": partial(start_from, start, [b"a", b"b", b"c"]) for name, start in STARTS.items()},
     **{f"start an empty stream at {name}": partial(start_from, start, []) for name, start in STARTS.items()},
@@ -198,7 +215,9 @@ CASES: dict[str, Case] = {
     "truncated command": lambda client: client.code(Key.CREATE, b"\0\7a"),
     "close": lambda client: client.code(Key.CLOSE, b"\0\1", "OK"),
 }
-DELETIONS: dict[str, Case] = {
+# In these cases, RabbitMQ answers from several processes, so they stay out of the gate.
+UNORDERED: dict[str, Case] = {
+    "confirm of repeated ids": confirm_of_repeated_ids,
     **{
         f"{'own' if is_own else 'foreign'} deletion after {use.__name__}": partial(deletion, use, is_own)
         for use in (Client.declare, Client.subscribe)

@@ -57,8 +57,8 @@ def test_cases(both):
     compare(both, stream_cases.CASES)
 
 
-def test_deletions(both):
-    compare(both, stream_cases.DELETIONS)
+def test_deletions_and_repeated_ids(both):
+    compare(both, stream_cases.UNORDERED)
 
 
 def test_refused_logins(both):
