@@ -110,7 +110,7 @@ impl Handover for Machine {
             .values()
             .filter(|queue| queue.settings.durable && queue.has_notes());
         GroupNotes(
-            kept.map(|queue| (queue.id, queue.notes(&|_, _| None, 0)))
+            kept.map(|queue| (queue.id, queue.checkpoint_notes()))
                 .collect(),
         )
     }
@@ -216,6 +216,7 @@ impl Handover for Machine {
             tracking,
             marks: _,
             horizon_ms: _,
+            bounds: _,
             counters: _,
             planned: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;
