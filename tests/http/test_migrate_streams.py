@@ -11,7 +11,7 @@ import pytest
 from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
 from harness.stream_brokers import rabbitmq_with_streams, stream_client
-from harness.stream_wire import batch, data_section
+from harness.stream_wire import batch, data_section, sized
 
 pytestmark = pytest.mark.leveret_only
 
@@ -32,9 +32,13 @@ def new(launch):
 
 @pytest.fixture
 def migrate(pytestconfig, tmp_path, name):
-    def migrate(source, destination, *words, code=0):
+    def migrate(source, destination, *words, code=0, kill_when=None):
         addresses = [f"--{side}=amqp+http://guest:guest@127.0.0.1:{broker.api.port}" for side, broker in (("from", source), ("to", destination))]
         command = [pytestconfig.getoption("--binary"), "migrate", *addresses, "--vhost", name, "--state", tmp_path / "state", *words]
+        if kill_when:
+            with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+                destination.api.eventually(f"/stream/{name}/orders/tracking", kill_when)
+                return process.kill()
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=DEADLINE_S)
         assert done.returncode == code, done.stdout
         return done.stdout
@@ -97,7 +101,9 @@ def check_copy(old, new, name, migrate):
         assert read(new, name, 1, between)[0] == messages[4]
         assert messages[2] in read(new, name, 3, properties={"filter.0": "emea", "match-unfiltered": "true"})
         assert messages[2] in read(new, name, 1, messages[2][0], {"filter.0": "emea"})
-        assert new.api.get(tracking).json == {"offsets": {"early": 1, "billing": messages[2][0], "leveret-migrate": messages[-1][0]}, "writers": {"shop": 7}}
+        expected = old.api.get(tracking).json
+        expected["offsets"]["leveret-migrate"] = messages[-1][0]
+        assert new.api.get(tracking).json == expected and expected["writers"]["shop"] == 7
         assert [binding["destination"] for binding in new.api.get(f"/exchanges/{name}/empty/bindings/source").json] == ["empty-0"]
         channel = amqp_channel(new, name)
         method, properties, body = next(channel.consume("orders", arguments={"x-stream-offset": messages[2][0] + 1}))
@@ -137,6 +143,41 @@ def test_the_same_from_rabbitmq_to_a_cluster(pytestconfig, tmp_path, name, migra
             check_gaps(cluster.managed(at), f"gaps-{at}")
     finally:
         cluster.close()
+
+
+@pytest.mark.timeout(900)
+def test_killed_copy_of_a_truncated_stream_resumes(launch, tmp_path, name, migrate):
+    """RabbitMQ has removed the first segments and has restarted. The destination crashes after the copy."""
+    new, count = start_with_protocols(launch), 50_000
+    with new.server, rabbitmq_with_streams(tmp_path / "rabbitmq") as old:
+        old.api.put(f"/vhosts/{name}")
+        with stream_client(old.server, name) as client:
+            client.create("orders", {"max-length-bytes": "40000000", "stream-max-segment-size-bytes": "1000000"})
+            client.declare_publisher("orders", "shop")
+            for first in range(0, count, 100):
+                client.send_entries([sized(b"%1000d" % number) for number in range(first, first + 100)])
+                client.outcomes(100)
+                client.store_offset("orders", "billing", first)
+            tracking = f"/stream/{name}/orders/tracking"
+            old.api.eventually(tracking, lambda found: found["offsets"] == {"billing": count - 100})
+        old.server.stop()
+        old.server.start()
+        old.api.eventually("/health/checks/protocol-listener/stream", lambda _: True)
+        for path in (tracking, "/overview", f"/queues/{name}"):
+            old.api.eventually(path, lambda _: True)
+        for offset in (15_000, 25_000):
+            migrate(old, new, kill_when=lambda found, offset=offset: found["offsets"].get("leveret-migrate", 0) > offset)
+        assert "messages copied" in migrate(old, new)
+        new.server.kill()
+        new.server.start()
+        assert new.api.eventually(tracking, lambda _: True)["writers"] == {"shop": count}
+        migrate(old, new)
+        start, first_body = read(new, name, 1)[0]
+        assert 0 < int(first_body) < 15_000
+        copied = read(new, name, count - int(first_body))
+        assert [int(body) for _, body in copied] == list(range(int(first_body), count))
+        kept = count - int(read(old, name, 1)[0][1])
+        assert copied == [message for message in read(old, name, kept) if message[0] >= start]
 
 
 def test_stream_with_own_messages_is_refused_until_it_is_deleted(old, new, name, migrate):

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 from harness import manual
+from harness.federation import until
 from harness.management import DEADLINE_S, Three, q
 from harness.page import opened
 from harness.paths import ROOT
@@ -179,14 +180,17 @@ def test_refused_requests_change_nothing(broker, name):
     assert [user.get(f"/stream/{name}/kept/tracking").status for user in (api, api.user(name))] == [200, 401]
 
 
+def nodes_with(cluster, series):
+    return [at for at, metrics in enumerate(cluster.metrics) if series in metrics.send("GET", "/metrics/per-object").body.decode()]
+
+
 def test_each_node_of_a_cluster_shows_all_clients(pytestconfig, tmp_path):
     cluster = Three(pytestconfig.getoption("--binary"), tmp_path)
     try:
         for node in cluster.nodes:
             enable(node)
         cluster.start()
-        for api in cluster.apis:
-            api.eventually("/health/checks/protocol-listener/stream", lambda _: True)
+        cluster.whole()
         first, second, third = cluster.nodes
         with stream_client(first) as publisher, stream_client(second) as consumer:
             fall_behind(publisher, consumer)
@@ -195,16 +199,15 @@ def test_each_node_of_a_cluster_shows_all_clients(pytestconfig, tmp_path):
                 api.eventually("/stream/consumers", lambda found: [row["offset_lag"] for row in found] == [3])
                 api.eventually("/stream/publishers", lambda found: [row["confirmed"] for row in found] == [5])
                 api.eventually("/stream/%2F/orders/tracking?lags=true", lambda found: found["lags"] == {"billing": 3})
-            assert len({row["node"] for row in listed(third, "list_stream_connections")}) == 2
+            until(lambda: len({row["node"] for row in listed(third, "list_stream_connections")}) == 2, "both connections are listed")
             assert {"type": "sequence", "reference": "shop", "value": 5} in listed(third, "stream_status", "orders", "--tracking")
             with pytest.raises(ConnectionError):
                 consumer.stats("none")
-            scrapes = [metrics.send("GET", "/metrics/per-object").body.decode() for metrics in cluster.metrics]
             for series, owner in (('leveret_stream_consumer_offset_lag{vhost="/",queue="orders",name="billing"} 3', 1),
                                   ('rabbitmq_global_stream_error_stream_does_not_exist_total{protocol="stream"} 1', 1),
                                   ('rabbitmq_global_consumers{protocol="stream"} 1', 1),
                                   ('rabbitmq_global_publishers{protocol="stream"} 1', 0)):
-                assert [at for at, text in enumerate(scrapes) if series in text] == [owner], series
+                until(lambda series=series, owner=owner: nodes_with(cluster, series) == [owner], f"only its node reports {series}")
             streams_tool(third, "reset_offset", "--stream", "orders", "--reference", "billing")
             assert publisher.stored_offset("orders", "billing") == 0
             streams_tool(third, "add_super_stream", "invoices")
