@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
-from harness.cluster import name_of
+from harness.cluster import balance_leaders, name_of
 from harness.federation import PERSISTENT, channel_to
 from harness.management import start
 from harness.options import address
@@ -102,6 +102,7 @@ def test_bind_under_load_keeps_the_order(managed, vhost):
 
 
 def test_bind_under_load_keeps_the_order_in_a_cluster(three):
+    balance_leaders(three.nodes)
     bind_under_load(three.nodes, "/")
 
 
