@@ -57,13 +57,11 @@ pub(super) fn errors(text: &mut Text, api: &Api) {
     }
 }
 
-/// Writes the highest lag of all consumers, if any has one.
+/// Writes the highest known lag. Without consumers it is 0, as in RabbitMQ.
 pub(super) fn highest_lag(text: &mut Text, api: &Api) {
-    if let Some(lag) = own_consumers(api)
-        .iter()
-        .filter_map(|consumer| consumer.lag)
-        .max()
-    {
+    let consumers = own_consumers(api);
+    let highest = consumers.iter().map(|consumer| consumer.lag).max();
+    if let Some(lag) = highest.unwrap_or(Some(0)) {
         text.gauge(MAX_LAG.0, MAX_LAG.2, lag);
     }
 }
