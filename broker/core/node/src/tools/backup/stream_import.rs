@@ -5,13 +5,13 @@
 //! client's publish, or a failure within an append, the stream therefore takes no further copies.
 //! The source still has all messages, so the operator can start again.
 
-use leveret_queue::internal::Receipt;
+use leveret_queue::internal::{Receipt, StreamStats, StreamTracking};
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::QueueInfo;
 
 use super::{Backup, BackupError, await_cluster};
 use crate::Refused;
-use crate::internal::streams::{StreamAdmin, StreamError, StreamStats, StreamTracking};
+use crate::queues::streams::{StreamAdmin, StreamError};
 
 /// The reference under which a stream keeps the offset of its last copied message.
 const MARKER: &str = "leveret-migrate";
