@@ -116,7 +116,7 @@ def test_key_closes_the_stream_port_and_keeps_the_http_api(pytestconfig, tmp_pat
         (etc / "rabbitmq.conf").write_text(setting)
         report = subprocess.check_output(words, env={"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}, text=True)
         assert ("stream on port 5552 of all interfaces" in report) == (not setting)
-        assert "http on 0.0.0.0:15672" in report
+        assert "http on port 15672 of all interfaces" in report
 
 
 def test_tls_port_of_an_enabled_plugin_ignores_the_plain_ports_interface(pytestconfig, tmp_path):

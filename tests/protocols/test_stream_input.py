@@ -6,6 +6,7 @@ import struct
 
 import pytest
 from harness.cluster import ctl
+from harness.federation import until
 from harness.logins import KEY, encoded, token
 from harness.protocols import start_with_protocols
 from harness.stream_wire import Code, Key, StreamError, StreamWire, batch, sized, string
@@ -138,6 +139,24 @@ def test_silent_client_is_disconnected_after_its_heartbeats(node):
     with dial(node).connect(heartbeat=1) as wire, pytest.raises(ConnectionError):
         for _ in range(100):
             assert wire.frame().key == Key.HEARTBEAT
+
+
+def test_unanswered_activation_passes_to_the_next_member(node, wire, name):
+    group = {"single-active-consumer": "true", "name": "group"}
+    with dial(node).connect() as silent:
+        silent.subscribe(name, "first", group)
+        silent.expect(Key.CONSUMER_UPDATE)
+        wire.subscribe(name, "first", group)
+        # The broker waits 60 s, and checks a connection without heartbeats every 30 s.
+        silent.socket.settimeout(150)
+        assert silent.socket.recv(1) == b""
+    assert wire.answer_update()
+
+
+def test_deletion_is_in_the_audit_trail(node, wire, name):
+    wire.publish(b"discarded")
+    wire.call(Key.DELETE, string(name))
+    until(lambda: any(" audit " in line and name in line for line in node.server.log().splitlines()), "the deletion is recorded")
 
 
 def test_alarm_refuses_new_publishers_and_lets_consumers_store_offsets(node, wire, name):

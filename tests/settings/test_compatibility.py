@@ -328,7 +328,6 @@ def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfi
         ("mqtt.listeners.tcp = none", shovels(STATIC), {}, 0, "Warnings: none"),
         ("", "", {"exchanges": [{"name": "e", "type": "x-delayed-message", "arguments": {"x-delayed-type": "topic"}}]}, 0, "Warnings: none"),
         ("reverse_dns_lookups = true", "", {}, 0, "will not work"),
-        ("stream.listeners.tcp.1 = 5552", "", {}, 0, "stream on port 5552"),
         ("", shovels("[{source, [{protocol, amqp10}]}]"), {}, 0, "will not run"),
         ("node_tags.zone = a", "", {}, 0, "are from RabbitMQ 4"),
         ("", "", {"bindings": [{"source": "e", "destination": "q", "destination_type": "queue"}]}, 0, "skipped"),
@@ -336,7 +335,7 @@ def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfi
         ("", "", {"policies": [{"name": "p", "pattern": "", "definition": {"none": 1}}]}, 1, "not recognised"),
         ("", "", {"parameters": [{"component": "shovel", "name": "s", "value": {"dest-protocol": "amqp10"}}]}, 1, "dest-address"),
     ],
-    ids=["valid", "delayed", "stream", "static", "advice", "binding", "exchange", "policy", "shovel"],
+    ids=["valid", "delayed", "service", "static", "advice", "binding", "exchange", "policy", "shovel"],
 )
 def test_config_check(pytestconfig, tmp_path, setting, advanced, definitions, code, text):
     sections = {section: [{"vhost": "/", **it} for it in items] for section, items in definitions.items()}

@@ -20,7 +20,9 @@ use crate::{backends, checks, protocols, values};
 const UNKNOWN_WARNINGS_MAX: usize = 20;
 
 /// The families of keys in which a unit of one letter is a power of 1024 in every compatibility mode.
-const BINARY_UNIT_FAMILIES: &[&str] = &["cluster.", "journal.", "leveret.", "mqtt.", "stomp."];
+const BINARY_UNIT_FAMILIES: &[&str] = &[
+    "cluster.", "journal.", "leveret.", "mqtt.", "stomp.", "stream.",
+];
 
 impl Configuration {
     /// Reads a configuration from `text`, as if it were the file `name`. Other files are not read:

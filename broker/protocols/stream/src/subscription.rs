@@ -1,6 +1,8 @@
 //! One subscription: its credit, and the chunks that it builds from a stream's messages.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use leveret_amqp10_codec::internal::{StreamFilter, restore_verbatim};
 use leveret_node::internal::ListedSubscription;
@@ -19,6 +21,30 @@ const CHUNK_BYTES_MAX: usize = 120 << 10;
 const SHARED_BODY_BYTES_MIN: usize = 64 << 10;
 /// A bound on the header and the annotations that a message of another protocol gains.
 const CONVERSION_BYTES: usize = 1024;
+
+/// A pause between the response to Subscribe and the subscription's first chunk. If one read has
+/// both, the JavaScript client calls the application's handler before it has returned the consumer.
+pub(crate) struct StartDelay(Arc<AtomicBool>);
+
+impl StartDelay {
+    const LENGTH: Duration = Duration::from_millis(10);
+
+    /// Starts the pause, whose end wakes the connection.
+    pub fn begin(client: &ClientSession) -> StartDelay {
+        let delay = StartDelay(Arc::default());
+        let (is_over, outbox) = (Arc::clone(&delay.0), Arc::clone(client.outbox()));
+        leveret_host::spawn(async move {
+            tokio::time::sleep(Self::LENGTH).await;
+            is_over.store(true, Ordering::Release);
+            outbox.wake();
+        });
+        delay
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+}
 
 /// The state of a single active consumer.
 pub(crate) struct Member {
@@ -40,6 +66,7 @@ pub(crate) struct Subscription {
     pub filter: Option<StreamFilter>,
     /// The chunks that the client accepts.
     pub credit: u32,
+    pub start_delay: StartDelay,
     pub listed: Arc<ListedSubscription>,
 }
 
@@ -80,7 +107,7 @@ impl Subscription {
         let (Some(reader), None | Some(GroupRole::Active)) = (&mut self.reader, role) else {
             return false;
         };
-        if !reader.has_messages() {
+        if !self.start_delay.is_over() || !reader.has_messages() {
             return false;
         }
         let mut chunks = Chunks {

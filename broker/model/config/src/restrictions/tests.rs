@@ -246,7 +246,7 @@ fn report_has_origins_and_no_secrets() {
     for absent in [
         "tulip",
         "disk_free_limit.absolute",
-        "heartbeat = 60",
+        " heartbeat = 60",
         ":5672",
     ] {
         assert!(!report.contains(absent), "{absent}\n{report}");

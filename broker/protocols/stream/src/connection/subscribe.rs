@@ -13,7 +13,7 @@ use leveret_topology::Permission;
 use super::lookup::expect_stream;
 use super::{Connection, channel_of};
 use crate::error::{Error, Result};
-use crate::subscription::{Subscription, member_tag, reader_tag};
+use crate::subscription::{StartDelay, Subscription, member_tag, reader_tag};
 
 /// Limit on the names and values of a subscription's properties, which listings keep.
 const PROPERTIES_BYTES_MAX: usize = 64 << 10;
@@ -91,6 +91,7 @@ impl Connection {
             reader: None,
             member,
             credit: 0,
+            start_delay: StartDelay::begin(&self.client),
         };
         subscription.add_credit(credit);
         match reader {
