@@ -12,6 +12,9 @@ pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::readiness::StartObstacles;
 pub use crate::base::scaling::worker_threads;
 pub use crate::clients::connections::service_of;
+pub use crate::clients::connections::streams::{
+    ListedPublisher, ListedSubscription, StreamClients,
+};
 pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
@@ -28,15 +31,36 @@ pub use crate::session::driver::vhost_block::MaxBytesBlock;
 pub use crate::session::full_queues::full_queue_names;
 pub use crate::session::originals::{deliver_originals, fit_properties, stores_all_originals};
 pub use crate::session::returns::OrderedReturns;
+pub use crate::session::sasl::sasl_credentials;
+pub use crate::session::stream_access::{MetadataView, StreamAccess};
+pub use crate::session::stream_listing::{
+    count_stream_error, list_stream_publisher, list_stream_subscription,
+};
 pub use crate::startup::config_check::{check_config, source_mode, try_definitions};
 pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};
 pub use crate::startup::member::open_member;
 pub use crate::startup::start_standalone;
 pub use crate::tools::backup::fill::RestoreQueues;
+pub use crate::tools::backup::stream_import::{ImportError, StreamImport};
 pub use crate::tools::calls::Calls;
+pub use crate::tools::definitions::import_if_changed;
 pub use crate::tools::event_exchange::{LogSink, log_sink};
 pub use crate::tools::messages::resume::resume_jobs;
 pub use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};
 pub use crate::wiring::node::calls_of;
 pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};
+
+/// Publishers, readers, consumer groups and stored offsets of streams.
+pub mod streams {
+    pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
+
+    pub use crate::queues::streams::{StreamAdmin, StreamError};
+    pub use crate::session::channel::streams::OffsetSpec;
+    pub use crate::session::channel::streams::member::GroupMember;
+    pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
+    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::channel::streams::tracking::{
+        publisher_sequence, resolve_offset, store_offset, stored_offset, stream_stats,
+    };
+}

@@ -62,6 +62,19 @@ pub(crate) struct Wait {
     bucket: usize,
 }
 
+impl Wait {
+    #[cold]
+    fn since(time_ms: u64, now_ms: u64, store: &dyn Store) -> Wait {
+        let ms = now_ms.saturating_sub(store.clock().published_ms(time_ms, now_ms));
+        // Most waits are short, so a search from the start ends at once.
+        let bucket = BOUNDS_MS
+            .iter()
+            .position(|bound| ms <= *bound)
+            .unwrap_or(BOUNDS_MS.len());
+        Wait { ms, bucket }
+    }
+}
+
 /// The messages that a queue has expired or dropped since it last went ten minutes without any.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiscardRun {
@@ -120,15 +133,37 @@ impl Totals {
     #[inline]
     pub(crate) fn count_wait(&mut self, time_ms: u64, now_ms: u64, store: &dyn Store) -> Wait {
         if self.last_wait.0 != (time_ms, now_ms) {
-            let ms = now_ms.saturating_sub(store.clock().published_ms(time_ms, now_ms));
-            // Most waits are short, so a search from the start ends at once.
-            let bucket = BOUNDS_MS
-                .iter()
-                .position(|bound| ms <= *bound)
-                .unwrap_or(BOUNDS_MS.len());
-            self.last_wait = ((time_ms, now_ms), Wait { ms, bucket });
+            self.last_wait = ((time_ms, now_ms), Wait::since(time_ms, now_ms, store));
         }
         self.waits.record(self.last_wait.1);
         self.last_wait.1
     }
+}
+
+/// A queue's counters in the order of their stored and peer encodings.
+pub fn counter_fields(counters: &mut crate::Counters) -> [&mut u64; 10] {
+    let crate::Counters {
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    } = counters;
+    [
+        published,
+        delivered,
+        delivered_no_ack,
+        got,
+        got_no_ack,
+        got_empty,
+        redelivered,
+        acked,
+        expired,
+        dropped,
+    ]
 }

@@ -1,9 +1,16 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::stream_options::{SuperStreamOptions, stream_and_reference};
+
 /// The protocol of the liveness socket.
 pub mod liveness {
     pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};
+}
+
+/// A long reply on the inter-node port.
+pub mod parts {
+    pub use crate::parts::{Cursor, cursor, is_offered, offer, split};
 }
 
 /// The built-in plugins that are off until they are enabled, each with the key that enables it.

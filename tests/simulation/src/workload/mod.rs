@@ -2,6 +2,7 @@
 //! record what they see in a history, which [`crate::checks`] judges.
 
 mod amqp10;
+mod calls;
 mod changes;
 mod connection;
 mod consumer;
@@ -26,6 +27,7 @@ mod recovery;
 mod replies;
 pub(crate) mod rules;
 mod stomp;
+mod stream_protocol;
 pub(crate) mod topology;
 
 use std::cell::{Cell, RefCell};
@@ -38,6 +40,7 @@ use leveret_protocol::ReplyCode;
 use crate::checks::{History, OUTCOMES};
 use crate::random::Random;
 use crate::world::{Plan, Stored, World};
+pub(crate) use connection::login;
 use context::Context;
 use device::Device;
 use features::{Feature, Features};
@@ -52,6 +55,7 @@ pub(crate) fn expected() -> Vec<String> {
     let replies = ReplyKind::ALL.map(ReplyKind::name);
     features
         .chain(replies)
+        .chain([calls::PAIRED])
         .chain([diagnosis::REPORTED, consumer::REFUSED_COMMIT])
         .chain(OUTCOMES.map(|(name, _)| name))
         .map(str::to_owned)
@@ -69,6 +73,7 @@ pub(crate) struct Workload {
     metadata: Rc<Metadata>,
     mqtt: mqtt::Mqtt,
     device: Device,
+    stream_clients: stream_protocol::StreamClients,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
     /// When each route was last declared. A route is missing while a client declares it again.
@@ -113,6 +118,7 @@ impl Workload {
             history: RefCell::default(),
             metadata: Rc::default(),
             mqtt: Default::default(),
+            stream_clients: Default::default(),
             device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
         })
@@ -161,6 +167,9 @@ impl Workload {
             }
         };
         join_all((0..self.topology.routes.len()).map(declare)).await;
+        if cx.uses(Feature::StreamProtocol, 1) {
+            stream_protocol::prepare(&cx).await;
+        }
         if (self.device.has_changing_settings() || cx.uses(Feature::MqttDevices, 2))
             && let Err(error) = self.device.prepare(&cx).await
         {
@@ -195,6 +204,7 @@ impl Workload {
         clients.push(world.spawn(diagnosis::run(cx.clone())));
         if cx.uses(Feature::QueueMoves, 1) {
             clients.push(world.spawn(moves::run(cx.clone())));
+            clients.push(world.spawn(moves::count_during_moves(cx.clone())));
         }
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
@@ -203,6 +213,10 @@ impl Workload {
         // These clients cannot learn that their sessions are short.
         if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
+        }
+        clients.push(world.spawn(stream_protocol::run(cx.clone())));
+        if cx.uses(Feature::CallView, 2) {
+            clients.push(world.spawn(calls::run(cx.clone())));
         }
         if cx.uses(Feature::RecentHistory, 2) {
             clients.push(world.spawn(recent::run(cx.clone())));

@@ -4,6 +4,7 @@
 //! other op logs become [`Notes`]. Each handover destructures those, so a new field does not compile
 //! until all of them handle it. `docs/internals/handover.md` has the design.
 
+mod bounds;
 mod delivered;
 pub(crate) mod records;
 mod tokens;
@@ -12,9 +13,11 @@ use std::collections::BTreeMap;
 
 use leveret_bytes::ByteReader;
 
+pub(crate) use self::bounds::StoredBounds;
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
+use crate::streams::tracking::{Change, SharedTracking};
 use crate::{Counters, EntryError, QueueId, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
@@ -32,6 +35,10 @@ pub(crate) struct Notes {
     pub horizon_ms: Option<u64>,
     /// Set from a planned handover until the queue serves again. The other fields are exact then.
     pub planned: Option<Box<Planned>>,
+    /// A stream's stored offsets and publisher sequences.
+    pub tracking: SharedTracking,
+    /// Set while a queue of a standalone node has a backlog.
+    pub bounds: Option<Box<StoredBounds>>,
 }
 
 /// The state that only a planned handover keeps.
@@ -105,17 +112,27 @@ impl Notes {
     pub fn backup_pieces(&self) -> Vec<Vec<u8>> {
         let Notes {
             tokens,
+            tracking,
             // Each message of a backup has its own redelivered flag.
             marks: _,
             horizon_ms: _,
+            bounds: _,
             // A restore makes a new queue, which counts its messages as published.
             counters: _,
             planned: _,
         } = self;
-        tokens
-            .as_deref()
-            .map(records::token_pieces)
-            .unwrap_or_default()
+        let tokens = tokens.as_deref().map(records::token_pieces);
+        let tracking = tracking.as_deref().map(records::tracking_pieces);
+        tokens.into_iter().chain(tracking).flatten().collect()
+    }
+
+    /// [`Notes::backup_pieces`] for a queue with this many messages and this next number.
+    pub fn backup_pieces_at(&self, messages: u64, next_seq: Seq) -> Vec<Vec<u8>> {
+        let mut pieces = self.backup_pieces();
+        if messages == 0 && self.tracking.is_some() {
+            pieces.push(records::tracking(Change::Floor(next_seq)));
+        }
+        pieces
     }
 }
 

@@ -8,6 +8,7 @@ mod account;
 pub(crate) mod activity;
 mod amend;
 pub(crate) mod backup;
+pub(crate) mod bounds;
 pub(crate) mod changes;
 mod damage;
 mod dead_letters;
@@ -24,6 +25,8 @@ mod picks;
 mod queue_ref;
 mod recovery;
 mod shed;
+pub(crate) mod streams;
+mod tracking;
 
 pub use leader::Settle;
 pub use queue_ref::QueueRef;
@@ -109,6 +112,7 @@ pub struct Effects {
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
     pub(crate) notes: handover::NoteLog,
+    pub(crate) bounds: bounds::BoundLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
@@ -323,7 +327,8 @@ impl Machine {
             let is_attached =
                 !consumer.spec.passive && consumer.state != crate::consumer::State::Holding;
             // A session also tracks passive and cancelled consumers.
-            if is_attached || self.lead != Lead::Local {
+            if is_attached || self.lead != Lead::Local || consumer.spec.link.membership().is_some()
+            {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
         }

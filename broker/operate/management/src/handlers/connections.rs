@@ -8,6 +8,7 @@ use leveret_stats::{
     ChannelReport, Channels, ConnectionDetails, ConsumerReport, DetailedChannel, Samples, Window,
 };
 use leveret_topology::QueueId;
+use leveret_topology::internal::Compatibility;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -53,12 +54,12 @@ fn brief(c: &ConnectionStatus) -> Value {
 }
 
 /// Users without monitoring rights see only their own objects.
-fn is_visible(call: &Call, user: &str, vhost: &str) -> bool {
+pub(super) fn is_visible(call: &Call, user: &str, vhost: &str) -> bool {
     let in_vhost = call.optional("vhost").is_none_or(|only| only == vhost);
     in_vhost && (call.caller.is_monitor() || call.caller.name == user)
 }
 
-fn expect_vhost(call: &Call) -> Result<()> {
+pub(super) fn expect_vhost(call: &Call) -> Result<()> {
     match call.optional("vhost") {
         Some(name) if call.topology().vhost(name).is_none() => Err(Failure::missing()),
         _ => Ok(()),
@@ -66,10 +67,14 @@ fn expect_vhost(call: &Call) -> Result<()> {
 }
 
 pub fn list(call: &Call) -> Result {
+    list_where(call, |_| true)
+}
+
+pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
     let mut all = call.api.connections(Reach::Everywhere, None);
-    all.retain(|c| is_visible(call, &c.user, &c.vhost));
+    all.retain(|c| is_wanted(c) && is_visible(call, &c.user, &c.vhost));
     if call.is_set("disable_stats") {
         return call.list_rows(all, &["vhost", "name"], brief);
     }
@@ -352,7 +357,12 @@ fn consumer_value(
     let own_ms = own_ms.filter(|ms| {
         *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
     });
-    let timeout_ms = own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms));
+    let mode = Compatibility::of_version(broker.rabbitmq_version());
+    let timeout_ms = match &queue {
+        // As for a node without a timeout.
+        Some(queue) if mode.timeout_action(&broker.topology(), queue).is_none() => Some(0),
+        _ => own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms)),
+    };
     let is_single = settings.is_some_and(|queue| queue.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);

@@ -148,7 +148,7 @@ impl SessionChannel {
     }
 
     #[inline]
-    fn mode(&self, is_mandatory: bool) -> Mode {
+    pub(super) fn mode(&self, is_mandatory: bool) -> Mode {
         Mode {
             is_confirmed: self.confirm.is_some(),
             is_mandatory,
@@ -609,6 +609,9 @@ impl ClientSession {
             )
         })?;
         self.submit_if_moved(moves);
+        if !cacheable && self.take_history_passes(&route)? {
+            return self.route(publish, extra_keys, properties);
+        }
         if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {
