@@ -20,6 +20,9 @@ mod copied;
 mod entry;
 mod field;
 mod frame;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 #[doc(hidden)]
 pub mod internal;
 mod numbers;
