@@ -225,7 +225,5 @@ features! {
         ForgottenUse = 7,
         /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
         LeaderState = 8,
-        /// A body crosses a link once for several groups.
-        SharedBodies = 8,
     }
 }
