@@ -176,8 +176,10 @@ impl Replica {
 
     /// Adds the notes of an adopted queue.
     pub(crate) fn adopt_notes(&mut self, id: QueueId, notes: Notes) {
-        if let (Some(queue), Some(planned)) = (self.queues.get_mut(&id), &notes.planned) {
-            queue.state.delivered_end = planned.delivered_below;
+        if let Some(queue) = self.queues.get_mut(&id) {
+            if let Some(planned) = &notes.planned {
+                queue.state.delivered_end = planned.delivered_below;
+            }
             queue.notes = Some(Box::new(notes));
         }
     }
