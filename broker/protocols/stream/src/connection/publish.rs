@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 /// After one read has published this much, its next entry waits for the driver's backpressure. A
 /// frame of 1 MiB can hold batches of many gigabytes.
 const PUBLISHED_BYTES_PER_READ: usize = 2 << 20;
-/// What an entry counts for beyond its size.
+/// The cost of an entry, or of a message in a batch, beyond its size.
 const ENTRY_COST_BYTES: usize = 64;
 
 pub(super) struct Publisher {
@@ -180,9 +180,12 @@ impl Connection {
                     } else {
                         None
                     };
-                    self.published_bytes +=
-                        bytes + usize::from(batch.records) * filter.map_or(0, <[u8]>::len);
-                    run_blocking(bytes, || {
+                    // The declared size can be far below that of the data or the stored messages.
+                    let record_cost = ENTRY_COST_BYTES + filter.map_or(0, <[u8]>::len);
+                    let cost =
+                        bytes.max(batch.data.len()) + usize::from(batch.records) * record_cost;
+                    self.published_bytes += cost;
+                    run_blocking(cost, || {
                         with_records(batch, filter, batch_limit, |records| {
                             Ok(publisher.session.publish(channel, client, id, records)?)
                         })
