@@ -156,7 +156,7 @@ def test_unanswered_activation_passes_to_the_next_member(node, wire, name):
 def test_deletion_is_in_the_audit_trail(node, wire, name):
     wire.publish(b"discarded")
     wire.call(Key.DELETE, string(name))
-    until(lambda: any(" audit " in line and name in line for line in node.server.log().splitlines()), "the deletion is recorded")
+    until(lambda: any('via="stream"' in line and name in line for line in node.server.log().splitlines()), "the deletion is recorded")
 
 
 def test_alarm_refuses_new_publishers_and_lets_consumers_store_offsets(node, wire, name):

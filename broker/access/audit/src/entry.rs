@@ -26,6 +26,8 @@ pub enum Via {
     Amqp,
     /// A definitions file that the node imports at its start.
     File,
+    /// A connection of the stream protocol, which needs cluster version 8.
+    Stream,
 }
 
 impl Via {
@@ -37,6 +39,7 @@ impl Via {
             Via::Cookie => "cookie",
             Via::Amqp => "amqp",
             Via::File => "file",
+            Via::Stream => "stream",
         }
     }
 }

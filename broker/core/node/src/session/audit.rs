@@ -43,7 +43,11 @@ fn begin(client: &ClientSession, method: Discard, queue: &str) -> Option<Box<Pen
         Discard::Purge => "queue.purge",
         Discard::Delete => "queue.delete",
     };
-    let origin = Origin::new(Via::Amqp, &info.user, info.peer);
+    let via = match info.protocol().family() {
+        "stream" => Via::Stream,
+        _ => Via::Amqp,
+    };
+    let origin = Origin::new(via, &info.user, info.peer);
     let action = Action::on_queue(method, &info.vhost, queue);
     Some(Box::new(Pending::new(client.base.audit(), origin, action)))
 }
