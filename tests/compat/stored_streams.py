@@ -1,11 +1,13 @@
-"""A stream's publisher sequences and stored offsets in the stored data of version 8 and later."""
+"""A stream's messages, publisher sequences and stored offsets in the stored data of version 8 and later."""
 
 from typing import Any
 
 from harness.servers import free_port
-from harness.stream_wire import StreamWire
+from harness.stream_wire import StreamWire, data_section
 
 VHOST = "tracking"
+# One message of each stored form: opaque, AMQP 1.0 with only data, and AMQP 1.0 with a header and a message id.
+MESSAGES = [b"opaque", data_section(b"plain"), b"\0Sp\xc0\x02\x01A" + b"\0Ss\xc0\x04\x01\xa1\x01i" + data_section(b"described")]
 
 
 def listen(nodes: Any) -> None:
@@ -26,9 +28,9 @@ def write(nodes: Any, stream: str) -> None:
     with connect(nodes) as client:
         client.create(stream)
         client.declare_publisher(stream, "writer")
-        client.publish(b"first", ids=[7])
+        client.publish(*MESSAGES, ids=[5, 6, 7])
         client.store_offset(stream, "reader", 1)
-        client.publish(b"a duplicate", b"second", ids=[7, 8])
+        client.publish(b"a duplicate", b"filtered", ids=[7, 8], filter_value="red")
 
 
 def check(nodes: Any, streams: list[str]) -> None:
@@ -36,6 +38,8 @@ def check(nodes: Any, streams: list[str]) -> None:
         with connect(nodes) as client:
             assert (client.sequence(stream, "writer"), client.stored_offset(stream, "reader")) == (8, 1), stream
             client.declare_publisher(stream, "writer")
-            client.publish(b"a duplicate", b"third", ids=[8, 9])
-            client.subscribe(stream, 1)
-            assert [body for _, body in client.receive(2)] == [b"second", b"third"], stream
+            client.publish(b"a duplicate", b"new", ids=[8, 9])
+            client.subscribe(stream)
+            assert client.receive(5) == list(enumerate([*MESSAGES, b"filtered", b"new"])), stream
+            client.subscribe(stream, properties={"filter.0": "red"}, subscription=1)
+            assert client.receive(1) == [(3, b"filtered")], stream

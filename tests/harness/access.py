@@ -22,6 +22,7 @@ from .management import DEADLINE_S
 from .mqtt_wire import CONNACK, MqttWire, text
 from .paths import ROOT
 from .stomp_wire import StompError, StompWire
+from .stream_wire import Code, StreamError, StreamWire
 
 NOT_AUTHORIZED = 0x87
 # The names in the table that topic permissions match.
@@ -192,6 +193,10 @@ class Tenant(ExitStack):
         login = {} if self.site.identity else {"login": self.site.user, "passcode": self.secret}
         return self.enter_context(StompWire(self.port("stomp"), tls=self.tls)).connect(host=self.vhost, **login)
 
+    def stream(self) -> StreamWire:
+        mechanism = "EXTERNAL" if self.site.identity else "PLAIN"
+        return self.enter_context(StreamWire(self.port("stream"), self.tls)).connect(self.site.user, self.secret, self.vhost, mechanism)
+
     def http(self, method: str, path: str, body: object = None) -> Any:
         """`%` in the path stands for the virtual host."""
         link = http.client.HTTPConnection("127.0.0.1", self.site.entry.api.port, timeout=DEADLINE_S)
@@ -225,6 +230,10 @@ def refusals_as_denied() -> Iterator[None]:
     """Turns each client's exception for a missing permission into `Denied`. Other errors pass."""
     try:
         yield
+    except StreamError as error:
+        if error.code == Code.ACCESS_REFUSED:
+            raise Denied(error) from error
+        raise
     except (pika.exceptions.ChannelClosedByBroker, StompError, proton.LinkException) as error:
         if "refused for user" in str(error) or "unauthorized-access" in str(error):
             raise Denied(error) from error

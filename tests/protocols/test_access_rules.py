@@ -19,6 +19,8 @@ from harness.mqtt_wire import SUBACK, MqttWire, Will, text
 from harness.protocols import enable, start_with_protocols
 from harness.servers import free_port
 from harness.stomp_wire import StompError
+from harness.stream_brokers import stream_client
+from harness.stream_wire import Key, string
 
 pytestmark = pytest.mark.leveret_only
 SETTINGS = {"mqtt.disconnect_on_unauthorized": "false", "handshake_timeout": 120_000, "leveret.worker_threads": 8}
@@ -42,6 +44,12 @@ def transfer(t, address, **fields):
 
 def post(t, exchange, key, **headers):
     t.http("POST", f"/exchanges/%/{exchange}/publish", {"routing_key": key, "payload": "m", "payload_encoding": "string", "properties": {"headers": headers}})
+
+
+def publish_to_stream(t):
+    client = t.stream()
+    client.declare_publisher("q")
+    client.publish(b"m")
 
 
 def subscribe(t, topic_filter):
@@ -93,6 +101,7 @@ def binding(**destination):
 # For each operation, what the user does in each protocol.
 ACTIONS = {
     "declare a queue": {
+        "stream": lambda t: t.stream().create("q"),
         "AMQP 0-9-1": lambda t: t.channel().queue_declare("q", durable=True),
         "AMQP 1.0": lambda t: t.manage("PUT", "/queues/q", {}),
         "HTTP": lambda t: t.http("PUT", "/queues/%/q", {"durable": True}),
@@ -110,6 +119,7 @@ ACTIONS = {
         "HTTP": lambda t: t.http("PUT", "/queues/%/q", {"durable": True, "arguments": DEAD_KEY}),
     },
     "delete a queue": {
+        "stream": lambda t: t.stream().call(Key.DELETE, string("q")),
         "AMQP 0-9-1": lambda t: t.channel().queue_delete("q"),
         "AMQP 1.0": lambda t: t.manage("DELETE", "/queues/q"),
         "MQTT": lambda t: t.mqtt(),
@@ -135,6 +145,8 @@ ACTIONS = {
         "AMQP 1.0": lambda t: t.manage("DELETE", "/exchanges/other"),
         "HTTP": lambda t: t.http("DELETE", "/exchanges/%/other"),
     },
+    "declare a super stream": {"stream": lambda t: t.stream().create_super_stream("other", ["q"], ["a"])},
+    "delete a super stream": {"stream": lambda t: t.stream().call(Key.DELETE_SUPER_STREAM, string("other"))},
     "bind a queue": {
         "AMQP 0-9-1": lambda t: t.channel().queue_bind("q", "amq.topic", "a"),
         "AMQP 1.0": lambda t: t.manage("POST", "/bindings", binding(destination_queue="q")),
@@ -172,6 +184,7 @@ ACTIONS = {
         "STOMP": lambda t: t.stomp().call("SEND", b"m", destination="/queue/seen"),
         "HTTP": lambda t: t.http("POST", "/queues/%/seen/messages/import", {"lines": '{"payload": "m"}'}),
     },
+    "publish to a stream": {"stream": publish_to_stream},
     "publish to a new queue": {
         "AMQP 1.0": lambda t: transfer(t, "/queue/q"),
         "STOMP": lambda t: t.stomp().call("SEND", b"m", destination="/queue/q"),
@@ -185,6 +198,7 @@ ACTIONS = {
     "retain a message": {"MQTT": lambda t: expect_success(t.mqtt().publish("a", b"m", retain=True))},
     "set a will": {"MQTT": set_will},
     "consume": {
+        "stream": lambda t: t.stream().subscribe("q"),
         "AMQP 0-9-1": lambda t: t.channel().basic_consume("q", print),
         "AMQP 1.0": lambda t: t.amqp10().create_receiver("/queues/q"),
         "STOMP": lambda t: t.stomp().call("SUBSCRIBE", id="s", destination="/queue/q"),
@@ -231,6 +245,11 @@ def prepare(t, operation, protocol):
         t.admin.exchange_declare("other")
     elif operation == "resume a subscription with a further key":
         t.queue("q", "b")
+    elif operation == "delete a super stream":
+        with stream_client(t.site.home.server, t.vhost) as client:
+            client.create_super_stream("other", ["q"], ["a"])
+    elif protocol == "stream" and not operation.startswith("declare"):
+        t.admin.queue_declare("q", durable=True, arguments={"x-queue-type": "stream"})
     elif operation == "resume an imported session":
         t.queue(SESSION_QUEUE, "a")
     elif protocol == "MQTT":
@@ -324,7 +343,7 @@ def three(pytestconfig, service, tmp_path_factory):
             member.settings |= SETTINGS | service | {"cluster_partition_handling": "ignore"}
         cluster.start()
         for api in cluster.apis:
-            api.eventually("/cluster-version", lambda it: it["cluster_version"] >= 7)
+            api.eventually("/cluster-version", lambda it: it["cluster_version"] >= 8)
         add_user(cluster.managed(0))
         yield cluster
 

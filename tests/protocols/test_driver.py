@@ -5,18 +5,20 @@ import time
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
+from harness import stream_wire
 from harness.cluster import ctl
 from harness.federation import until
 from harness.management import DEADLINE_S, Three
 from harness.mqtt_wire import PUBACK, MqttWire, sized, text
 from harness.protocols import enable, start_with_protocols
 from harness.stomp_wire import StompWire, encode
+from harness.stream_brokers import stream_client
 from methods import encode as method
 from methods import encode_properties
 from wire import BODY, HEADER, METHOD, Broker, Refused, Wire, frame
 
 pytestmark = pytest.mark.leveret_only
-PROTOCOLS = ["amqp", "mqtt", "stomp"]
+PROTOCOLS = ["amqp", "mqtt", "stomp", "stream"]
 # A body of 256 KiB or more has a reservation of memory.
 LARGE = bytes(300_000)
 # All reservations together may have half of this.
@@ -63,11 +65,11 @@ class Publisher:
     """Publishes to a queue of its own. The queue, the routing key and the user have the same name."""
 
     def __init__(self, stack, node, protocol, name):
-        self.api, self.name = node.api, name
+        self.api, self.server, self.protocol, self.name = node.api, node.server, protocol, name
         self.api.put(f"/users/{name}", {"password": "guest", "tags": ""})
         self.api.put(f"/permissions/%2F/{name}", {"configure": ".*", "write": ".*", "read": ".*"})
         self.reader = stack.enter_context(channel_of(node))
-        self.reader.declare(name, durable=True)
+        self.reader.declare(name, durable=True, arguments={"x-queue-type": "stream"} if protocol == "stream" else {})
         self.reader.bind(name, "amq.topic", name)
         if protocol == "amqp":
             channel = stack.enter_context(channel_of(node, name))
@@ -80,6 +82,14 @@ class Publisher:
             self.socket = stack.enter_context(mqtt.socket)
             self.encode = lambda body: b"\x32" + sized(text(name) + b"\0\1\0" + body)
             self.confirmed = lambda: mqtt.expect(PUBACK)
+        elif protocol == "stream":
+            stream = stack.enter_context(stream_client(node.server, user=name))
+            stream.declare_publisher(name)
+            self.socket, self.next_offset = stream.socket, 0
+            # The frame has version 1, publisher 0, and one entry with the id 1.
+            head = struct.pack(">HHBIQ", stream_wire.Key.PUBLISH, 1, 0, 1, 1)
+            self.encode = lambda body: stream_wire.sized(head + stream_wire.sized(body))
+            self.confirmed = lambda: stream.expect(stream_wire.Key.PUBLISH_CONFIRM)
         else:
             stomp = stack.enter_context(StompWire(node.server.ports["stomp"])).connect(login=name, passcode="guest")
             self.socket = stomp.socket
@@ -100,7 +110,13 @@ class Publisher:
         return data[-1000:]
 
     def stored(self):
-        return self.reader.bodies(self.name)
+        """The bodies that have arrived since the last call."""
+        if self.protocol != "stream":
+            return self.reader.bodies(self.name)
+        with stream_client(self.server) as client:
+            start, self.next_offset = self.next_offset, client.stats(self.name)["last_chunk_id"] + 1
+            client.subscribe(self.name, start)
+            return [body for _, body in client.receive(self.next_offset - start)]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -132,6 +148,7 @@ def test_begun_body_completes_during_the_alarm_of_a_peer(pytestconfig, tmp_path)
             enable(member)
             member.settings["cluster.alarm_scope"] = "cluster"
         cluster.start()
+        cluster.apis[0].eventually("/cluster-version", lambda versions: versions["cluster_version"] >= 8)
         for kind in ALARMS:
             with ExitStack() as stack:
                 publishers = [Publisher(stack, cluster.managed(0), it, f"{it}-{kind}") for it in PROTOCOLS]
