@@ -104,6 +104,8 @@ def test_bind_under_load_keeps_the_order(managed, vhost):
 def test_bind_under_load_keeps_the_order_in_a_cluster(three):
     balance_leaders(three.nodes)
     bind_under_load(three.nodes, "/")
+    # A later test exports and backs up this cluster.
+    three.apis[1].eventually("/queues", lambda queues: not any(queue.get("exclusive") for queue in queues))
 
 
 def test_unrouted_message_is_returned_and_kept(channel):

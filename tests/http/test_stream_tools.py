@@ -189,6 +189,7 @@ def test_each_node_of_a_cluster_shows_all_clients(pytestconfig, tmp_path):
     try:
         for node in cluster.nodes:
             enable(node)
+            node.settings |= {"cluster_partition_handling": "ignore", "cluster.silence_ms": 5000}
         cluster.start()
         cluster.whole()
         first, second, third = cluster.nodes
@@ -243,6 +244,6 @@ def test_examples_of_the_manual(leveret):
     command = [sys.executable, "-c", code.replace("5552", str(leveret.server.ports["stream"]))]
     assert [subprocess.check_output(command, timeout=DEADLINE_S) for _ in range(2)] == [b"one\n", b"two\n"]
     assert "billing" in follow("operate/stream-clients.md")
-    (event,) = leveret.api.get("/events?search=reset_offset&vhost=%2F").json
+    (event,) = leveret.api.eventually("/events?search=reset_offset&vhost=%2F", bool)
     assert "billing" in event["details"] and "previous=1" in event["details"]
     assert "invoices-2" in follow("clients/super-streams.md")

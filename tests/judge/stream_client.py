@@ -7,6 +7,7 @@ import time
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from io import BytesIO
 from typing import Any
 
@@ -113,7 +114,9 @@ class Client:
         self.socket.close()
 
     def send(self, key: int, *fields: Any, version: int = 1) -> None:
-        self.socket.sendall(sized(struct.pack(">HH", key, version) + encode(fields)))
+        # If the broker has already reset the connection, `receive` reports its end.
+        with suppress(ConnectionError):
+            self.socket.sendall(sized(struct.pack(">HH", key, version) + encode(fields)))
 
     def receive(self) -> None:
         try:

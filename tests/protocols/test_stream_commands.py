@@ -8,6 +8,7 @@ import pika
 import proton
 import pytest
 from harness.any_client import Amqp10, Amqp091, Stomp
+from harness.cluster import balance_leaders
 from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
 from harness.stream_wire import RESPONSE, Code, Key, StreamError, StreamWire, array, batch, data_section, offset_spec, sized, string
@@ -25,8 +26,9 @@ def nodes(request, launch, pytestconfig, tmp_path_factory):
     with closing(Three(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("streams"))) as cluster:
         for member in cluster.nodes:
             enable(member)
-            member.settings |= {"cluster_partition_handling": "ignore", "handshake_timeout": 120_000}
+            member.settings |= {"cluster_partition_handling": "ignore", "cluster.silence_ms": 5000, "handshake_timeout": 120_000}
         cluster.start()
+        balance_leaders(cluster.nodes)
         yield [cluster.managed(0), cluster.managed(1)]
 
 

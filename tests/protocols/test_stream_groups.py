@@ -3,7 +3,7 @@
 from contextlib import closing, suppress
 
 import pytest
-from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, wait_for_voters
+from harness.cluster import Cluster, balance_leaders, ctl, equal_mirrors, name_of, rows, wait_for_voters
 from harness.federation import until
 from harness.protocols import enable
 from harness.stream_wire import Key, StreamWire
@@ -33,6 +33,7 @@ def test_group_keeps_its_active_member_and_hands_over_its_offset(pytestconfig, t
         cluster.start()
         for node in cluster.nodes:
             wait_for_voters(node, 3)
+        balance_leaders(cluster.nodes)
         with connect(node) as client:
             client.create_super_stream("orders", ["orders-0", STREAM], ["0", "1"])
         name = until(lambda: placement(node)["leader"], "the stream has a leader")

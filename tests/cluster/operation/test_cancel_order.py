@@ -19,7 +19,7 @@ def deliveries_before_cancel_ok(channel):
 
 
 def test_consumer_gets_the_messages_that_precede_its_cancel(pytestconfig, tmp_path):
-    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path, **{"cluster.queue_groups": 1})
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path, **{"cluster.queue_groups": 1, "cluster.silence_ms": 5000})
     try:
         cluster.start()
         balance_leaders(cluster.nodes)
