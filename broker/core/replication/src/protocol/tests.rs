@@ -14,12 +14,14 @@ use leveret_queue::{DeadReason, Message, Settle, Standing, Start};
 use super::packed::{Packer, Packing, Unpacker};
 use super::{Attach as Consumer, *};
 
-/// Lists `name: pattern => sample`. The patterns must be exhaustive, so every variant has a sample.
+/// Lists `name: pattern => sample`. The patterns must be exhaustive, so every variant has a sample,
+/// unless it is among the `later` ones, which release 0.4.0 lacks.
 macro_rules! samples {
-    ($($name:ident: $pattern:pat => $sample:expr,)*) => {
+    (later $later:pat, $($name:ident: $pattern:pat => $sample:expr,)*) => {
         Vec::from([$($sample),*].map(|sample| {
             let name = match &sample {
                 $($pattern => stringify!($name),)*
+                $later => unreachable!("no sample is a later message"),
             };
             (name, sample)
         }))
@@ -142,6 +144,7 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         content,
     };
     samples! {
+        later StreamQuery { .. } | Deactivated { .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
         transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
@@ -193,6 +196,7 @@ pub(crate) fn from_leader_samples() -> Vec<(&'static str, FromLeader)> {
     };
     let refused = vec![refused(3, false), refused(4, true)];
     samples! {
+        later StreamAnswer { .. } | Membership { .. },
         committed: Committed { .. } => Committed { first: 3, last: 4, refused },
         renumbered: Renumbered { .. }
             => Renumbered { key, numbers: vec![None, NonZeroU64::new(1)] },
@@ -270,6 +274,40 @@ fn packed_messages_have_the_released_bytes() {
             FromLeader::from_unpacked(unpacked.unwrap().0).as_ref(),
             Some(msg)
         );
+    }
+}
+
+#[test]
+fn stream_messages_decode_as_they_were_encoded() {
+    use leveret_queue::internal::{GroupRole, Membership, StreamAnswer, StreamQuery};
+    let (request, key, queue) = (2, 7, 9);
+    let query = StreamQuery::StoreOffset("reader".into(), 5);
+    for msg in [
+        ToLeader::StreamQuery {
+            request,
+            queue,
+            query,
+        },
+        ToLeader::Deactivated { key },
+    ] {
+        let mut out = Vec::new();
+        msg.encode(&mut out);
+        assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
+    }
+    let answer = StreamAnswer::Number(Some(0));
+    let membership = Membership {
+        group: [1, 2],
+        partition: Some(0),
+        arrival: 3,
+        role: GroupRole::Deactivating,
+    };
+    for msg in [
+        FromLeader::StreamAnswer { request, answer },
+        FromLeader::Membership { key, membership },
+    ] {
+        let mut out = Vec::new();
+        msg.encode(&mut out);
+        assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));
     }
 }
 

@@ -492,7 +492,7 @@ mod tests {
         ] {
             assert!(named(path).is_empty(), "{path}");
         }
-        for (start, _) in WINDOWS {
+        for (start, _) in queries::WINDOWS {
             assert!(ROUTES.iter().any(|route| route.path == *start), "{start}");
         }
     }

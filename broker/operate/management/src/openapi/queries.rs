@@ -23,7 +23,7 @@ pub(super) fn paging() -> Vec<Value> {
 }
 
 /// The sample windows that a GET supports, by path prefix: parameter prefix and description.
-const WINDOWS: &[(&str, &[(&str, &str)])] = &[
+pub(super) const WINDOWS: &[(&str, &[(&str, &str)])] = &[
     ("/overview", &[MESSAGES, LENGTHS]),
     ("/nodes", &[("node_stats", "memory, disk and descriptors")]),
     ("/connections", &[("data_rates", "bytes")]),
