@@ -19,8 +19,8 @@ from growth import meter
 FILE = Path(__file__).with_suffix(".json")
 SIMULATE = TARGET / "debug/simulate"
 GROWTH_MAX = 0.03
-# Another standard library can order hash maps differently, as another seed does.
-OTHER_COMPILER_GROWTH_MAX = 0.10
+# Another standard library can order hash maps differently, and an incremental build inlines less.
+OTHER_BUILD_GROWTH_MAX = 0.10
 # A budget that is far too high would hide a later regression.
 SAVING_MAX = 0.10
 # The compiler and its standard library decide these counts too.
@@ -33,6 +33,11 @@ Counts = dict[str, dict[str, float]]
 def compiler_of(program: Path) -> str:
     comment = subprocess.check_output(["readelf", "--string-dump=.comment", program], text=True)
     return re.findall(r"rustc version (\S+)", comment)[0]
+
+
+def is_incremental(program: Path) -> bool:
+    """Only a build that is not incremental names its units of code after their crate."""
+    return not re.search(rb"leveret_node\.[0-9a-f]+-cgu\.", program.read_bytes())
 
 
 def count(program: Path, seed: int = 1) -> Counts:
@@ -75,7 +80,7 @@ def main() -> None:
     for load, counted in counts.items():
         print(f"{load:40}", *(f"{counted[kind]:14,.2f}" for kind in KINDS))
     if options.write:
-        FILE.write_text(json.dumps({"compiler": compiler_of(program), "loads": counts}, indent=2) + "\n")
+        FILE.write_text(json.dumps({"compiler": compiler_of(program), "incremental": is_incremental(program), "loads": counts}, indent=2) + "\n")
 
 
 if __name__ == "__main__":

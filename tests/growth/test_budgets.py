@@ -29,7 +29,9 @@ def test_work_is_within_its_budget(counts, kind):
     if kind in budgets.OF_COMPILER and not is_same_compiler:
         pytest.skip(f"the budgets of {kind} are those of Rust {stored['compiler']}")
     assert all(counted[kind] > 0 for load, counted in counts.items() if load.startswith("three nodes"))
-    if faults := budgets.faults(counts, stored["loads"], kind, budgets.GROWTH_MAX if is_same_compiler else budgets.OTHER_COMPILER_GROWTH_MAX):
+    has_other_inlining = kind == "instructions" and stored["incremental"] != budgets.is_incremental(budgets.SIMULATE)
+    growth_max = budgets.GROWTH_MAX if is_same_compiler and not has_other_inlining else budgets.OTHER_BUILD_GROWTH_MAX
+    if faults := budgets.faults(counts, stored["loads"], kind, growth_max):
         pytest.fail("\n".join([*faults, ADVICE]), pytrace=False)
 
 
