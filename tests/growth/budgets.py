@@ -46,8 +46,15 @@ def count(program: Path, seed: int = 1) -> Counts:
         meter.build_tool(folder)
         # If Valgrind chased branches, it would count some instructions that they skip.
         valgrind = [*meter.Meter(folder, folder / "run").prefix, "--total-only=yes", "--vex-guest-chase=no", "--px-default=sp-at-mem-access"]
-        command = [*valgrind, str(program), str(seed), "--budgets", str(folder / "run.counters")]
-        output = subprocess.check_output(command, text=True, env={"PATH": os.environ["PATH"]})
+        return run([*valgrind, str(program), str(seed), "--budgets", str(folder / "run.counters")])
+
+
+def count_without_instructions(program: Path) -> Counts:
+    return run([str(program), "1", "--budgets", "/dev/zero"])
+
+
+def run(command: list[str]) -> Counts:
+    output = subprocess.check_output(command, text=True, env={"PATH": os.environ["PATH"]})
     loads = [json.loads(line) for line in output.splitlines() if line]
     assert all("samples" in load for load in loads), output
     return {

@@ -17,13 +17,12 @@ ADVICE = "If the change is intended, run `../target/test-env/bin/python -m growt
 def counts():
     if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
         pytest.skip("the budgets are counted on x86-64 Linux")
-    if not all(map(have, ("valgrind", "pkg-config", "cc"))) or not budgets.SIMULATE.exists():
-        missing_tool("the budgets need Valgrind, pkg-config, a C compiler and `cargo build --workspace --bin=simulate`")
-    return budgets.count(budgets.SIMULATE)
+    if not have("readelf") or not budgets.SIMULATE.exists():
+        missing_tool("the budgets need readelf and `cargo build --workspace --bin=simulate`")
+    return budgets.count_without_instructions(budgets.SIMULATE)
 
 
-@pytest.mark.parametrize("kind", budgets.KINDS)
-def test_work_is_within_its_budget(counts, kind):
+def check(counts, kind):
     stored = json.loads(budgets.FILE.read_text())
     is_same_compiler = stored["compiler"] == budgets.compiler_of(budgets.SIMULATE)
     if kind in budgets.OF_COMPILER and not is_same_compiler:
@@ -33,6 +32,18 @@ def test_work_is_within_its_budget(counts, kind):
     growth_max = budgets.GROWTH_MAX if is_same_compiler and not has_other_inlining else budgets.OTHER_BUILD_GROWTH_MAX
     if faults := budgets.faults(counts, stored["loads"], kind, growth_max):
         pytest.fail("\n".join([*faults, ADVICE]), pytrace=False)
+
+
+@pytest.mark.parametrize("kind", ["allocations", "system_calls", "peer_frames"])
+def test_work_is_within_its_budget(counts, kind):
+    check(counts, kind)
+
+
+@pytest.mark.usefixtures("counts")
+def test_instructions_are_within_their_budget():
+    if not all(map(have, ("valgrind", "pkg-config", "cc"))):
+        missing_tool("counting instructions needs Valgrind, pkg-config and a C compiler")
+    check(budgets.count(budgets.SIMULATE), "instructions")
 
 
 @pytest.mark.parametrize(("counted", "is_fault"), [(1029, False), (1031, True), (910, False), (890, True)])
