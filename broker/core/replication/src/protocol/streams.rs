@@ -38,7 +38,10 @@ impl Writer<'_> {
     pub(super) fn stream_query(&mut self, query: &StreamQuery) {
         match query {
             StreamQuery::Stats => self.u8(1),
-            StreamQuery::Resolve(start) => return self.u8(2).start(Some(*start)),
+            StreamQuery::Resolve(start) => {
+                self.u8(2).start(Some(*start));
+                self
+            }
             StreamQuery::Offset(name) => self.u8(3).bytes(name.as_bytes()),
             StreamQuery::Sequence(name) => self.u8(4).bytes(name.as_bytes()),
             StreamQuery::Tracking => self.u8(5),

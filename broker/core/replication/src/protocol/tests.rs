@@ -291,7 +291,7 @@ fn stream_messages_decode_as_they_were_encoded() {
         ToLeader::Deactivated { key },
     ] {
         let mut out = Vec::new();
-        msg.encode(&mut out);
+        assert!(msg.encode(&mut out).is_none());
         assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
     }
     let answer = StreamAnswer::Number(Some(0));
