@@ -7,7 +7,7 @@ Build first: `cargo build --release -p leveret`. The script needs pika.
 
 import argparse
 import json
-import subprocess
+import struct
 import sys
 import tempfile
 import threading
@@ -20,8 +20,10 @@ from pathlib import Path
 import pika
 
 ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT / "tests"))
+sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "tests/spec")]
 
+import methods  # noqa: E402
+import wire  # noqa: E402
 from harness.cluster import Cluster, ctl, rows  # noqa: E402
 from harness.servers import Leveret  # noqa: E402
 
@@ -29,6 +31,7 @@ BODY = bytes(100)
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 BASELINE_S = 5
 OTHER_QUEUES = 4
+FILL_BATCH = 1000
 
 
 def set_policy(node: Leveret, definition: dict[str, object]) -> None:
@@ -63,15 +66,14 @@ def fill(node: Leveret, queues: int, messages: int) -> None:
         json.dump(definitions, file)
         file.flush()
         ctl(node, "import_definitions", file.name)
-    if queues == 1:
-        # pika would take many minutes for a large backlog.
-        subprocess.run([node.binary, "publish", "--url", node.url(), "--count", str(messages), names[0]], input=BODY, stdout=subprocess.DEVNULL, check=True)
-        return
-    with pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
-        channel = connection.channel()
-        for name in names:
-            for _ in range(messages):
-                channel.basic_publish("", name, BODY, PERSISTENT)
+    channel = wire.Wire.opened(wire.Broker.parse(node.url())).channel()
+    header = struct.pack(">HHQ", 60, 0, len(BODY)) + methods.encode_properties({"delivery_mode": 2})
+    content = wire.frame(wire.HEADER, channel.number, header) + wire.frame(wire.BODY, channel.number, BODY)
+    for name in names:
+        publish = wire.frame(wire.METHOD, channel.number, methods.encode("basic.publish", {"routing_key": name})) + content
+        for sent in range(0, messages, FILL_BATCH):
+            channel.wire.send_raw(publish * min(FILL_BATCH, messages - sent))
+    channel.wire.close()
     while sum(row["messages"] or 0 for row in rows(node, "list_queues", "messages")) < queues * messages:
         time.sleep(0.5)
 
