@@ -40,6 +40,9 @@ def check(nodes: Any, streams: list[str]) -> None:
             client.declare_publisher(stream, "writer")
             client.publish(b"a duplicate", b"new", ids=[8, 9])
             client.subscribe(stream)
-            assert client.receive(5) == list(enumerate([*MESSAGES, b"filtered", b"new"])), stream
+            *stored, (offset, body) = client.receive(5)
+            assert stored == list(enumerate([*MESSAGES, b"filtered"])), (stream, stored)
+            # After a crash, a standalone node skips the offsets that it may have delivered and lost.
+            assert offset >= len(stored) and body == b"new", (stream, offset, body)
             client.subscribe(stream, properties={"filter.0": "red"}, subscription=1)
             assert client.receive(1) == [(3, b"filtered")], stream
