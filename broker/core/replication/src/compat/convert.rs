@@ -71,7 +71,7 @@ convert! {
         Batch { number, settles, entry } => {
             decode_batch(number, map(settles, working_settle), entry)
         },
-        Attach { request, attach } => Self::Attach { request, attach: working_attach(attach) },
+        Attach { request, attach } => Self::Attach { request, attach: working_attach(attach).into() },
         Read { settle } => decode_stream_settle(working_settle(settle)),
     }
     to_released {
@@ -86,7 +86,7 @@ convert! {
             let settles = map(acks, released_settle);
             Self::Batch { number: EARLY_ACKS, settles, entry: Bytes::new() }
         },
-        Attach { request, attach } => Self::Attach { request, attach: released_attach(attach) },
+        Attach { request, attach } => Self::Attach { request, attach: released_attach(*attach) },
         Backlog { request, queue, key } => Self::Get { request, queue, holder: Some(key) },
         LeaseProbe { request } => Self::Get { request, queue: NO_QUEUE, holder: None },
         SettleStream { settle } => Self::Read { settle: released_settle(settle) },

@@ -12,15 +12,15 @@ use leveret_queue::internal::{SettleCause, SettledRange};
 use leveret_queue::{DeadReason, Message, Settle, Standing, Start};
 
 use super::packed::{Packer, Packing, Unpacker};
-use super::{Attach as Consumer, *};
+use super::*;
 
 /// Lists `name: pattern => sample`. The patterns must be exhaustive, so every variant has a sample,
 /// unless it is among the `later` ones, which release 0.4.0 lacks.
 macro_rules! samples {
-    (later $later:pat, $($name:ident: $pattern:pat => $sample:expr,)*) => {
+    (later $later:pat, $($name:ident: $pattern:pat $(if $guard:expr)? => $sample:expr,)*) => {
         Vec::from([$($sample),*].map(|sample| {
             let name = match &sample {
-                $($pattern => stringify!($name),)*
+                $($pattern $(if $guard)? => stringify!($name),)*
                 $later => unreachable!("no sample is a later message"),
             };
             (name, sample)
@@ -155,12 +155,12 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         annotations: Batch { mode: Prompt, content: BatchContent::Annotations(_), .. }
             => batch(Vec::new(), Prompt, BatchContent::Annotations(Box::new(annotations))),
         early_acks: EarlyAcks { .. } => EarlyAcks { acks: acks() },
-        attach: Attach { attach: Consumer { credit: InitialCredit::Bytes(_), .. }, .. }
-            => Attach { request, attach: attach() },
-        pooled: Attach { attach: Consumer { credit: Pooled { is_stalled: false, .. }, .. }, .. }
-            => Attach { request, attach: pooled_mover(false) },
-        stalled: Attach { attach: Consumer { credit: Pooled { is_stalled: true, .. }, .. }, .. }
-            => Attach { request, attach: pooled_mover(true) },
+        attach: Attach { attach, .. } if matches!(attach.credit, InitialCredit::Bytes(_))
+            => Attach { request, attach: attach().into() },
+        pooled: Attach { attach, .. } if matches!(attach.credit, Pooled { is_stalled: false, .. })
+            => Attach { request, attach: pooled_mover(false).into() },
+        stalled: Attach { .. }
+            => Attach { request, attach: pooled_mover(true).into() },
         cancel: Cancel { .. } => Cancel { request, key },
         stop_deliveries: StopDeliveries { .. } => StopDeliveries { key },
         unsent: Report { event: Unsent { .. }, .. } => report(Unsent { first: 4 }),

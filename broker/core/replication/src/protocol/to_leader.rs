@@ -184,8 +184,8 @@ pub enum ToLeader {
     Attach {
         /// The request id.
         request: u64,
-        /// The consumer's parameters.
-        attach: Attach,
+        /// The consumer's parameters, boxed so that all other messages stay small.
+        attach: Box<Attach>,
     },
     /// `basic.cancel`. The consumer keeps its unacked messages. The reply is [`FromLeader::Ended`].
     Cancel {

@@ -149,7 +149,7 @@ impl ToLeader {
             }
             3 => ToLeader::Attach {
                 request: reader.u64()?,
-                attach: reader.attach()?,
+                attach: Box::new(reader.attach()?),
             },
             4 => match (reader.u64()?, reader.u64()?) {
                 (NO_REQUEST, key) => ToLeader::StopDeliveries { key },

@@ -357,7 +357,7 @@ impl Session {
         }
         inner.request(reply.clone(), |request| ToLeader::Attach {
             request,
-            attach,
+            attach: Box::new(attach),
         });
         self.pump(inner);
     }

@@ -239,7 +239,7 @@ impl Session {
             if let ToLeader::Attach { attach, .. } = &mut pending.msg
                 && let Some(consumer) = inner.consumer(attach.key)
             {
-                *attach = consumer.attach(attach.key);
+                **attach = consumer.attach(attach.key);
             }
             inner.last_request += 1;
             inner.requests.insert(inner.last_request, pending);
