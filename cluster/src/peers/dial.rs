@@ -417,7 +417,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         inner,
         entry,
         link: link.clone(),
-        writer: leveret_host::spawn(writer),
+        writer: crate::shard::spawn(crate::shard::of_purpose(purpose), 3, writer),
     };
     let handler = inner.handlers.of(purpose);
     handler.connected(&link);

@@ -61,7 +61,7 @@ impl AsyncRuntime for NodeRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        leveret_host::spawn(future)
+        crate::shard::spawn(crate::shard::current(), 0, future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -46,6 +46,7 @@ struct State {
 impl State {
     /// Whether an entry of `flow` should wait for a round.
     fn needs_round(&self, flow: Flow) -> bool {
+match leveret_cluster::exp!("ROUNDS", 1) { 0 => return false, 2 | 3 => return true, _ => {} }
         let others = self.in_flight.iter().filter(|(_, of)| *of != Some(flow));
         self.recent_commit / CONTENDED_FACTOR > self.fastest_commit
             && (self.busy_rounds > 0 || others.count() + 1 >= CONCURRENT_FLOWS)
@@ -123,7 +124,7 @@ impl Rounds {
             self.wakeup.notified().await;
         }
         let deadline = self.state.lock().proposed_at + ROUND_TIMEOUT;
-        while !self.state.lock().in_flight.is_empty() {
+        while leveret_cluster::exp!("ROUNDS", 1) != 2 && !self.state.lock().in_flight.is_empty() {
             if timeout_at(deadline, self.wakeup.notified()).await.is_err() {
                 break;
             }
@@ -154,7 +155,7 @@ impl Rounds {
 /// Lets the ready connections add their publishes. Each pass also polls the sockets.
 async fn drain() {
     let deadline = Instant::now() + DRAIN_TIME_MAX;
-    for _ in 0..DRAIN_PASSES {
+    for _ in 0..leveret_cluster::exp!("DRAIN", DRAIN_PASSES as usize) {
         tokio::task::yield_now().await;
         if Instant::now() >= deadline {
             return;
@@ -172,7 +173,7 @@ impl Groups {
     pub(crate) fn spawn_rounds(self: &Arc<Self>, base: &Arc<Base>) {
         for rounds in self.rounds.clone() {
             let (groups, base) = (Arc::clone(self), Arc::clone(base));
-            leveret_host::spawn(async move {
+            leveret_cluster::shard::spawn(leveret_cluster::shard::of(0), 1, async move {
                 let propose = |group| groups.mirrored(group)?.group.propose_held(base.now_ms());
                 loop {
                     rounds.run_next(propose).await;
