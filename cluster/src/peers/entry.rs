@@ -106,9 +106,10 @@ impl Entry {
             let reached = before.as_ref().and(inner.board.state(self.peer.node).1);
             let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third, reached);
             let heartbeats = inner.own.runtime.get();
-            let runtime = heartbeats.filter(|_| purpose == Purpose::Stream && crate::shard::count() != 2);
+            let runtime =
+                heartbeats.filter(|_| purpose == Purpose::Stream && crate::shard::count() != 2);
             let _in = runtime.unwrap_or(&inner.runtime).enter();
-let task = crate::shard::spawn(crate::shard::of_purpose(purpose), 0, async move {
+            let task = crate::shard::spawn(crate::shard::of_purpose(purpose), 0, async move {
                 if let Some(before) = before {
                     before.abort();
                     // Report the old connection's end before the new one starts.

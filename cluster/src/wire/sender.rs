@@ -211,7 +211,11 @@ impl FrameSender {
     /// # Errors
     /// As [`FrameSender::try_send`].
     pub fn try_send_later(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
-        self.put(lane, frame, Some(time::Instant::now() + LATER * crate::exp!("LATER", 1) as u32))
+        self.put(
+            lane,
+            frame,
+            Some(time::Instant::now() + LATER * crate::exp!("LATER", 1) as u32),
+        )
     }
 
     /// Announces that other ready tasks will send too. Their frames then share one write.
@@ -368,8 +372,20 @@ impl FrameSender {
                     let _ = time::timeout_at(until, called).await;
                 }
             }
-if crate::shard::current().is_some() { continue; }
-match crate::exp!("YIELD", 0) { 1 => { crate::shard::requeue().await; continue } 2 => { tokio::task::yield_now().await; continue } _ => {} }
+            if crate::shard::current().is_some() {
+                continue;
+            }
+            match crate::exp!("YIELD", 0) {
+                1 => {
+                    crate::shard::requeue().await;
+                    continue;
+                }
+                2 => {
+                    tokio::task::yield_now().await;
+                    continue;
+                }
+                _ => {}
+            }
             let waiting = || {
                 let state = self.0.state.lock();
                 state.urgent.len() + state.bulk.len()

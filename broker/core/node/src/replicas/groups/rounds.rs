@@ -46,7 +46,11 @@ struct State {
 impl State {
     /// Whether an entry of `flow` should wait for a round.
     fn needs_round(&self, flow: Flow) -> bool {
-match leveret_cluster::exp!("ROUNDS", 1) { 0 => return false, 2 | 3 => return true, _ => {} }
+        match leveret_cluster::exp!("ROUNDS", 1) {
+            0 => return false,
+            2 | 3 => return true,
+            _ => {}
+        }
         let others = self.in_flight.iter().filter(|(_, of)| *of != Some(flow));
         self.recent_commit / CONTENDED_FACTOR > self.fastest_commit
             && (self.busy_rounds > 0 || others.count() + 1 >= CONCURRENT_FLOWS)
