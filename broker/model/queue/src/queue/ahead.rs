@@ -127,6 +127,8 @@ impl Queue {
                     .is_some_and(|index| index.is_complete() && index.next().is_none());
         if is_next && self.consumers.has_free_window() {
             self.keep_ahead(last, now_ms, effects);
+            // `stay_ahead` would ask for this after the delivery, which costs another entry.
+            self.keep_ahead(self.next_seq, now_ms, effects);
         }
     }
 
