@@ -1,5 +1,6 @@
 //! PROTOTYPE: one event loop for each shard of groups.
-#![allow(missing_docs)]
+#![allow(missing_docs, clippy::all)]
+#![allow(clippy::disallowed_methods)]
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::VecDeque;

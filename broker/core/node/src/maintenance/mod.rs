@@ -71,6 +71,14 @@ impl Shared {
 
     fn wait(&self, wakeup: &Condvar, time: Duration) {
         release_thread_pages();
+        let time = match leveret_cluster::exp!("REST", 0) >= 2
+            && self.is_resting.load(Ordering::Relaxed)
+        {
+            true => leveret_cluster::ticks::beat_within(time)
+                .into_std()
+                .saturating_duration_since(leveret_host::now()),
+            false => time,
+        };
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
             wakeup.wait_for(&mut guard, time);

@@ -127,10 +127,17 @@ impl Rounds {
         while !self.is_holding() {
             self.wakeup.notified().await;
         }
-        let deadline = self.state.lock().proposed_at + ROUND_TIMEOUT;
+        let deadline =
+            self.state.lock().proposed_at + ROUND_TIMEOUT * leveret_cluster::exp!("RT", 1) as u32;
         while leveret_cluster::exp!("ROUNDS", 1) != 2 && !self.state.lock().in_flight.is_empty() {
             if timeout_at(deadline, self.wakeup.notified()).await.is_err() {
                 break;
+            }
+        }
+        if leveret_cluster::exp!("PACE", 0) > 0 {
+            let pace = Duration::from_micros(leveret_cluster::exp!("PACE", 0) as u64);
+            if Instant::now() < deadline - ROUND_TIMEOUT + pace {
+                tokio::time::sleep_until(deadline - ROUND_TIMEOUT + pace).await;
             }
         }
         drain().await;
