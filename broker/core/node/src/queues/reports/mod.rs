@@ -33,6 +33,7 @@ pub struct QueueReports {
     queues: Arc<Queues>,
     oldest: ages::OldestMessages,
     heads: details::ColdHeads,
+    retrying: retries::RetryingQueues,
 }
 
 impl QueueReports {
@@ -42,6 +43,7 @@ impl QueueReports {
             queues: Arc::clone(queues),
             oldest: Default::default(),
             heads: Default::default(),
+            retrying: Default::default(),
         }
     }
 

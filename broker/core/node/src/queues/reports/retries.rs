@@ -1,11 +1,33 @@
 //! Counts the messages that wait for a delayed retry.
 
-use leveret_queue::{QueueId, QueueRef};
+use leveret_cluster::GroupId;
+use leveret_queue::internal::Cursor;
+use leveret_queue::{Machine, QueueId, QueueRef};
 use leveret_stats::RetryReport;
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use crate::QueueReports;
+use crate::queues::changes::changed_in;
 use crate::replicas::rpc::QueueQuery;
+
+/// The queues of each group that had waiting messages at its cursor. A report visits only these and
+/// the queues that have changed. The lock is taken after the group's.
+#[derive(Default)]
+pub(super) struct RetryingQueues(Mutex<FxHashMap<GroupId, (Cursor, Vec<QueueId>)>>);
+
+impl RetryingQueues {
+    fn of(&self, group: GroupId, machine: &mut Machine) -> Vec<QueueId> {
+        let (mut cursor, known) = self.0.lock().remove(&group).unwrap_or_default();
+        let mut ids = changed_in(machine, &mut cursor).ids;
+        ids.extend(known);
+        ids.retain(|id| machine.queue(*id).is_some_and(|queue| queue.retrying() > 0));
+        ids.sort_unstable();
+        ids.dedup();
+        self.0.lock().insert(group, (cursor, ids.clone()));
+        ids
+    }
+}
 
 impl QueueReports {
     /// The messages that wait for a retry, in each queue that this node serves and that has any.
@@ -22,7 +44,10 @@ impl QueueReports {
         let mut reports = FxHashMap::default();
         if self.base.bodies.retries().was_used() {
             for group in self.queues.group_handles() {
-                group.with_machine(|machine| reports.extend(machine.queues().filter_map(report)));
+                group.with_machine(|machine| {
+                    let ids = self.retrying.of(group.id(), machine).into_iter();
+                    reports.extend(ids.filter_map(|id| report(machine.queue(id)?)));
+                });
             }
         }
         reports
