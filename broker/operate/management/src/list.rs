@@ -3,6 +3,8 @@
 //! A list is sorted and filtered by compact keys, and its items are rendered one at a time while
 //! they are sent. Only one item exists as a JSON tree at any moment.
 
+use std::cmp::Ordering;
+
 use serde_json::{Map, Value};
 
 use crate::pattern::Pattern;
@@ -135,17 +137,40 @@ impl View {
         if let Some(filter) = self.page.as_ref().and_then(|page| page.name.as_ref()) {
             filter.retain(&mut rows, |row| names(row).1)?;
         }
+        self.page_in_order(total, rows, &|a, b| match (names(a), names(b)) {
+            (a, b) if is_by_name => (a.1, a.0).cmp(&(b.1, b.0)),
+            (a, b) => a.cmp(&b),
+        })
+    }
+
+    /// Like [`View::select`], where `compare` gives the default `order`. For a page that is
+    /// neither sorted nor filtered, it renders no row, and sorts only those of the page.
+    pub(crate) fn select_ordered<T>(
+        self,
+        rows: Vec<T>,
+        order: &[&str],
+        compare: fn(&T, &T) -> Ordering,
+        item: impl FnMut(&T) -> Value,
+    ) -> Result<Selection<T>> {
+        if self.sort.is_some() || self.page.as_ref().is_none_or(|page| page.name.is_some()) {
+            return self.select(rows, order, item);
+        }
+        self.page_in_order(rows.len(), rows, &compare)
+    }
+
+    /// Selects the page among the filtered `rows`. No two of them may compare as equal.
+    fn page_in_order<T>(
+        self,
+        total: usize,
+        mut rows: Vec<T>,
+        compare: &dyn Fn(&T, &T) -> Ordering,
+    ) -> Result<Selection<T>> {
         let (page, open, close) = self.frame(total, rows.len())?;
         let order = |a: &T, b: &T| {
-            let (a, b) = if self.reverse {
-                (names(b), names(a))
+            if self.reverse {
+                compare(b, a)
             } else {
-                (names(a), names(b))
-            };
-            if is_by_name {
-                (a.1, a.0).cmp(&(b.1, b.0))
-            } else {
-                a.cmp(&b)
+                compare(a, b)
             }
         };
         if page.end < rows.len() {

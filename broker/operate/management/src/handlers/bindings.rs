@@ -81,19 +81,59 @@ enum Row {
     Explicit(Name, Arc<Binding>),
 }
 
+impl Row {
+    /// The virtual host, the source and the destination.
+    fn names(&self) -> (&str, &str, &str) {
+        match self {
+            Row::Implicit(queue) => (&queue.vhost, "", &queue.name),
+            Row::Explicit(vhost, binding) => {
+                (vhost, &binding.id.source, binding.id.destination.name())
+            }
+        }
+    }
+
+    /// Compares by [`ORDER`]. A queue follows an exchange of the same name.
+    fn compare(&self, other: &Row) -> std::cmp::Ordering {
+        self.names().cmp(&other.names()).then_with(|| {
+            let (Row::Explicit(_, own), Row::Explicit(_, other)) = (self, other) else {
+                return std::cmp::Ordering::Equal;
+            };
+            let (own, other) = (&own.id, &other.id);
+            let rest = |id: &BindingId| {
+                (
+                    properties_key(id),
+                    matches!(id.destination, Destination::Queue(_)),
+                )
+            };
+            let by_key = own
+                .routing_key
+                .to_string_lossy()
+                .cmp(&other.routing_key.to_string_lossy());
+            by_key.then_with(|| rest(own).cmp(&rest(other)))
+        })
+    }
+
+    fn value(&self) -> Value {
+        match self {
+            Row::Implicit(queue) => value(&queue.vhost, &implicit(&queue.name)),
+            Row::Explicit(vhost, binding) => value(vhost, &binding.id),
+        }
+    }
+}
+
 pub fn list(call: &Call) -> Result {
     let mut rows = Vec::new();
     let topology = call.topology();
     for vhost in call.visible(&topology)? {
-        rows.extend(vhost.queues().into_iter().map(Row::Implicit));
+        rows.extend(vhost.unsorted_queues().cloned().map(Row::Implicit));
         let explicit = vhost.bindings().into_iter();
         rows.extend(explicit.map(|binding| Row::Explicit(vhost.name().clone(), binding)));
     }
     drop(topology);
-    call.list_rows(rows, ORDER, |row| match row {
-        Row::Implicit(queue) => value(&queue.vhost, &implicit(&queue.name)),
-        Row::Explicit(vhost, binding) => value(vhost, &binding.id),
-    })
+    let selection = call
+        .view()?
+        .select_ordered(rows, ORDER, Row::compare, Row::value)?;
+    Ok(selection.reply(|row| row.value()))
 }
 
 /// Lists the bindings that `of` selects from the virtual host.

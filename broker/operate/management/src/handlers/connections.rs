@@ -79,7 +79,12 @@ pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) 
         return call.list_rows(all, &["vhost", "name"], brief);
     }
     let view = call.view()?;
-    let selection = view.select(all, &["vhost", "name"], |c| connection_value(c, None))?;
+    let compare = |a: &ConnectionStatus, b: &ConnectionStatus| {
+        (&a.vhost, &a.name, &a.node, a.id).cmp(&(&b.vhost, &b.name, &b.node, b.id))
+    };
+    let selection = view.select_ordered(all, &["vhost", "name"], compare, |c| {
+        connection_value(c, None)
+    })?;
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
     let mut sampled = FxHashMap::default();
     if let Some(window) = window {
@@ -249,7 +254,10 @@ pub fn channels(call: &Call) -> Result {
     let names = ClientNames::of(call, &all);
     let item = move |c: &DetailedChannel, window| Value::Object(channel_value(c, &names, window));
     let view = call.view()?;
-    let selection = view.select(all, &["vhost", "name"], |c| item(c, None))?;
+    let compare = |a: &DetailedChannel, b: &DetailedChannel| {
+        (&a.vhost, channel_name(a), &a.node).cmp(&(&b.vhost, channel_name(b), &b.node))
+    };
+    let selection = view.select_ordered(all, &["vhost", "name"], compare, |c| item(c, None))?;
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
     let key = |c: &DetailedChannel| (c.node.clone(), channel_name(c));
     let mut sampled = FxHashMap::default();

@@ -1,9 +1,10 @@
 //! Exchanges.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
-use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, Window};
+use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, QueueReport, Window};
 use leveret_topology::{ExchangeInfo, QueueId, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -88,6 +89,30 @@ pub(super) fn incoming(call: &Call, vhost: &str, queue: u64, window: Option<Wind
     by_exchange.into_iter().map(one).collect()
 }
 
+/// The reports of at least the delay queues of these exchanges.
+fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, QueueReport> {
+    let ids = exchanges
+        .iter()
+        .filter_map(|exchange| exchange.delay_queue().and(exchange.plugin_id()));
+    let ids = Vec::from_iter(ids);
+    if ids.is_empty() {
+        return FxHashMap::default();
+    }
+    let rows = call
+        .api
+        .queue_source
+        .get()
+        .and_then(|source| source.rows(&ids));
+    let reports = rows
+        .into_iter()
+        .flatten()
+        .map(|row| (row.report.id, row.report));
+    // The query for all queues waits for a missing leader.
+    Some(FxHashMap::from_iter(reports))
+        .filter(|reports| reports.len() == ids.len())
+        .unwrap_or_else(|| call.broker().queues(Reach::Everywhere))
+}
+
 pub fn list(call: &Call) -> Result {
     let window = call.window()?;
     let with_stats = !call.is_set("disable_stats");
@@ -99,12 +124,8 @@ pub fn list(call: &Call) -> Result {
     let vhosts = call.visible(&topology)?;
     let exchanges: Vec<_> = vhosts.into_iter().flat_map(|v| v.exchanges()).collect();
     drop(topology);
-    let queues = match with_stats
-        && exchanges
-            .iter()
-            .any(|exchange| exchange.delay_queue().is_some())
-    {
-        true => call.broker().queues(Reach::Everywhere),
+    let queues = match with_stats {
+        true => delay_queues(call, &exchanges),
         false => FxHashMap::default(),
     };
     let item = move |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
@@ -124,7 +145,11 @@ pub fn list(call: &Call) -> Result {
         Value::Object(item)
     };
     let view = call.view()?;
-    let selection = view.select(exchanges, &["vhost", "name"], |e| item(e, &known, None))?;
+    let selection = view.select_named(
+        exchanges,
+        |exchange| (exchange.vhost.as_str(), exchange.name.as_str()),
+        |e| item(e, &known, None),
+    )?;
     let window = window.filter(|_| with_stats);
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
     let known = match window {
