@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::exits::{SUSPECT_REDIAL_MAX, is_suspected};
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
+use super::repeats::Repeats;
 use super::{ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
@@ -393,7 +394,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     let peer = PeerId::from(&connected.hello);
     let bounds = inner.bounds.of(purpose);
     let (sender, writer) = FrameSender::new(connected.write, bounds);
-    let link = Link::new(peer.clone(), purpose, sender);
+    let link = Link::new(peer.clone(), purpose, sender, Repeats::new(inner));
     let contact = ContactRecorder {
         inner: Arc::clone(inner),
         entry: Some(Arc::clone(entry)),
@@ -481,7 +482,7 @@ pub(super) async fn ask(
     inner.versions.record_asked(&connected.hello);
     let peer = PeerId::from(&connected.hello);
     let (sender, writer) = FrameSender::new(connected.write, inner.bounds);
-    let link = Link::new(peer.clone(), Purpose::Founding, sender);
+    let link = Link::new(peer.clone(), Purpose::Founding, sender, Repeats::default());
     let mut reader = FrameReader::new(connected.read);
     let answer = link.begin(Lane::Bulk, kind, 0, body)?;
     let read = async {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::repeats::Repeats;
 use crate::name::NodeName;
 use crate::wire::frame::{Body, Frame, FrameError, Header, OutFrame, flags};
 use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
@@ -88,6 +89,7 @@ struct Inner {
     peer: PeerId,
     purpose: Purpose,
     sender: FrameSender,
+    repeats: Repeats,
     next_id: AtomicU64,
     waiting: Mutex<Waiting>,
 }
@@ -97,11 +99,17 @@ struct Inner {
 pub struct Link(Arc<Inner>);
 
 impl Link {
-    pub(super) fn new(peer: PeerId, purpose: Purpose, sender: FrameSender) -> Link {
+    pub(super) fn new(
+        peer: PeerId,
+        purpose: Purpose,
+        sender: FrameSender,
+        repeats: Repeats,
+    ) -> Link {
         Link(Arc::new(Inner {
             peer,
             purpose,
             sender,
+            repeats,
             next_id: AtomicU64::new(1),
             waiting: Mutex::default(),
         }))
@@ -169,11 +177,17 @@ impl Link {
         body: impl Into<Body>,
         may_delay: bool,
     ) -> Result<(), RequestError> {
-        let frame = one_way_frame(kind, group, body)?.in_sequence(sequence);
-        Ok(match may_delay {
-            true => self.0.sender.try_send_later(Lane::Bulk, frame),
-            false => self.0.sender.try_send(Lane::Bulk, frame),
-        }?)
+        let header = Header {
+            kind,
+            group,
+            ..Header::default()
+        };
+        let sender = self.sender();
+        let queue = |frame: OutFrame| match may_delay {
+            true => sender.try_send_later(Lane::Bulk, frame.in_sequence(sequence)),
+            false => sender.try_send(Lane::Bulk, frame.in_sequence(sequence)),
+        };
+        self.0.repeats.send(sender, header, body.into(), &queue)
     }
 
     /// Whether both are the same connection.
@@ -199,7 +213,6 @@ impl Link {
             group,
             id,
         };
-        let frame = OutFrame::new(header, body)?;
         let (answer, receiver) = oneshot::channel();
         {
             let mut waiting = self.0.waiting.lock();
@@ -214,7 +227,14 @@ impl Link {
         let link = self.clone();
         // From here on, dropping `pending` unregisters the request.
         let pending = Answer { link, id, receiver };
-        self.0.sender.try_send(lane, frame)?;
+        let queue = |frame| self.0.sender.try_send(lane, frame);
+        match lane {
+            Lane::Bulk => self
+                .0
+                .repeats
+                .send(self.sender(), header, body.into(), &queue)?,
+            Lane::Urgent => queue(OutFrame::new(header, body)?)?,
+        }
         Ok(pending)
     }
 

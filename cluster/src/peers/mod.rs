@@ -17,8 +17,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +51,7 @@ mod places;
 mod pulse;
 mod rejection;
 mod relay;
+pub(crate) mod repeats;
 mod versions;
 
 pub use config::{Me, Peer, PeersConfig, Timing};
@@ -106,6 +107,7 @@ struct Inner {
     status: RwLock<Bytes>,
     status_changed: Notify,
     versions: Versions,
+    repeat_finder: OnceLock<repeats::RepeatFinder>,
     own: pulse::Own,
     /// Slots for the connections that this node relays.
     relays: Arc<Semaphore>,
@@ -212,6 +214,7 @@ impl Peers {
             status: RwLock::default(),
             status_changed: Notify::new(),
             versions: Versions::default(),
+            repeat_finder: OnceLock::new(),
             own: pulse::Own::default(),
             relays: Arc::new(Semaphore::new(relay::RELAYS_MAX)),
             start: Instant::now(),

@@ -42,8 +42,10 @@ pub mod flags {
     pub const PIECE: u8 = 8;
     /// With [`PIECE`]: the last fragment.
     pub const LAST: u8 = 16;
+    /// The body is encoded; see [`crate::wire::repeats`].
+    pub(crate) const REPEATS: u8 = 32;
     /// The mask of all defined flags.
-    pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST;
+    pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST | REPEATS;
 }
 
 /// A frame's header.
@@ -74,8 +76,8 @@ pub enum FrameError {
     /// Longer than [`BODY_BYTES_MAX`].
     #[error("a frame of {0} bytes is over the limit")]
     TooLong(u32),
-    /// Unknown or invalid flags.
-    #[error("a frame has unknown flags {0:#04x}")]
+    /// Unknown flags, or flags that do not fit the frame.
+    #[error("a frame has unknown flags {0:#04x}, or a body that does not fit them")]
     Flags(u8),
     /// The checksum differs.
     #[error("a frame's checksum is wrong")]
@@ -229,6 +231,10 @@ impl OutFrame {
 
     pub(super) fn group(&self) -> u16 {
         u16::from_le_bytes([self.head[6], self.head[7]])
+    }
+
+    pub(super) fn uses_dictionary(&self) -> bool {
+        self.head[5] & flags::REPEATS != 0
     }
 
     /// Whether the frame is fragmented.

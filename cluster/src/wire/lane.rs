@@ -7,7 +7,7 @@ use super::frame::OutFrame;
 use super::sender::BARRIER_GROUP;
 
 /// The queued bytes from which frames may overtake.
-const BACKLOG_BYTES: usize = 128 << 10;
+pub(crate) const BACKLOG_BYTES: usize = 128 << 10;
 /// The bytes that may overtake before the backlog advances by a frame. It is less than a fragment,
 /// so the fragments of two bodies never mix.
 const OVERTAKING_BYTES_MAX: usize = 64 << 10;
@@ -46,6 +46,7 @@ impl Queue {
         }
         let overtakes = self.bytes >= BACKLOG_BYTES
             && frame.group() != BARRIER_GROUP
+            && !frame.uses_dictionary()
             && self.overtaking_bytes + bytes <= OVERTAKING_BYTES_MAX
             && (self.backlog[group] == 0 || self.is_first_of_sequence(&frame));
         self.bytes += bytes;
@@ -114,6 +115,18 @@ mod tests {
         }
         let sizes = std::iter::from_fn(|| Some(queue.pop()?.len() - HEADER_BYTES));
         assert_eq!(sizes.collect::<Vec<_>>(), [2, 3, 5, 900_000, 1, 100_000, 4]);
+    }
+
+    #[test]
+    fn frame_that_uses_the_dictionary_overtakes_no_group() {
+        let header = Header {
+            flags: crate::wire::frame::flags::REPEATS,
+            ..Header::default()
+        };
+        let mut queue = Queue::default();
+        queue.push(frame(1, 900_000));
+        queue.push(OutFrame::new(header, vec![0]).expect("a frame"));
+        assert_eq!(queue.pop().map(|first| first.group()), Some(1));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! - [`handshake`]: exchanges both over a stream, within size limits.
 //! - [`frame`]: the frame encoding and [`frame::FrameReader`].
 //! - [`pieces`]: fragmentation of large bodies.
+//! - `repeats`: leaves out the bytes that an earlier frame had.
 //! - [`sender`]: two priority lanes of outgoing frames, and their writer task.
 //! - [`tls`]: plain or mutual-TLS streams.
 //!
@@ -15,8 +16,9 @@ pub mod frame;
 pub mod fuzzing;
 pub mod handshake;
 pub mod hello;
-mod lane;
+pub(crate) mod lane;
 pub mod pieces;
+pub(crate) mod repeats;
 mod rotation;
 pub mod sender;
 pub mod tls;

@@ -7,6 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameError, Header, flags};
+use super::repeats::Decoder;
 use crate::blocking::run_blocking;
 
 /// The largest unfragmented body. It takes a sixtieth of a second at 1 Gbit/s.
@@ -37,21 +38,36 @@ pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
     pieces
 }
 
-/// Reassembles fragments into a frame.
+/// Reassembles fragments into a frame, and restores the repeats that its sender left out.
 #[derive(Debug, Default)]
 pub struct Joiner {
     header: Header,
     /// The body so far. It grows with each fragment, because one large copy would delay other
     /// frames.
     body: BytesMut,
+    repeats: Decoder,
 }
 
 impl Joiner {
     /// Returns an unfragmented frame as it is, and a reassembled frame after its last fragment.
     ///
     /// # Errors
-    /// The fragment does not continue the current body, or the body is too long.
+    /// The fragment does not continue the current body, or the body is too long or malformed.
     pub fn join(&mut self, frame: Frame) -> Result<Option<Frame>, FrameError> {
+        match self.reassemble(frame)? {
+            Some(Frame { mut header, body }) if header.flags & flags::REPEATS != 0 => {
+                let body = self
+                    .repeats
+                    .decode(&body)
+                    .ok_or(FrameError::Flags(header.flags))?;
+                header.flags &= !flags::REPEATS;
+                Ok((!body.is_empty()).then_some(Frame { header, body }))
+            }
+            plain => Ok(plain),
+        }
+    }
+
+    fn reassemble(&mut self, frame: Frame) -> Result<Option<Frame>, FrameError> {
         let mut header = frame.header;
         let last = header.flags & flags::LAST != 0;
         if header.flags & flags::PIECE == 0 {

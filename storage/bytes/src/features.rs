@@ -225,5 +225,8 @@ features! {
         ForgottenUse = 7,
         /// Entries and checkpoints may hold the state that otherwise only a queue's leader knows.
         LeaderState = 8,
+        /// A frame may leave out the bodies that its connection has carried for another group, and
+        /// a snapshot may have more than eight chunks in flight.
+        DistantLinks = 8,
     }
 }

@@ -57,18 +57,19 @@ impl MemoryBudget {
         (self.watermark() / 3).max(16 << 20)
     }
 
-    /// The limit on `lent_credit`: a 32nd of the watermark, and nothing while memory is critical.
-    pub(crate) fn lent_credit_limit(&self) -> usize {
-        match self.is_critical() {
-            true => 0,
-            false => (self.watermark() / 32).min(64 << 20) as usize,
-        }
-    }
-
     /// Whether the process uses more memory than the budget.
     #[inline]
     pub fn is_exceeded(&self) -> bool {
         let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
         bodies + self.other_bytes.load(Ordering::Relaxed) > self.limit_bytes.load(Ordering::Relaxed)
+    }
+}
+
+/// The bytes by which all windows of one kind may together grow for distant peers: a 32nd of the
+/// watermark, and nothing while memory is critical.
+pub fn window_growth_limit(budget: &MemoryBudget) -> usize {
+    match budget.is_critical() {
+        true => 0,
+        false => (budget.watermark() / 32).min(64 << 20) as usize,
     }
 }

@@ -1,6 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::budget::window_growth_limit;
 pub use crate::leader::accounts::group_totals;
 pub use crate::leader::ext::GroupExt;
 pub use crate::leader::handover::{begin_handover, cancel_handover, keeps_notes};

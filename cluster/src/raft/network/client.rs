@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, unfold};
 use futures_util::{Stream, StreamExt};
+use leveret_bytes::internal::DataFeature;
 
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -25,17 +26,20 @@ use crate::peers::{Answer, Link, RequestError};
 use crate::raft::codec::{Malformed, Reader, take_vote};
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
-use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle};
+use crate::raft::snapshot::{CHUNK_BYTES_MAX, SnapshotChunks, SnapshotHandle};
 use crate::raft::types::{MemberId, Snapshot, Vote, node_of};
 use crate::timeouts::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
 
 use super::pipeline::Pipeline;
+use super::window::{ByteWindow, Sent};
 use super::{AppendResult, C, GroupNetwork, RpcError, WINDOW_CHUNKS, blocking};
 
 /// How long an append to a disconnected member waits before it fails.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
+/// The chunks in flight that a receiver of any version accepts. Their size is the smallest window.
+const WINDOW_CHUNKS_MIN: usize = 8;
 
 /// The RPC client for one member of one group.
 pub struct Client {
@@ -54,6 +58,15 @@ impl Client {
             .peers
             .link(node_of(self.target), purpose)
             .ok_or(RequestError::NotConnected)
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        let mut timings = self.network.shared.peers.timings();
+        timings
+            .nodes
+            .remove(&node_of(self.target))
+            .unwrap_or_default()
+            .round_trip
     }
 
     pub(super) fn error(&self, action: RPCTypes, error: RequestError) -> RpcError {
@@ -134,7 +147,14 @@ impl Client {
         let source = Arc::clone(&outgoing.source);
         let opened = blocking(move || source.open(&have)).await;
         let mut chunks = opened.map_err(read)?;
-        let mut window: VecDeque<Answer> = VecDeque::new();
+        let (shared, mut owed) = (&self.network.shared, VecDeque::new());
+        let mut window = shared
+            .window_budget
+            .window(WINDOW_CHUNKS_MIN * CHUNK_BYTES_MAX);
+        let chunks_max = match DataFeature::DistantLinks.is_in(shared.peers.data_version()) {
+            true => WINDOW_CHUNKS,
+            false => WINDOW_CHUNKS_MIN,
+        };
         loop {
             let (rest, chunk) = next_chunk(chunks).await.map_err(read)?;
             chunks = rest;
@@ -142,16 +162,17 @@ impl Client {
                 break;
             };
             self.pace(chunk.len()).await;
-            if window.len() >= WINDOW_CHUNKS {
-                taken(&mut window, config.chunk).await.map_err(failed)?;
+            while owed.len() >= chunks_max || window.is_full() {
+                self.taken(&mut owed, &mut window).await.map_err(failed)?;
             }
+            let sent = window.sent(chunk.len(), Instant::now());
             let body = rpc::encode_part(transfer, chunk);
             link.sender().room(Lane::Bulk).await;
-            let sent = link.begin(Lane::Bulk, kind::CHUNK, group, body);
-            window.push_back(sent.map_err(failed)?);
+            let answer = link.begin(Lane::Bulk, kind::CHUNK, group, body);
+            owed.push_back((answer.map_err(failed)?, sent));
         }
-        while !window.is_empty() {
-            taken(&mut window, config.chunk).await.map_err(failed)?;
+        while !owed.is_empty() {
+            self.taken(&mut owed, &mut window).await.map_err(failed)?;
         }
         let number = transfer.to_le_bytes().to_vec();
         let ended = link.request(Lane::Bulk, kind::END, group, number, config.install);
@@ -159,6 +180,20 @@ impl Client {
         abort.link = None;
         let vote = take_vote(&mut Reader::new(&frame.body)).map_err(answer)?;
         Ok(SnapshotResponse::new(vote))
+    }
+
+    /// Waits for the acknowledgement of the oldest chunk.
+    async fn taken(
+        &self,
+        owed: &mut VecDeque<(Answer, Sent)>,
+        window: &mut ByteWindow<'_>,
+    ) -> Result<(), RequestError> {
+        let Some((answer, sent)) = owed.pop_front() else {
+            return Ok(());
+        };
+        let answered = timeout(self.network.shared.config.chunk, answer).await;
+        window.answered(&sent, Instant::now(), || self.round_trip());
+        answered.unwrap_or(Err(RequestError::TimedOut)).map(drop)
     }
 
     /// Waits until `bytes` more may be sent.
@@ -220,15 +255,6 @@ async fn next_chunk(
         Ok((chunks, chunk))
     })
     .await
-}
-
-/// Waits for the acknowledgement of the oldest chunk.
-async fn taken(window: &mut VecDeque<Answer>, within: Duration) -> Result<(), RequestError> {
-    let Some(answer) = window.pop_front() else {
-        return Ok(());
-    };
-    let answered = timeout(within, answer).await;
-    answered.unwrap_or(Err(RequestError::TimedOut)).map(drop)
 }
 
 impl RaftNetworkV2<C> for Client {

@@ -20,6 +20,7 @@ mod leases;
 mod pipeline;
 mod quorum;
 mod service;
+pub(crate) mod window;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -55,7 +56,7 @@ type AppendResult = openraft::raft::AppendResult<C>;
 /// Maximum appends in flight per stream.
 const WINDOW_REQUESTS: usize = 64;
 /// Maximum chunks in flight per snapshot.
-const WINDOW_CHUNKS: usize = 8;
+const WINDOW_CHUNKS: usize = 64;
 
 /// Timeouts and rate limits.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +94,7 @@ struct Shared {
     streams: AtomicU64,
     /// The earliest time to send the next snapshot chunk.
     next_chunk: Mutex<Instant>,
+    window_budget: window::Budget,
     driver: Arc<Driver>,
     /// The groups that may go quiet.
     leased: Mutex<BTreeMap<u16, Weak<dyn leases::Leased>>>,
@@ -112,6 +114,7 @@ impl Network {
             leased: Mutex::default(),
             driver: Arc::default(),
             next_chunk: Mutex::new(Instant::now()),
+            window_budget: window::Budget::default(),
         }))
     }
 

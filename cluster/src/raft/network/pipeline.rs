@@ -1,4 +1,4 @@
-//! Pipelined appends to one member, with up to 64 requests and 16 MiB in flight.
+//! Pipelined appends to one member, with up to 64 requests in flight.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -26,6 +26,7 @@ use super::commits::CommitPacer;
 use crate::ticks::on_even_tick;
 
 use super::quorum::GATHER;
+use super::window::{ByteWindow, Sent};
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
 /// How long a request with only a commit index waits for entries that make it needless.
@@ -37,8 +38,8 @@ const COMMIT_IGNORED: Duration = Duration::from_millis(100);
 const METADATA_APPEND_TIMEOUT: Duration = Duration::from_millis(500);
 /// The lowest supported link throughput. It extends the timeout for large appends.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
-/// The limit on bytes in flight. The last request may exceed it.
-const WINDOW_BYTES: usize = 16 << 20;
+/// The bytes in flight that a stream may have at any rate and round trip.
+const WINDOW_BYTES_MIN: usize = 16 << 20;
 /// An append above either limit indicates a lagging member or heavy load. The member is then marked
 /// late, and its next append is not delayed.
 const GATHER_ENTRIES: usize = 64;
@@ -53,7 +54,7 @@ const SPARSE_BYTES: usize = 4 << 10;
 /// An append in flight.
 struct Owed {
     answer: Answer,
-    bytes: usize,
+    sent: Sent,
 }
 
 /// A stream of appends to one member, which yields the replies in order.
@@ -70,7 +71,7 @@ pub(super) struct Pipeline<'c, S> {
     /// The id of the last entry sent; `None` before the first request.
     sent: Option<Option<LogId>>,
     window: VecDeque<Owed>,
-    window_bytes: usize,
+    window_bytes: ByteWindow<'c>,
     /// When an answer last came, or something was sent with nothing in flight.
     progress: Instant,
     /// The time after which a reply is late; `None` if one already is.
@@ -116,7 +117,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             held: None,
             sent: None,
             window: VecDeque::new(),
-            window_bytes: 0,
+            window_bytes: client.network.shared.window_budget.window(WINDOW_BYTES_MIN),
             progress: Instant::now(),
             late_after: Some(GATHER),
             allowance: Duration::ZERO,
@@ -153,8 +154,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         };
         loop {
             // Allow for the transfer time of large entries.
-            let idle =
-                idle + Duration::from_secs((self.window_bytes / SLOWEST_BYTES_PER_SECOND) as u64);
+            let idle = idle
+                + Duration::from_secs(
+                    (self.window_bytes.in_flight() / SLOWEST_BYTES_PER_SECOND) as u64,
+                );
             if let Some(request) = self.staged.take() {
                 match self.send(&request) {
                     Ok(()) => {}
@@ -168,7 +171,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     continue;
                 }
             }
-            let full = self.window.len() >= WINDOW_REQUESTS || self.window_bytes >= WINDOW_BYTES;
+            let full = self.window.len() >= WINDOW_REQUESTS || self.window_bytes.is_full();
             let open = !full && self.staged.is_none() && self.input.is_some();
             let waits = !self.window.is_empty();
             let quorum = &client.network.quorum;
@@ -203,9 +206,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             tokio::select! {
                 biased;
                 answered = front(&mut self.window), if waits => {
-                    let owed = self.window.pop_front();
-                    self.window_bytes -= owed.map_or(0, |owed| owed.bytes);
                     let now = Instant::now();
+                    if let Some(owed) = self.window.pop_front() {
+                        self.window_bytes.answered(&owed.sent, now, || client.round_trip());
+                    }
                     if now - self.progress < METADATA_APPEND_TIMEOUT {
                         client.given_up.store(0, Ordering::Relaxed);
                     }
@@ -311,8 +315,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             self.ignores_commits = now + COMMIT_IGNORED;
         }
         let last = last.or(request.prev_log_id);
-        self.window.push_back(Owed { answer, bytes });
-        self.window_bytes += bytes;
+        let sent = self.window_bytes.sent(bytes, now);
+        self.window.push_back(Owed { answer, sent });
         self.commits.sent(bytes);
         self.sent = Some(last);
         Ok(())

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
+use leveret_queue::internal::enqueue_copy;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{Publication, QueueInfo, QueueType};
 
@@ -69,7 +70,7 @@ pub fn enqueue_route(
             let entry = sink.entry_for(queue.group, &ids);
             add_op(entry, &ids, Journals::of(queue), checks, message)
         }
-        _ => enqueue_by_group(sink, route, checks, message),
+        _ => enqueue_by_group(sink, route, checks, message, false),
     }
 }
 
@@ -81,23 +82,33 @@ pub fn groups_of(route: &[Arc<QueueInfo>]) -> Vec<GroupId> {
     groups
 }
 
+/// Like [`enqueue_route`]. `is_partial` says that the message also goes to groups outside `route`.
 #[inline(never)]
-fn enqueue_by_group(
+pub(crate) fn enqueue_by_group(
     sink: &mut impl EntrySink,
     route: &[Arc<QueueInfo>],
     checks: Option<&DuplicateChecks>,
     message: &NewMessage<'_>,
+    is_partial: bool,
 ) -> bool {
-    let mut ids = Vec::with_capacity(route.len());
-    groups_of(route).into_iter().all(|group| {
+    let (mut ids, groups) = (Vec::with_capacity(route.len()), groups_of(route));
+    let has_copies = is_partial || groups.len() > 1;
+    groups.into_iter().all(|group| {
         let mut journals = Journals::Nothing;
         ids.clear();
         for queue in route.iter().filter(|queue| queue.group == group) {
             ids.push(queue.id.0);
             journals = journals.max(Journals::of(queue));
         }
-        ids.chunks(QUEUES_MAX)
-            .all(|ids| add_op(sink.entry_for(group, ids), ids, journals, checks, message))
+        ids.chunks(QUEUES_MAX).all(|ids| {
+            let add = |entry: &mut EntryBuilder| add_op(entry, ids, journals, checks, message);
+            let entry = sink.entry_for(group, ids);
+            if has_copies {
+                enqueue_copy(entry, add)
+            } else {
+                add(entry)
+            }
+        })
     })
 }
 

@@ -18,6 +18,7 @@ use leveret_topology::QueueInfo;
 
 use super::channels::find_mut;
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
+use crate::queues::route_entries::enqueue_by_group;
 use crate::session::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
 use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
@@ -78,10 +79,7 @@ impl ClientSession {
         mark: Option<(u16, u64)>,
     ) {
         if queues.len() > 1 || checks.is_some() {
-            self.places += queues.len();
-            if self.parts.queues.is_replicated() {
-                self.fanout_bytes += queues.len().saturating_sub(1) * TARGET_BYTES;
-            }
+            self.count_fan_out(queues.len());
         }
         enqueue_route(
             &mut BatchSink { client: self, mark },
@@ -89,6 +87,31 @@ impl ClientSession {
             checks,
             message,
         );
+    }
+
+    /// Like [`ClientSession::enqueue_checked`], for some of the groups of a route.
+    pub(super) fn enqueue_part(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) {
+        self.count_fan_out(queues.len());
+        enqueue_by_group(
+            &mut BatchSink { client: self, mark },
+            queues,
+            checks,
+            message,
+            true,
+        );
+    }
+
+    fn count_fan_out(&mut self, queues: usize) {
+        self.places += queues;
+        if self.parts.queues.is_replicated() {
+            self.fanout_bytes += queues.saturating_sub(1) * TARGET_BYTES;
+        }
     }
 
     /// The batch's entry for the next ops of one queue. A full entry is submitted first.

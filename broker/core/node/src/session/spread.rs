@@ -88,7 +88,7 @@ impl ClientSession {
             run_blocking(bytes, || {
                 spread.message.with_new(|message| {
                     let checks = spread.checks.as_deref();
-                    self.enqueue_checked(&owned, checks, message, spread.mark);
+                    self.enqueue_part(&owned, checks, message, spread.mark);
                 });
                 self.submit_full_entry(group);
             });

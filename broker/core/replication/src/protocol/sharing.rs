@@ -9,21 +9,24 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use leveret_queue::entry::WeakMessage;
+use leveret_queue::internal::has_copies;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{EntryBuf, Message};
 use parking_lot::Mutex;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use super::codec::Writer;
-use super::{FromLeader, Item, Malformed};
+use super::{FromLeader, Malformed};
 
 /// Messages of this size and larger are shared.
 const SHARED_BYTES_MIN: usize = 32 << 10;
 /// Bytes at each end of a message that select the candidate for a full comparison.
 const SAMPLE_BYTES: usize = 512;
 
-fn is_large(item: &Item) -> bool {
-    item.message.encoded_len() >= SHARED_BYTES_MIN
+/// Whether an op is a part of its own in a frame. The transport finds the copies that several groups
+/// deliver only in such parts.
+fn is_own_part(op: &[u8]) -> bool {
+    op.len() >= SHARED_BYTES_MIN || has_copies(op)
 }
 
 /// A message as the owner of its encoded bytes.
@@ -80,7 +83,7 @@ impl Parts {
     pub(super) fn put(&mut self, message: &Message) {
         let op = message.op_bytes();
         self.writer().count(op.len());
-        if op.len() < SHARED_BYTES_MIN {
+        if !is_own_part(op) {
             return self.open.extend_from_slice(op);
         }
         self.done
@@ -99,7 +102,13 @@ impl FromLeader {
     /// messages are parts of their own, and are not copied.
     pub fn encode_parts(&self, mut head: Vec<u8>) -> Vec<Bytes> {
         let items = match self {
-            FromLeader::Deliver { items } if items.iter().any(|(_, item)| is_large(item)) => items,
+            FromLeader::Deliver { items }
+                if items
+                    .iter()
+                    .any(|(_, item)| is_own_part(item.message.op_bytes())) =>
+            {
+                items
+            }
             _ => {
                 self.encode(&mut head);
                 return vec![head.into()];
@@ -190,6 +199,7 @@ mod tests {
     use leveret_queue::{EntryBuilder, NewMessage};
 
     use super::*;
+    use crate::protocol::Item;
 
     fn deliver(bodies: &[&[u8]]) -> FromLeader {
         let item = |(key, body): (u64, &&[u8])| {

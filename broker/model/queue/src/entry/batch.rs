@@ -269,10 +269,10 @@ pub fn parts(batch: &Bytes) -> Result<Vec<Part>, EntryError> {
 }
 
 /// The header that precedes a part's entry.
-struct PartHeader {
+pub(super) struct PartHeader {
     session: SessionId,
     number: u64,
-    length: usize,
+    pub(super) length: usize,
     what: u8,
     argument: u8,
 }
@@ -310,14 +310,14 @@ impl PartHeader {
 }
 
 /// An iterator over the part headers.
-struct Headers<'a> {
+pub(super) struct Headers<'a> {
     bytes: &'a [u8],
     at: usize,
     left: u32,
 }
 
 impl<'a> Headers<'a> {
-    fn new(bytes: &'a [u8]) -> Result<Self, EntryError> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let head = bytes.get(..BATCH_HEADER).ok_or(EntryError::Malformed(0))?;
         match head {
             [KIND_BATCH, BATCH_VERSION, 0, 0, ..] => {}

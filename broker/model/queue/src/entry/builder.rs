@@ -65,7 +65,7 @@ pub(crate) struct Slot {
 /// queues or 4 GiB. Callers check [`EntryBuilder::has_slots`] and bound the size.
 #[derive(Debug)]
 pub struct EntryBuilder {
-    buf: Vec<u8>,
+    pub(super) buf: Vec<u8>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) keys: Vec<KeyRecord>,
     index: FxHashMap<QueueId, u16>,

@@ -345,8 +345,13 @@ impl Message {
     /// every copy of the message.
     pub fn split_op(&self) -> [&[u8]; 3] {
         let op = self.op_bytes();
-        let (start, end) = Self::parts(op).map_or((0, 0), |it| (it.exchange, it.end));
+        let std::ops::Range { start, end } = Self::content_range(op).unwrap_or_default();
         [&op[..start], &op[start..end], &op[end..]]
+    }
+
+    /// Where the content lies in an op; `None` if the op is malformed.
+    pub(super) fn content_range(op: &[u8]) -> Option<std::ops::Range<usize>> {
+        Self::parts(op).map(|parts| parts.exchange..parts.end)
     }
 
     /// The message whose op occupies this byte range; `None` if the range holds no valid message

@@ -29,6 +29,7 @@
 //!
 //! Enqueue (1)   flags: 1 persistent, 2 has expiration, 4 expiration is in seconds, 8 may be in its queues already,
 //!               16 and 32: a `HandOn`, from cluster version 7 on; after admission, only if a queue passes it on
+//!               128: other groups get the message too; see `copies.rs`
 //!         8  body_len u32
 //!        12  props_len u32
 //!        16  exchange_len u8, routing_key_len u8, priority u8, deaths u8
@@ -68,6 +69,7 @@
 
 pub mod batch;
 mod builder;
+pub(crate) mod copies;
 pub(crate) mod keys;
 mod message;
 mod overflowed;
@@ -105,6 +107,8 @@ pub(crate) const FLAG_AGAIN: u8 = 8;
 pub(crate) const FLAGS_HAND_ON: u8 = 16 | 32;
 /// An amendment follows the padded body. Only a delivery or a dead letter has this, and no log.
 pub(crate) const FLAG_AMENDED: u8 = 64;
+/// Other groups get the message too.
+const FLAG_HAS_COPIES: u8 = 128;
 /// Flag of a Return op that has an amendment in place of delivery counts.
 pub(crate) const RETURN_AMENDS: u8 = 1;
 /// Flag of a Deliver op that has records of notes in place of a watermark.

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
+use leveret_cluster::internal::{find_repeats_with, limit_windows_by};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
+use leveret_queue::internal::find_copies;
 use leveret_raft_engine::internal::start_group_electing;
+use leveret_replication::internal::window_growth_limit;
 
 use crate::Node;
 use crate::base::cluster_config::group_config;
@@ -40,7 +43,13 @@ pub(crate) fn network(node: &Node, peers: &Peers) -> Network {
         snapshot_bytes_per_second: node.base.config.cluster.catch_up_bytes_per_second,
         ..NetworkConfig::default()
     };
-    Network::new(peers.clone(), rate)
+    let (network, memory) = (
+        Network::new(peers.clone(), rate),
+        Arc::clone(node.base.bodies().memory_budget()),
+    );
+    limit_windows_by(&network, Box::new(move || window_growth_limit(&memory)));
+    find_repeats_with(peers, find_copies);
+    network
 }
 
 /// Starts the metadata group and the queue groups, and initialises them in a new cluster.
