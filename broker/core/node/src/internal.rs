@@ -55,11 +55,14 @@ pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};
 pub mod streams {
     pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
 
+    pub use crate::queues::replay_blocks::{
+        BlockChunk, BlockEncoder, BlockMessages, StreamMessage,
+    };
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;
     pub use crate::session::channel::streams::member::GroupMember;
     pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
-    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::channel::streams::reader::StreamReader;
     pub use crate::session::channel::streams::tracking::{
         publisher_sequence, resolve_offset, store_offset, stored_offset, stream_stats,
     };

@@ -106,7 +106,7 @@ pub fn put_composite(out: &mut Vec<u8>, code: u64, fields: &[Value<'_>]) {
 /// Appends the start of a data section whose `size` bytes follow.
 #[inline]
 pub fn put_data_prefix(out: &mut Vec<u8>, size: usize) {
-    put_descriptor(out, crate::descriptor::DATA);
+    out.extend_from_slice(&[0, 0x53, crate::descriptor::DATA as u8]);
     put_size(out, BINARY, size);
 }
 

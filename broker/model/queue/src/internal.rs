@@ -5,6 +5,7 @@ pub use crate::activity::{DiscardRun, Totals, WaitTimes, counter_fields};
 pub use crate::capture::notes::{captured_rates, consumed_keys};
 pub use crate::checkpoint::sections::append_notes;
 pub use crate::dedup::receipt::Receipt;
+pub use crate::entry::in_place::{shared_body, visit_messages};
 pub use crate::entry::restored::{restore_keys, restore_rates};
 pub use crate::entry::tracking::{NamedPublish, TrackingCommands, has_named_publishes};
 pub use crate::handover::GroupNotes;

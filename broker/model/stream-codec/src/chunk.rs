@@ -104,6 +104,29 @@ impl<'a> Field<'a> for Chunk<'a> {
     }
 }
 
+/// Appends a Deliver frame up to its chunk, and returns the frame's start.
+fn begin_deliver(out: &mut Vec<u8>, subscription: u8, committed: Option<u64>) -> usize {
+    let version = 1 + u16::from(committed.is_some());
+    let frame_start = Header::Command(Key::DELIVER, version).begin(out);
+    out.put_u8(subscription);
+    if let Some(committed) = committed {
+        out.put_u64(committed);
+    }
+    frame_start
+}
+
+/// Appends the start of a Deliver frame whose chunk of `chunk_bytes` is already encoded.
+pub fn put_deliver_head(
+    out: &mut Vec<u8>,
+    subscription: u8,
+    committed: Option<u64>,
+    chunk_bytes: usize,
+) {
+    let frame_start = begin_deliver(out, subscription, committed);
+    let end = out.len() + chunk_bytes;
+    set_size(out, frame_start, end);
+}
+
 /// Builds a Deliver frame in place, at the end of a buffer. Nothing else may change the buffer
 /// between `begin` and `finish`.
 #[derive(Debug)]
@@ -123,12 +146,7 @@ impl ChunkWriter {
         committed: Option<u64>,
         first_offset: u64,
     ) -> ChunkWriter {
-        let version = 1 + u16::from(committed.is_some());
-        let frame_start = Header::Command(Key::DELIVER, version).begin(out);
-        out.put_u8(subscription);
-        if let Some(committed) = committed {
-            out.put_u64(committed);
-        }
+        let frame_start = begin_deliver(out, subscription, committed);
         out.put_bytes(0, CHUNK_HEADER_BYTES);
         ChunkWriter {
             frame_start,
@@ -137,6 +155,16 @@ impl ChunkWriter {
             first_offset,
             messages: 0,
         }
+    }
+
+    /// The position of the chunk's header in the buffer.
+    pub fn chunk_start(&self) -> usize {
+        self.data_start - CHUNK_HEADER_BYTES
+    }
+
+    /// The offsets of the messages so far.
+    pub fn offsets(&self) -> std::ops::Range<u64> {
+        self.first_offset..self.first_offset + u64::from(self.messages)
     }
 
     /// Whether the message at `offset` can be the chunk's next one.
@@ -149,7 +177,7 @@ impl ChunkWriter {
     #[inline]
     pub fn push(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
-        0u32.put(out);
+        out.extend_from_slice(&[0; 4]);
         write(out);
         // An entry's length has the same form as a frame's size.
         end_frame(out, start);

@@ -2,7 +2,7 @@
 //! release.
 
 pub use crate::batch::{Batch, BatchError, Compression, Records};
-pub use crate::chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter};
+pub use crate::chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter, put_deliver_head};
 pub use crate::client_frame::ClientFrame;
 pub use crate::copied::CopiedMessage;
 pub use crate::entry::{Entry, Publish, Published, put_publish};

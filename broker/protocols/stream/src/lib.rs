@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
+mod chunks;
 mod connection;
 mod error;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ mod handle;
 mod key_sweep;
 pub(crate) mod local;
 mod packed_sender;
+pub(crate) mod replay_blocks;
 mod replicated;
 pub(crate) mod reports;
 mod requests;
@@ -68,6 +69,7 @@ pub struct Queues {
     base: Arc<Base>,
     groups: Vec<Arc<QueueGroup>>,
     mode: Arc<Mode>,
+    pub(crate) replay_blocks: Arc<replay_blocks::ReplayBlocks>,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
@@ -91,6 +93,7 @@ impl Queues {
             base: Arc::clone(base),
             groups,
             mode: Arc::clone(mode),
+            replay_blocks: Arc::default(),
             dead_letters: DeadLetters::new(base),
             unused,
             read_repair,

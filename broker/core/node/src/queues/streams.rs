@@ -1,13 +1,15 @@
 //! Requests to a stream's leader, local or replicated, and the operators' blocking form of them.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
-use leveret_cluster::Notify;
+use leveret_cluster::{GroupId, Notify};
 use leveret_queue::internal::{
     REFERENCE_BYTES_MAX, StreamAnswer, StreamMachine, StreamQuery, StreamStats, StreamTracking,
 };
+use leveret_queue::{Run, Seq};
 use leveret_replication::Reply;
 use leveret_replication::internal::{GroupExt, SessionExt};
 use leveret_storage::Location;
@@ -56,6 +58,31 @@ pub(crate) fn last_seq(queues: &Queues, stream: &QueueInfo) -> Option<u64> {
     match queues.group_handle(queues.group_of(id, stream.group))? {
         GroupHandle::Replicated(group) => group.replica().last_seq(id),
         GroupHandle::Local(_, group) => group.with_machine(|machine| machine.last_seq(id)),
+    }
+}
+
+/// A stream's group, and the run in this node's journal that has its committed message `seq`.
+pub(crate) fn local_run(queues: &Queues, stream: &QueueInfo, seq: Seq) -> Option<(GroupId, Run)> {
+    let (id, group_id) = (stream.id.0, queues.group_of(stream.id.0, stream.group));
+    let run = match queues.group_handle(group_id)? {
+        GroupHandle::Replicated(group) => group.replica().run_after(id, seq),
+        GroupHandle::Local(_, group) => group.with_machine(|machine| machine.readable_run(id, seq)),
+    }?;
+    ((run.first..run.end()).contains(&seq) && run.location.is_journaled())
+        .then_some((group_id, run))
+}
+
+/// Reports that a reader needs no delivery of these messages. The report may be lost or repeated.
+pub(crate) fn skip_replayed(queues: &Queues, reader: &Subscription, seqs: Range<Seq>, now_ms: u64) {
+    match queues.group_handle(reader.queue.group) {
+        Some(GroupHandle::Replicated(group)) => group.session().skip_replayed(reader.slot, seqs),
+        Some(GroupHandle::Local(_, group)) => {
+            let ((), follow_up) = group.with(|machine, store, effects| {
+                machine.skip_replayed(reader.queue.id.0, reader.slot, seqs, now_ms, store, effects);
+            });
+            queues.run_follow_up(follow_up, now_ms);
+        }
+        None => {}
     }
 }
 

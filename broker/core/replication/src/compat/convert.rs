@@ -90,8 +90,9 @@ convert! {
         Backlog { request, queue, key } => Self::Get { request, queue, holder: Some(key) },
         LeaseProbe { request } => Self::Get { request, queue: NO_QUEUE, holder: None },
         SettleStream { settle } => Self::Read { settle: released_settle(settle) },
-        // No released call sends these two, so they become messages without an effect.
+        // No released call sends these three, so they become messages without an effect.
         StreamQuery { request, .. } => Self::Get { request, queue: NO_QUEUE, holder: None },
+        Replayed { key, .. } => Self::Credit { key, bytes: 0 },
         Deactivated { key } => Self::Credit { key, bytes: 0 },
         Report { queue, key, event } => {
             Self::Read { settle: released_settle(event.encode(queue, key)) }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::{QueueId, Replica, Seq};
+use leveret_queue::{QueueId, Replica, Run, Seq};
 
 use super::host::LeaderHost;
 use super::{DeleteStep, ReplicatedGroup};
@@ -28,6 +28,9 @@ pub trait GroupExt {
     /// Like [`ReplicatedGroup::prepare_delete`], but keeps a pinned queue that is merely unused.
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep;
 
+    /// The first run of a stream that ends after `seq`, in this node's replica.
+    fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run>;
+
     /// The number of a stream's newest message in this node's replica.
     fn last_seq(&self, stream: QueueId) -> Option<Seq>;
 }
@@ -50,6 +53,17 @@ impl GroupExt for ReplicatedGroup {
 
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         self.next_delete_step(is_pinned, id, now_ms)
+    }
+
+    fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run> {
+        let state = self.state.lock();
+        state
+            .replica
+            .queue(stream)?
+            .levels
+            .first()?
+            .iter_from(seq)
+            .next()
     }
 
     fn last_seq(&self, stream: QueueId) -> Option<Seq> {

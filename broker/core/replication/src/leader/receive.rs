@@ -279,6 +279,7 @@ impl ReplicatedGroup {
             | ToLeader::Grant { .. }
             | ToLeader::WindowFull { .. }
             | ToLeader::ShareWindow { .. }
+            | ToLeader::Replayed { .. }
             | ToLeader::Deactivated { .. }
             | ToLeader::SettleStream { .. } => false,
         }

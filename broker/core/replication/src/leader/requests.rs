@@ -334,6 +334,12 @@ impl ReplicatedGroup {
                     false => self.send(leading, session, reply),
                 }
             }
+            ToLeader::Replayed { key, seqs } => {
+                if let Some((queue, slot)) = leading.consumer(session, key) {
+                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                    machine.skip_replayed(queue, slot, seqs, now_ms, store, effects);
+                }
+            }
             ToLeader::Deactivated { key } => {
                 if let Some((queue, slot)) = leading.consumer(session, key) {
                     let (machine, effects) = (&mut leading.machine, &mut leading.effects);

@@ -144,7 +144,7 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         content,
     };
     samples! {
-        later StreamQuery { .. } | Deactivated { .. },
+        later StreamQuery { .. } | Deactivated { .. } | Replayed { .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
         transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
@@ -289,6 +289,7 @@ fn stream_messages_decode_as_they_were_encoded() {
             query,
         },
         ToLeader::Deactivated { key },
+        ToLeader::Replayed { key, seqs: 3..9 },
     ] {
         let mut out = Vec::new();
         assert!(msg.encode(&mut out).is_none());

@@ -323,6 +323,14 @@ pub enum ToLeader {
         /// The request.
         query: StreamQuery,
     },
+    /// A consumer of a stream has read messages from its own node's replica, and needs no delivery
+    /// of them. Only the stream protocol sends this.
+    Replayed {
+        /// The consumer.
+        key: ConsumerKey,
+        /// The numbers of the messages.
+        seqs: std::ops::Range<leveret_queue::Seq>,
+    },
     /// A deactivating member of a consumer group has stopped reading.
     Deactivated {
         /// The member.
@@ -351,6 +359,7 @@ impl ToLeader {
             | ToLeader::Report { .. }
             | ToLeader::WindowFull { .. }
             | ToLeader::Release { .. }
+            | ToLeader::Replayed { .. }
             | ToLeader::Deactivated { .. }
             | ToLeader::Credit { .. }
             | ToLeader::Grant { .. }

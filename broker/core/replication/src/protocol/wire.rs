@@ -113,6 +113,9 @@ impl ToLeader {
                 queue,
                 query,
             } => writer.u8(15).u64(*request).u64(*queue).stream_query(query),
+            ToLeader::Replayed { key, seqs } => {
+                writer.u8(17).u64(*key).u64(seqs.start).u64(seqs.end);
+            }
             ToLeader::Deactivated { key } => {
                 writer.u8(16).u64(*key);
             }
@@ -205,6 +208,10 @@ impl ToLeader {
                 query: reader.stream_query()?,
             },
             16 => ToLeader::Deactivated { key: reader.u64()? },
+            17 => ToLeader::Replayed {
+                key: reader.u64()?,
+                seqs: reader.u64()?..reader.u64()?,
+            },
             _ => return Err(Malformed(0)),
         };
         reader.end(msg)

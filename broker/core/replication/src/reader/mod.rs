@@ -10,6 +10,7 @@
 mod cache;
 mod locator;
 mod piece;
+pub(crate) mod records;
 mod sequential;
 mod store;
 #[cfg(test)]

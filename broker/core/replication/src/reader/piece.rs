@@ -53,7 +53,7 @@ impl Wanted {
 
     /// Whether a record may have messages of the queue. After a standalone node has become a
     /// cluster, a replicated group also has messages in the records of local groups.
-    fn may_be_in(&self, header: &RecordHeader) -> bool {
+    pub fn may_be_in(&self, header: &RecordHeader) -> bool {
         let is_local = |group| group < MIRRORED_DURABLE;
         let is_foreign = |own| own != header.group && is_local(own) == is_local(header.group);
         matches!(header.kind, RecordKind::Entry | RecordKind::Relocated)

@@ -1,11 +1,12 @@
 //! The operations of a session that only Leveret's own crates call.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use leveret_cluster::GroupId;
 use leveret_queue::internal::StreamQuery;
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_queue::{ConsumerSlot, QueueId, Seq, Start};
 use parking_lot::Mutex;
 
 use super::transport::SessionTransport;
@@ -33,6 +34,9 @@ pub trait SessionExt {
 
     /// Sends a request to a stream. It follows the session's earlier batches.
     fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>);
+
+    /// Tells the leader that a consumer has read these messages from this node's replica.
+    fn skip_replayed(&self, slot: ConsumerSlot, seqs: Range<Seq>);
 
     /// Tells the leader that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(&self, slot: ConsumerSlot);
@@ -79,6 +83,19 @@ impl SessionExt for Session {
             request,
             queue,
             query: query.clone(),
+        });
+    }
+
+    fn skip_replayed(&self, slot: ConsumerSlot, seqs: Range<Seq>) {
+        let key = slot.key();
+        self.with_holder(key, |session, mut inner| {
+            if let Some(consumer) = inner.consumer(key)
+                && matches!(consumer.spec.start, Some(Start::After(last)) if seqs.contains(&last))
+            {
+                consumer.advance_stream(seqs.end - 1);
+            }
+            inner.send(ToLeader::Replayed { key, seqs });
+            session.pump(inner);
         });
     }
 

@@ -457,17 +457,8 @@ fn read_entry(
     let mut later = Vec::new();
     for op in reader.ops() {
         let op = op?;
-        let seq = match op.op {
-            Op::Enqueue if op.slots().any(|s| s == slot) => {
-                let seq = next;
-                next = next.saturating_add(1);
-                seq
-            }
-            Op::Relocated => match op.places().find(|(s, _)| *s == slot) {
-                Some((_, seq)) => seq,
-                None => continue,
-            },
-            Op::Enqueue | Op::Settle(..) | Op::Return(_) | Op::Deliver(_) | Op::Ttl(_) => continue,
+        let Some(seq) = op.seq_in(slot, &mut next) else {
+            continue;
         };
         // The record may also hold stale copies from an earlier relocation, so take only the
         // expected numbers.

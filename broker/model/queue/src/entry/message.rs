@@ -191,6 +191,12 @@ impl Message {
         Message { entry, at }
     }
 
+    /// Refers to another message of the same entry.
+    #[inline]
+    pub(super) fn move_to(&mut self, op: &super::OpRef<'_>) {
+        self.at = op.at;
+    }
+
     /// The gauge that counts the message's entry.
     pub(crate) fn gauge(&self) -> Option<Arc<MemoryGauge>> {
         match &self.entry.0 {
@@ -199,6 +205,7 @@ impl Message {
         }
     }
 
+    #[inline]
     fn op(&self) -> &[u8] {
         self.entry.get(self.at as usize..).unwrap_or_default()
     }

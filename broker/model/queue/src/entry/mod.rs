@@ -68,6 +68,7 @@
 
 pub mod batch;
 mod builder;
+pub(crate) mod in_place;
 pub(crate) mod keys;
 mod message;
 mod overflowed;
@@ -198,14 +199,17 @@ pub(crate) fn pad8(n: usize) -> usize {
     (n + 7) & !7
 }
 
+#[inline]
 pub(crate) fn u16_at(buf: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(buf.get(at..at + 2)?.try_into().ok()?))
 }
 
+#[inline]
 pub(crate) fn u32_at(buf: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(buf.get(at..at + 4)?.try_into().ok()?))
 }
 
+#[inline]
 pub(crate) fn u64_at(buf: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(buf.get(at..at + 8)?.try_into().ok()?))
 }

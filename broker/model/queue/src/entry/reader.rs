@@ -62,6 +62,7 @@ pub struct OpRef<'a> {
 
 impl<'a> OpRef<'a> {
     /// Slots of an Enqueue or Relocated op, without the refused ones and the duplicates.
+    #[inline]
     pub fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
         let bytes = self.bytes;
         let (at, n) = match self.op {
@@ -97,6 +98,22 @@ impl<'a> OpRef<'a> {
                 u64_at(bytes, seqs + i * 8)?,
             ))
         })
+    }
+
+    /// The number of the op's message in the queue of `slot`, if it has one. `next` is the number of
+    /// that queue's next Enqueue op.
+    #[inline]
+    pub(super) fn seq_in(&self, slot: u16, next: &mut Seq) -> Option<Seq> {
+        match self.op {
+            Op::Enqueue if self.slots().any(|own| own == slot) => {
+                Some(std::mem::replace(next, next.saturating_add(1)))
+            }
+            Op::Relocated => self
+                .places()
+                .find(|(own, _)| *own == slot)
+                .map(|(_, seq)| seq),
+            Op::Enqueue | Op::Settle(..) | Op::Return(_) | Op::Deliver(_) | Op::Ttl(_) => None,
+        }
     }
 
     /// Ranges of a Settle op.
@@ -396,6 +413,7 @@ impl<'a> Ops<'a> {
         Err(EntryError::Malformed(at))
     }
 
+    #[inline]
     fn parse(&self) -> Option<OpRef<'a>> {
         let head = self.bytes.get(self.at..self.at + OP_HEADER)?;
         let slots = u16_at(head, 2)? as usize;

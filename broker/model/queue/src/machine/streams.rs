@@ -1,8 +1,10 @@
 //! The machine's calls for clients of the stream protocol.
 
+use std::ops::Range;
+
 use super::{Effects, Lead, Machine};
 use crate::streams::query::{StreamAnswer, StreamQuery};
-use crate::{ConsumerSlot, QueueId, Seq, Store};
+use crate::{ConsumerSlot, QueueId, Run, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
@@ -18,6 +20,20 @@ pub trait StreamMachine {
         store: &dyn Store,
         effects: &mut Effects,
     ) -> StreamAnswer;
+
+    /// The first run of a stream's readable messages that ends after `seq`.
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run>;
+
+    /// Moves a consumer past the messages that it has read from its own node's journal.
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    );
 
     /// Records that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(
@@ -50,6 +66,24 @@ impl StreamMachine for Machine {
             queue.answer(query, ctx)
         });
         answer.flatten().unwrap_or(StreamAnswer::NoStream)
+    }
+
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
+        self.queues.get(&id)?.readable_run(seq)
+    }
+
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, _| {
+            queue.skip_replayed(slot, seqs)
+        });
     }
 
     fn end_deactivation(

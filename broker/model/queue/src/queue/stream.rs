@@ -9,6 +9,7 @@
 
 mod bulk;
 mod queries;
+mod replay;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

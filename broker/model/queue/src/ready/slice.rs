@@ -105,6 +105,20 @@ impl Ready {
         })
     }
 
+    /// The first run that ends after `seq`.
+    pub fn run_after(&self, seq: Seq) -> Option<Run> {
+        let level = self.levels.first()?;
+        let mut head = level
+            .head
+            .range(level.head.partition_point(|hot| hot.seq < seq)..);
+        let Some(first) = head.next() else {
+            return level.tail.iter_from(seq).next();
+        };
+        let mut run = Run::single(first.seq, first.location);
+        head.all(|hot| hot.location == first.location && run.extend(hot.seq, hot.location));
+        Some(run)
+    }
+
     /// The last message's number.
     pub fn last_seq(&self) -> Option<Seq> {
         let level = self.levels.first()?;

@@ -481,6 +481,12 @@ impl Flow {
         self.mark()
     }
 
+    /// Counts deliveries to a client of the stream protocol.
+    pub(crate) fn streamed(&mut self, stream: &Arc<QueueInfo>, count: u64) -> bool {
+        self.of_queue(stream).delivered_no_ack += count;
+        self.mark()
+    }
+
     /// Counts a basic.get that returned a message.
     pub fn got(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
         let one = MessageStats {

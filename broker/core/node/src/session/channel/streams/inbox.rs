@@ -83,6 +83,13 @@ impl Inbox {
         ))
     }
 
+    /// The number and the stored size of the oldest waiting message.
+    pub(super) fn first(&self) -> Option<(u64, usize)> {
+        let buffer = self.buffer.lock();
+        let first = buffer.deliveries.first()?;
+        Some((first.seq, first.message.encoded_len()))
+    }
+
     /// The number of the newest waiting message.
     pub(super) fn last_seq(&self) -> Option<u64> {
         Some(self.buffer.lock().deliveries.last()?.seq)

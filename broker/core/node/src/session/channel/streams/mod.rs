@@ -1,7 +1,8 @@
 //! The session's requests for the stream protocol, which addresses streams without an exchange.
 //!
 //! `publisher`: publishes with ids; `reader`: consumers that the protocol pulls from, each through an
-//! `inbox`; `member`: single active consumers; `tracking`: stored offsets and other queries.
+//! `inbox` or a `replay`; `member`: single active consumers; `tracking`: stored offsets and
+//! other queries.
 //!
 //! A request fails with 404 if the stream does not exist, with 403 without the permission, and with
 //! 406 for a reference of over 255 bytes. Offsets count from 0, and times are those of the wall clock.
@@ -10,6 +11,7 @@ mod inbox;
 pub(crate) mod member;
 pub(crate) mod publisher;
 pub(crate) mod reader;
+mod replay;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
