@@ -142,12 +142,11 @@ class Queues(Declared):
 
 
 class LimitedQueues(Queues):
-    """Queues in a virtual host with the limit `max-bytes`. A node lists them again after each change of the metadata."""
-
-    grows = (*Queues.grows, "replace_oldest", "connect", "declare_queue", "declare_exchange", "bind", "use_mqtt", "add_vhost", "add_user")
+    """Queues in a virtual host with the limit `max-bytes`, beside a queue with delayed retries."""
 
     def prepare(self) -> None:
         self.broker.http("PUT", "/vhost-limits/%2F/max-bytes", {"value": 1 << 30})
+        self.client.call("queue.declare", queue="retry", arguments={"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000})
 
 
 class ExclusiveQueues(Queues):

@@ -11,7 +11,7 @@ from harness.switches import missing_tool
 
 from growth import dimensions, meter, verdict
 from growth.broker import Broker
-from growth.operations import REPORTS
+from growth.operations import FIXED, REPORTS
 from growth.sweep import RUNS, Sweep
 
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
@@ -62,13 +62,19 @@ def test_sample(standalone, limits, kind):
 
 
 def check_idle(sweep):
-    """The first periods after the fill still visit the new queues."""
+    """In each period, one other queue is declared and one is shown. The first periods after the fill still visit the new queues."""
+
+    def run_period():
+        FIXED["declare_queue"](sweep.broker)
+        FIXED["show_queue"](sweep.broker)
+        time.sleep(PERIOD_S)
+
     sweep.filled(sweep.size // 10)
-    small = sweep.measure(lambda: time.sleep(PERIOD_S))
+    small = sweep.measure(run_period)
     sweep.filled(sweep.size)
     large = None
     for _ in range(RUNS):
-        period = sweep.measure(lambda: time.sleep(PERIOD_S))
+        period = sweep.measure(run_period)
         large = period.least(large or period)
         if not (faults := verdict.faults(small, large, sweep.size, True, sweep.limits)):
             return

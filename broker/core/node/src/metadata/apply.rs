@@ -16,6 +16,7 @@ use crate::{Counts, FollowUp, MetadataLog};
 
 impl MetadataLog {
     pub(crate) fn set_version(&self, topology: &Topology) {
+        *self.base.topology.queue_changes.lock() = Default::default();
         self.base.topology.store_version(topology);
         self.base.tracing().sync_firehose(topology);
         self.base.call_views.follow(topology);

@@ -3,6 +3,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod log;
+mod queue_changes;
 mod settings;
 mod shovels;
 
@@ -57,6 +58,7 @@ pub(crate) struct SharedTopology {
     /// No other lock is taken while this one is held.
     route_changes: RwLock<RouteChanges>,
     pub(crate) shovel_changes: Mutex<shovels::ShovelChanges>,
+    pub(crate) queue_changes: Mutex<queue_changes::QueueChanges>,
     version: AtomicU64,
     /// Added to the topology's version, so that versions never repeat after the whole topology is
     /// replaced by a snapshot.
@@ -78,6 +80,7 @@ impl SharedTopology {
             long_commands: AtomicU64::new(0),
             route_changes: RwLock::new(RouteChanges::new(&topology)),
             shovel_changes: Mutex::default(),
+            queue_changes: Mutex::default(),
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
@@ -182,9 +185,10 @@ impl SharedTopology {
         self.version_epoch.load(Ordering::Acquire) + topology.version() + topology.access_version()
     }
 
-    /// Records which routes and shovels a command has changed. Call it before
+    /// Records which routes, queues and shovels a command has changed. Call it before
     /// [`Self::store_version`].
     pub(crate) fn record_changes(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
+        self.queue_changes.lock().record(outcome);
         let version = self.version_of(topology);
         self.route_changes
             .write()

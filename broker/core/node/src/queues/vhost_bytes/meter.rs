@@ -1,12 +1,12 @@
 //! Adds up the bytes of the queues in the virtual hosts that have the limit. It visits only the
-//! queues that have changed, unless the metadata have changed too.
+//! queues that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_cluster::GroupId;
 use leveret_queue::internal::Cursor;
 use leveret_queue::{QueueId, QueueRef};
-use leveret_topology::{Name, Topology};
+use leveret_topology::{Name, QueueInfo, Topology};
 use rustc_hash::FxHashMap;
 
 use super::account::{Figure, Figures};
@@ -22,6 +22,7 @@ const DRAINED_MAX: usize = 4096;
 /// The queues of one virtual host in one group.
 #[derive(Default)]
 struct Share {
+    queues: usize,
     bytes: u64,
     /// The empty queues that have consumers.
     drained: BTreeSet<QueueId>,
@@ -35,16 +36,20 @@ struct Group {
     /// The index of each queue's share, and the bytes with which it counts there.
     queues: FxHashMap<QueueId, (usize, u64)>,
     shares: Vec<Share>,
+    /// The queues that were listed since the last measurement.
+    added: Vec<QueueId>,
 }
 
 impl Group {
     /// Returns the number of visited queues, or `None` if this node does not serve the group.
     fn measure(&mut self, handle: GroupHandle<'_>) -> Option<usize> {
+        let added = std::mem::take(&mut self.added);
         // A node in a minority may have been replaced as leader without knowing it.
         if matches!(handle, GroupHandle::Replicated(member) if member.is_cut_off()) {
             return None;
         }
         let mut changed = changed_queues(handle, &mut self.cursor)?;
+        changed.ids.extend(added);
         match changed.is_complete || !self.is_served {
             true => changed.ids = self.queues.keys().copied().collect(),
             false => changed.ids.retain(|id| self.queues.contains_key(id)),
@@ -56,6 +61,13 @@ impl Group {
             })?;
         }
         Some(changed.ids.len())
+    }
+
+    fn remove(&mut self, id: QueueId) {
+        self.count(id, None);
+        if let Some((share, _)) = self.queues.remove(&id) {
+            self.shares[share].queues -= 1;
+        }
     }
 
     fn count(&mut self, id: QueueId, queue: Option<QueueRef<'_>>) {
@@ -78,42 +90,54 @@ impl Group {
 /// The bytes of each limited virtual host in each group.
 #[derive(Default)]
 pub(super) struct Meter {
-    /// The version of the metadata from which the queues were listed.
-    version: Option<u64>,
     groups: BTreeMap<GroupId, Group>,
-    /// The index of a virtual host's share in each group in which it has queues.
+    /// The index of a virtual host's share in each group in which it has or had queues.
     shares: BTreeMap<Name, BTreeMap<GroupId, usize>>,
 }
 
 impl Meter {
-    /// Lists the queues again if the metadata have another `version`. Returns how many it visited.
-    pub(super) fn list(&mut self, topology: &Topology, version: u64) -> usize {
-        if self.version.replace(version) == Some(version) {
-            return 0;
-        }
-        let earlier = std::mem::take(&mut self.groups);
-        self.shares.clear();
-        for vhost in topology
-            .vhosts()
-            .filter(|vhost| vhost.all_limits().max_bytes().is_some())
-        {
-            let shares = self.shares.entry(vhost.name().clone()).or_default();
-            for queue in vhost.unsorted_queues() {
-                let group = self.groups.entry(queue.group).or_insert_with(|| Group {
-                    cursor: earlier
-                        .get(&queue.group)
-                        .map(|group| group.cursor)
-                        .unwrap_or_default(),
-                    ..Group::default()
-                });
-                let share = *shares.entry(queue.group).or_insert_with(|| {
-                    group.shares.push(Share::default());
-                    group.shares.len() - 1
-                });
-                group.queues.insert(queue.id.0, (share, 0));
+    /// Updates the list of the queues of the `limited` virtual hosts, whose names ascend. It lists
+    /// all again if those hosts differ or the `changes` are unknown. Returns how many it visited.
+    pub(super) fn list<'a>(
+        &mut self,
+        topology: &Topology,
+        limited: impl Iterator<Item = &'a Name> + Clone,
+        changes: Option<Vec<(leveret_topology::QueueId, GroupId)>>,
+    ) -> usize {
+        let Some(changes) = changes.filter(|_| self.shares.keys().eq(limited.clone())) else {
+            *self = Meter::default();
+            for vhost in limited.filter_map(|name| topology.vhost(name)) {
+                self.shares.insert(vhost.name().clone(), BTreeMap::new());
+                vhost.unsorted_queues().for_each(|queue| self.add(queue));
+            }
+            return self.groups.values().map(|group| group.queues.len()).sum();
+        };
+        for (id, group) in &changes {
+            if let Some(group) = self.groups.get_mut(group) {
+                group.remove(id.0);
+            }
+            if let Some(queue) = topology.queue_by_id(*id) {
+                self.add(queue);
             }
         }
-        self.groups.values().map(|group| group.queues.len()).sum()
+        changes.len()
+    }
+
+    /// Lists a queue if its virtual host has the limit.
+    fn add(&mut self, queue: &QueueInfo) {
+        let Some(shares) = self.shares.get_mut(&queue.vhost) else {
+            return;
+        };
+        let group = self.groups.entry(queue.group).or_default();
+        let share = *shares.entry(queue.group).or_insert_with(|| {
+            group.shares.push(Share::default());
+            group.shares.len() - 1
+        });
+        group.queues.entry(queue.id.0).or_insert_with(|| {
+            group.shares[share].queues += 1;
+            group.added.push(queue.id.0);
+            (share, 0)
+        });
     }
 
     /// Measures the groups that this node serves. Returns how many queues it visited.
@@ -128,36 +152,34 @@ impl Meter {
         self.groups.iter_mut().filter_map(measure).sum()
     }
 
-    /// The groups in which a virtual host has queues.
-    pub(super) fn groups_of(&self, vhost: &Name) -> impl Iterator<Item = GroupId> {
-        self.shares
-            .get(vhost)
-            .into_iter()
-            .flat_map(BTreeMap::keys)
-            .copied()
-    }
-
-    /// A virtual host's figures in the served groups. Drained queues count only while it is blocked.
-    pub(super) fn figures(&self, vhost: &Name, is_blocked: bool) -> Figures {
-        let of_group = |(id, share): (&GroupId, &usize)| {
-            let share = &self.groups.get(id).filter(|group| group.is_served)?.shares[*share];
-            let drained = share
-                .drained
-                .iter()
-                .take(if is_blocked { DRAINED_MAX } else { 0 });
-            Some((
-                *id,
-                Figure {
-                    bytes: share.bytes,
-                    drained: drained.copied().collect(),
-                },
-            ))
-        };
+    /// A virtual host's shares that have queues, each with its group.
+    fn shares_of(&self, vhost: &Name) -> impl Iterator<Item = (GroupId, &Group, &Share)> {
         self.shares
             .get(vhost)
             .into_iter()
             .flatten()
-            .filter_map(of_group)
-            .collect()
+            .filter_map(|(id, share)| {
+                let group = self.groups.get(id)?;
+                let share = &group.shares[*share];
+                (share.queues > 0).then_some((*id, group, share))
+            })
+    }
+
+    /// The groups in which a virtual host has queues.
+    pub(super) fn groups_of(&self, vhost: &Name) -> impl Iterator<Item = GroupId> {
+        self.shares_of(vhost).map(|(id, ..)| id)
+    }
+
+    /// A virtual host's figures in the served groups. Drained queues count only while it is blocked.
+    pub(super) fn figures(&self, vhost: &Name, is_blocked: bool) -> Figures {
+        let drained_max = if is_blocked { DRAINED_MAX } else { 0 };
+        let figure = |share: &Share| Figure {
+            bytes: share.bytes,
+            drained: share.drained.iter().take(drained_max).copied().collect(),
+        };
+        let served = self
+            .shares_of(vhost)
+            .filter(|(_, group, _)| group.is_served);
+        served.map(|(id, _, share)| (id, figure(share))).collect()
     }
 }

@@ -91,7 +91,8 @@ impl VhostBytes {
     fn measure(&self, meter: &mut Meter, await_until_ms: u64) -> Option<Duration> {
         let topology = self.base.topology();
         let (limited, blocker) = (Self::limited_vhosts(&topology), &self.base.blocker);
-        let listed = meter.list(&topology, self.base.version());
+        let changes = self.base.topology.queue_changes.lock().take();
+        let listed = meter.list(&topology, limited.keys(), changes);
         drop(topology);
         let visited = meter.measure(&self.queues).max(listed);
         self.accounts.lock().retain(|vhost, account| {
