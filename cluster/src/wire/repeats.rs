@@ -203,6 +203,7 @@ impl Decoder {
         if repeats.is_empty() {
             return Some(body.slice_ref(literal));
         }
+        leveret_host::reached("a frame repeats a body that its connection has carried");
         Some(run_blocking(bytes, || {
             let (mut whole, mut copied) = (Vec::with_capacity(bytes), 0);
             for (at, range) in repeats {

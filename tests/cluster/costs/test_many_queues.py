@@ -3,8 +3,9 @@
 import json
 import subprocess
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
+import pika
 import pytest
 from harness.cluster import Cluster, balance_leaders, ctl, equal_mirrors, name_of, rows
 from harness.federation import until
@@ -88,6 +89,27 @@ def test_page_asks_only_for_its_rows(follower):
         assert page["total_count"] == len(NAMES) and page["items"][3]["memory"] and "oldest_message_age_ms" in page["items"][3]
 
     until(lambda: cost(follower, read_page) < BYTES_MAX, "a page without the other queues")
+
+
+@pytest.mark.parametrize("reverse", ["false", "true"])
+def test_pages_of_other_lists_have_the_order_of_the_whole_list(cluster, reverse):
+    node, vhost = cluster.nodes[0], f"pages-{reverse}"
+    api(node).put(f"/vhosts/{vhost}", {})
+    with ExitStack() as stack:
+        stack.callback(ctl, node, "delete_vhost", vhost)
+        for peer, name in zip(cluster.nodes, "cab", strict=True):
+            connection = stack.enter_context(pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", peer.port, vhost)))
+            for number in 9, 10, 2:
+                channel = connection.channel(number)
+                channel.queue_declare(name)
+                for exchange in "amq.topic", "amq.direct":
+                    channel.queue_bind(name, exchange, str(number % 2), {"number": number})
+        query = f"?columns=name,source,destination,properties_key&sort_reverse={reverse}"
+        lists = {f"/bindings/{vhost}": 21, f"/vhosts/{vhost}/connections": 3, f"/vhosts/{vhost}/channels": 9}
+        for path, count in lists.items():
+            until(lambda path=path, count=count: len(get(node, path + query)) == count, f"{path} is complete")
+            pages = [get(node, f"{path}{query}&page={page}&page_size={count // 3}")["items"] for page in (1, 2, 3)]
+            assert [item for page in pages for item in page] == get(node, path + query)
 
 
 def test_remote_list_equals_the_local_one(follower):
