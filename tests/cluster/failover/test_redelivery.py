@@ -5,8 +5,10 @@ import socket
 
 import pika
 import pytest
+from harness import amqp10
 from harness.cluster import name_of, rows
 from harness.servers import Leveret
+from proton import Message
 from test_nodes import PERSISTENT, connect, until
 
 LIMIT = 3
@@ -115,6 +117,33 @@ def test_paused_node_marks_the_deliveries_that_it_has_not_written(cluster, on_le
         pass
     # The first one may have been written in part.
     assert all(flags[before + 1 :])
+
+
+def test_amqp10_transfer_that_waits_for_the_window_is_first_acquired_only_while_its_lease_holds(cluster):
+    paused, other = cluster.nodes[:2]
+    fill(paused, "work", [b"1", b"2", b"3"])
+
+    def is_first_acquired(payload):
+        message = Message()
+        message.decode(payload)
+        return message.first_acquirer
+
+    with amqp10.Raw(paused) as raw:
+        raw.send(amqp10.attach(1, "/queues/work", True), amqp10.frame(amqp10.FLOW, 0, 1, 0, 100, 1, 0, 3))
+        raw.message()
+        until(lambda: rows(other, "list_queues", "messages_unacknowledged")[0]["messages_unacknowledged"] == 3, "the session holds no transfers")
+        raw.send(amqp10.frame(amqp10.FLOW, 1, 1, 0, 100))
+        assert is_first_acquired(raw.message())
+        paused.signal(signal.SIGSTOP)
+        try:
+            with connect(other) as connection:
+                take(connection.channel(), "work", 3, auto_ack=True)
+            raw.send(amqp10.frame(amqp10.FLOW, 2, 1, 0, 100))
+        finally:
+            paused.signal(signal.SIGCONT)
+        # The node may close the connection first.
+        code, _, payload = raw.next(amqp10.TRANSFER, amqp10.DETACH, amqp10.CLOSE)
+        assert code != amqp10.TRANSFER or not is_first_acquired(payload)
 
 
 def test_only_a_cycle_without_a_client_is_dropped_and_reported(pytestconfig, tmp_path):

@@ -12,6 +12,8 @@ pub struct Backlog {
     /// Each link's handle and deliveries, in the order of the turns. No link is empty.
     links: VecDeque<(u32, VecDeque<HeldTransfer>)>,
     bytes: usize,
+    /// A leased delivery has been added since the backlog was last empty or marked.
+    took_leased: bool,
     /// [`Backlog::stalls`] may have changed for a link.
     pub has_changed: bool,
 }
@@ -32,9 +34,24 @@ impl Backlog {
         self.bytes >= BYTES_MAX || self.links.iter().any(|it| it.0 == handle)
     }
 
+    /// Whether a delivery may depend on the delivery lease.
+    #[inline]
+    pub fn has_leased(&self) -> bool {
+        self.took_leased && !self.is_empty()
+    }
+
+    /// Clears `first-acquirer` in the deliveries that depend on the delivery lease.
+    pub fn mark_redelivered(&mut self) {
+        self.took_leased = false;
+        for (_, waiting) in &mut self.links {
+            waiting.iter_mut().for_each(HeldTransfer::mark_redelivered);
+        }
+    }
+
     pub fn push(&mut self, held: HeldTransfer) {
         let handle = held.progress.handle;
         self.bytes += bytes_of(&held);
+        self.took_leased = self.has_leased() || held.progress.leased_at.is_some();
         self.has_changed = true;
         match self.links.iter_mut().find(|it| it.0 == handle) {
             Some((_, waiting)) => waiting.push_back(held),

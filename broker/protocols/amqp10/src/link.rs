@@ -147,6 +147,8 @@ pub struct Progress {
     pub is_reply: bool,
     /// The bytes of the message that are in the output.
     pub sent: usize,
+    /// The offset of an unsent `first-acquirer` that is true only while the delivery lease holds.
+    pub leased_at: Option<usize>,
 }
 
 /// An outgoing delivery, whose message is `head`, `body` and `footer`.
@@ -157,8 +159,6 @@ pub struct Transfer<'a> {
     /// The message whose whole body follows.
     pub body: Option<&'a Message>,
     pub footer: &'a [u8],
-    /// The offset in `head` of a `first-acquirer` that is true only while the delivery lease holds.
-    pub leased_at: Option<usize>,
 }
 
 /// A [`Transfer`] that waits for credit or for the session's window.
@@ -177,14 +177,9 @@ impl Transfer<'_> {
     }
 
     pub fn hold(&self) -> HeldTransfer {
-        let mut head = self.head.to_vec();
-        // The lease is watched only for deliveries in the output.
-        if let Some(flag) = self.leased_at.and_then(|at| head.get_mut(at)) {
-            *flag = leveret_amqp10_codec::message::outbound::FALSE;
-        }
         HeldTransfer {
             progress: self.progress,
-            head,
+            head: self.head.to_vec(),
             body: self.body.cloned(),
             footer: self.footer.to_vec(),
         }
@@ -198,7 +193,18 @@ impl HeldTransfer {
             head: &self.head,
             body: self.body.as_ref(),
             footer: &self.footer,
-            leased_at: None,
+        }
+    }
+
+    /// Clears a `first-acquirer` that depends on the delivery lease.
+    pub fn mark_redelivered(&mut self) {
+        if let Some(flag) = self
+            .progress
+            .leased_at
+            .take()
+            .and_then(|at| self.head.get_mut(at))
+        {
+            *flag = leveret_amqp10_codec::message::outbound::FALSE;
         }
     }
 

@@ -231,7 +231,7 @@ impl Session {
             ];
             let start = begin_frame(out.buffer(), self.channel, TRANSFER, &fields);
             end_frame(out.buffer(), start, to - from);
-            if let Some(at) = transfer.leased_at.take() {
+            if let Some(at) = progress.leased_at.take() {
                 let payload_at = out.buffer().len();
                 out.note_first_delivery(payload_at + at);
             }

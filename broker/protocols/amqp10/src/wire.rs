@@ -49,6 +49,7 @@ impl Wire {
                 Some(Some(it)) => {
                     it.has_link_work
                         || it.backlog.has_changed
+                        || it.backlog.has_leased()
                         || it.held_bytes > 0
                         || !it.presettled.is_empty()
                 }
@@ -56,14 +57,38 @@ impl Wire {
             });
     }
 
+    fn active_sessions(&self) -> impl Iterator<Item = &Session> {
+        let session = |channel: &u16| self.sessions.get(usize::from(*channel))?.as_deref();
+        self.active.iter().filter_map(session)
+    }
+
     /// The memory of the transfers that the sessions hold.
     pub fn held_bytes(&self) -> usize {
-        let session = |channel: &u16| self.sessions.get(usize::from(*channel))?.as_ref();
-        self.active
-            .iter()
-            .filter_map(session)
-            .map(|it| it.held_bytes)
+        self.active_sessions()
+            .map(|session| session.held_bytes)
             .sum()
+    }
+
+    /// Whether an unwritten delivery may depend on the delivery lease.
+    #[inline]
+    pub fn has_leased(&self) -> bool {
+        self.output.has_first_deliveries()
+            || self
+                .active_sessions()
+                .any(|session| session.backlog.has_leased())
+    }
+
+    /// Clears `first-acquirer` in the unwritten deliveries that depend on the delivery lease.
+    #[cold]
+    pub fn mark_redelivered(&mut self) {
+        self.output.mark_first_deliveries(|from_flag| {
+            if let Some(flag) = from_flag.first_mut() {
+                *flag = outbound::FALSE;
+            }
+        });
+        for session in self.sessions.iter_mut().flatten() {
+            session.backlog.mark_redelivered();
+        }
     }
 
     #[inline]
@@ -113,12 +138,12 @@ impl Encoder for Wire {
             progress: Progress {
                 handle: handle_of(consumer),
                 tag: Some(outgoing.delivery_tag),
+                leased_at: rest.first_acquirer_at.filter(|_| outgoing.is_leased),
                 ..Progress::default()
             },
             head: &self.scratch,
             body: (!rest.body.is_empty()).then_some(outgoing.message),
             footer: rest.footer,
-            leased_at: rest.first_acquirer_at.filter(|_| outgoing.is_leased),
         };
         session.send(&mut self.output, transfer);
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {

@@ -13,7 +13,6 @@ mod publish;
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::message::outbound::FALSE;
 use leveret_amqp10_codec::{Frame, HEARTBEAT};
 use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
 use leveret_node::session::{
@@ -247,9 +246,9 @@ impl ClientProtocol for Connection {
     }
 
     fn mark_redeliveries(&mut self) {
-        let mark =
-            |from_flag: &mut [u8]| from_flag.iter_mut().take(1).for_each(|flag| *flag = FALSE);
-        (self.wire.output).mark_lost_deliveries(&mut self.client, mark);
+        if self.client.take_lost_deliveries(self.wire.has_leased()) {
+            self.wire.mark_redelivered();
+        }
     }
 
     fn before_report(&self) {
