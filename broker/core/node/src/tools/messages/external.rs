@@ -1,7 +1,8 @@
 //! The permissions of a job's user from an external backend, and how they outlast the job's node.
 //!
 //! No password or token is stored. A job that resumes asks the backend again if that needs no
-//! secret. Otherwise it may do only what it was granted before, until the token expires.
+//! secret. A token's grants cannot change, so they hold until it expires. A backend that needs the
+//! password may have revoked its grants, so they serve only to finish the open batch.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,6 +33,9 @@ pub(super) enum SavedLogin {
     Grants {
         requests: BTreeSet<String>,
         expires_ms: Option<u64>,
+        /// The grants come from a server that answers only with the user's password.
+        #[serde(default)]
+        are_revocable: bool,
     },
 }
 
@@ -58,6 +62,7 @@ impl ExternalUser {
             None => SavedLogin::Grants {
                 requests: BTreeSet::new(),
                 expires_ms: identity.expires_ms(),
+                are_revocable: identity.backend_name().is_some(),
             },
         };
         let user = ExternalUser::restored(identity.name(), saved);
@@ -75,6 +80,25 @@ impl ExternalUser {
 
     pub fn has_expired(&self) -> bool {
         matches!(*self.saved.lock(), SavedLogin::Grants { expires_ms: Some(at_ms), .. } if at_ms <= crate::wall_ms())
+    }
+
+    /// Fails if the user is restored, and nothing shows that the stored grants still hold.
+    pub fn check_confirmed(&self, tools: &Messages) -> Result<()> {
+        let accepts_tokens = tools.rules.auth().is_some_and(|auth| auth.accepts_tokens());
+        let has_token = matches!(
+            *self.saved.lock(),
+            SavedLogin::Grants {
+                are_revocable: false,
+                ..
+            }
+        );
+        match self.identity.get().is_some() || has_token && accepts_tokens {
+            true => Ok(()),
+            false => Err(Refusal::access(
+                "the job was interrupted, and its user's permissions cannot be checked without a \
+                 new login. Start it again",
+            )),
+        }
     }
 
     /// Looks a restored user up, if the backend can do that without a secret. Blocks.

@@ -210,12 +210,24 @@ impl Job {
         }
         if progress.left.is_none() {
             self.has_open_batch.set(false);
+            self.check_user()?;
             self.check(&mut progress)?;
             self.save(&progress)?;
         }
         match self.plan.order.dry_run {
             true => Ok(()),
             false => self.execute(progress),
+        }
+    }
+
+    /// Ends a resumed job whose user cannot be confirmed. An open batch is moved first, because it
+    /// would otherwise stay in both queues.
+    fn check_user(&self) -> Result<()> {
+        let must_finish =
+            self.has_open_batch.get() && self.removes() && self.plan.destination.is_some();
+        match &self.caller.external {
+            Some(user) if !must_finish && !self.is_cancelled() => user.check_confirmed(&self.tools),
+            _ => Ok(()),
         }
     }
 
@@ -437,6 +449,7 @@ impl Job {
             if self.tools.finder.wait(pause, || self.is_cancelled()) {
                 break;
             }
+            self.check_user()?;
             let began = leveret_host::now();
             scan.limit = left.min(rate.div_ceil(BATCHES_A_SECOND));
             let found = self.next_page(&mut scan)?.found;
