@@ -13,6 +13,7 @@ from contextlib import closing
 
 import pytest
 import stored_amqp10
+import stored_bounds
 import stored_calls
 import stored_delays
 import stored_history
@@ -243,6 +244,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     if expected.get("has_restore"):
         stored_restore.check(nodes)
     stored_calls.check(nodes, expected.get("call_views", []))
+    stored_bounds.check(nodes, expected.get("bounded_queues", []))
     stored_notes.check(nodes, expected.get("queues_with_notes", []))
     stored_streams.check(nodes, expected.get("tracked_streams", []))
     stored_history.check(nodes, expected.get("histories", []))

@@ -25,6 +25,7 @@ from typing import Any
 
 import methods
 import stored_amqp10
+import stored_bounds
 import stored_calls
 import stored_delays
 import stored_history
@@ -397,6 +398,8 @@ class Writer:
         stored_restore.write(self.nodes)
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
+        if not self.clustered:
+            stored_bounds.write(self.nodes, KEYS[1])
         stored_notes.write(self.nodes, KEYS[1])
         stored_streams.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
@@ -440,6 +443,7 @@ class Writer:
             "histories": KEYS,
             "paused_queues": KEYS,
             "call_views": KEYS,
+            "bounded_queues": [] if self.clustered else KEYS,
             "queues_with_notes": KEYS,
             "tracked_streams": KEYS,
             "keyed_queues": KEYS,
@@ -488,6 +492,8 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
+        if count == 1:
+            stored_bounds.write(nodes, KEYS[0])
         stored_notes.write(nodes, KEYS[0])
         stored_streams.write(nodes, KEYS[0])
         nodes.stop()

@@ -10,7 +10,7 @@ use crate::Seq;
 pub(super) const WORD_SEQS: u64 = 64;
 
 /// A sparse bitmap of sequence numbers. No stored word is zero.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
 pub(crate) struct SeqSet(Option<Box<BTreeMap<u64, u64>>>);
 

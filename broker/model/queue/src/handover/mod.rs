@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use leveret_bytes::ByteReader;
 
-pub(crate) use self::bounds::StoredBounds;
+pub(crate) use self::bounds::{Gap, StoredBounds};
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;

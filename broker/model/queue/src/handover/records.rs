@@ -17,14 +17,17 @@
 //!    10  NoOffset    the bytes of a reference: removes its offset
 //!    11  Floor       raises the lowest sequence number of a stream's new messages
 //!    16  Bounds      delivered_below, count, count × the bound of a priority level
+//!                    optionally a gap: its start, its end, and its expected messages as in Marks
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
 
+use std::sync::Arc;
+
 use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
-use super::{Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
+use super::{Gap, Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
 use crate::activity::{WaitTimes, counter_fields};
 use crate::dispatch::Bucket;
 use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
@@ -69,8 +72,21 @@ fn named_record(tag: u8, numbers: impl IntoIterator<Item = u64>, name: &[u8]) ->
     record
 }
 
+fn set_numbers(set: &SeqSet) -> impl Iterator<Item = u64> {
+    set.words().flat_map(|(at, bits)| [at, bits])
+}
+
+/// Adds the rest of `body` to `set`.
+fn read_set(body: &mut ByteReader<'_>, set: &mut SeqSet) -> Result<(), EntryError> {
+    while !body.is_empty() {
+        let at = read_up_to(body, Seq::MAX / WORD_SEQS)?;
+        set.insert_word(at, body.varint()?);
+    }
+    Ok(())
+}
+
 pub(crate) fn marks(marks: &SeqSet) -> Vec<u8> {
-    record(MARKS, marks.words().flat_map(|(at, bits)| [at, bits]))
+    record(MARKS, set_numbers(marks))
 }
 
 pub(crate) fn horizon(queue_ms: u64) -> Vec<u8> {
@@ -81,10 +97,28 @@ pub(crate) fn bounds(
     StoredBounds {
         delivered_below,
         ends,
+        gap,
     }: &StoredBounds,
 ) -> Vec<u8> {
     let head = [*delivered_below, ends.len() as u64];
-    record(BOUNDS, head.into_iter().chain(ends.iter().copied()))
+    let gap = gap.iter().flat_map(|gap| {
+        [gap.seqs.start, gap.seqs.end]
+            .into_iter()
+            .chain(set_numbers(&gap.expected))
+    });
+    record(
+        BOUNDS,
+        head.into_iter().chain(ends.iter().copied()).chain(gap),
+    )
+}
+
+fn read_gap(body: &mut ByteReader<'_>) -> Result<Option<Arc<Gap>>, EntryError> {
+    if body.is_empty() {
+        return Ok(None);
+    }
+    let (seqs, mut expected) = (body.varint()?..body.varint()?, SeqSet::default());
+    read_set(body, &mut expected)?;
+    Ok(Some(Arc::new(Gap { seqs, expected })))
 }
 
 pub(crate) fn counters(mut counters: Counters) -> Vec<u8> {
@@ -262,12 +296,7 @@ impl Notes {
                     (watermark, self.marks) = (Some(planned.delivered_below), SeqSet::default());
                 }
                 TAKEN => self.planned = None,
-                MARKS => {
-                    while !body.is_empty() {
-                        let at = read_up_to(body, Seq::MAX / WORD_SEQS)?;
-                        self.marks.insert_word(at, body.varint()?);
-                    }
-                }
+                MARKS => read_set(body, &mut self.marks)?,
                 COUNTERS => {
                     for count in counter_fields(&mut self.counters) {
                         *count = body.varint::<u64>()?.min(COUNT_MAX);
@@ -289,6 +318,7 @@ impl Notes {
                     self.bounds = Some(Box::new(StoredBounds {
                         delivered_below,
                         ends,
+                        gap: read_gap(body)?,
                     }));
                 }
                 NO_TOKENS => self.tokens = None,

@@ -5,9 +5,12 @@
 //! applies at once, and a higher one when its record is durable. A queue without a backlog has no
 //! bounds, so its deliveries never wait for the disk.
 
+use std::sync::Arc;
+
+use super::gap::EXPECTED_MAX;
 use super::{Ctx, Queue};
 use crate::Seq;
-use crate::handover::{StoredBounds, records};
+use crate::handover::{Gap, StoredBounds, records};
 
 /// The most messages of a level that lie below a new bound.
 const STEP_MAX: u64 = 1 << 19;
@@ -25,7 +28,10 @@ pub(crate) struct Bounds {
     /// For each priority level: the bound in force, and the last logged one. `Seq::MAX` is none.
     ends: Vec<Seq>,
     logged: Vec<Seq>,
-    /// The number of the record that raises `ends` to `logged`, until it is durable.
+    /// The gaps that the journal may have, which are all in force, and the last logged one.
+    gaps: Vec<Arc<Gap>>,
+    logged_gap: Option<Arc<Gap>>,
+    /// The number of the record that puts only the logged values in force, until it is durable.
     pending: Option<u64>,
     step: u64,
     /// The time of the last review, and the queue's deliveries until then.
@@ -37,17 +43,19 @@ impl Bounds {
     /// Removes the bounds once the record with this number is durable.
     pub fn withdraw(&mut self, record: u64) {
         self.logged.fill(Seq::MAX);
+        self.logged_gap = None;
         self.pending = Some(record);
     }
 
     fn is_unbounded(&self) -> bool {
-        self.logged.iter().all(|end| *end == Seq::MAX)
+        self.logged_gap.is_none() && self.logged.iter().all(|end| *end == Seq::MAX)
     }
 
     fn follow_log(&mut self, ctx: &Ctx<'_>) {
         let durable = ctx.effects.bounds.durable;
         if self.pending.take_if(|record| *record <= durable).is_some() {
             self.ends.clone_from(&self.logged);
+            self.gaps = Vec::from_iter(self.logged_gap.clone());
         }
     }
 }
@@ -59,11 +67,18 @@ impl Queue {
     }
 
     /// Starts from the bounds that the journal has. The levels beyond `ends` have none.
-    pub(super) fn new_bounds(&self, mut ends: Vec<Seq>, now_ms: u64) -> Box<Bounds> {
+    pub(super) fn new_bounds(
+        &self,
+        mut ends: Vec<Seq>,
+        gap: Option<Arc<Gap>>,
+        now_ms: u64,
+    ) -> Box<Bounds> {
         ends.resize(usize::from(self.settings.max_priority) + 1, Seq::MAX);
         Box::new(Bounds {
             logged: ends.clone(),
             ends,
+            gaps: Vec::from_iter(gap.clone()),
+            logged_gap: gap,
             pending: None,
             step: 0,
             reviewed_ms: now_ms,
@@ -80,6 +95,7 @@ impl Queue {
         Some(Box::new(StoredBounds {
             delivered_below: self.delivered.below,
             ends: bounds.logged.clone(),
+            gap: bounds.logged_gap.clone(),
         }))
     }
 
@@ -90,7 +106,13 @@ impl Queue {
             return false;
         };
         let level = self.ready.next_level();
-        bounds.ends.get(level).is_some_and(|end| seq >= *end) && self.request_bound(level, seq, ctx)
+        self.is_beyond(bounds, level, seq) && self.request_bound(level, seq, ctx)
+    }
+
+    #[inline]
+    fn is_beyond(&self, bounds: &Bounds, level: usize, seq: Seq) -> bool {
+        bounds.ends.get(level).is_some_and(|end| seq >= *end)
+            || bounds.gaps.iter().any(|gap| gap.holds_back(seq)) && !self.delivered.contains(seq)
     }
 
     #[cold]
@@ -99,7 +121,7 @@ impl Queue {
             return false;
         };
         bounds.follow_log(ctx);
-        let waits = seq >= bounds.ends[level];
+        let waits = self.is_beyond(&bounds, level, seq);
         if waits {
             if bounds.pending.is_none() {
                 self.move_bounds(&mut bounds, Some((level, seq)), ctx);
@@ -134,7 +156,7 @@ impl Queue {
         let mut bounds = self
             .bounds
             .take()
-            .unwrap_or_else(|| self.new_bounds(Vec::new(), ctx.now_ms));
+            .unwrap_or_else(|| self.new_bounds(Vec::new(), None, ctx.now_ms));
         bounds.follow_log(ctx);
         bounds.step = bounds.step.max(ctx.effects.bounds.step_min);
         let waited_ms = ctx.now_ms.saturating_sub(bounds.reviewed_ms);
@@ -143,7 +165,11 @@ impl Queue {
                 return;
             }
             let deliveries = self.deliveries() - bounds.deliveries;
-            let is_half_used = deliveries >= bounds.step / 2 && !bounds.is_unbounded();
+            let covered = match &bounds.logged_gap {
+                Some(gap) if !gap.expected.is_empty() => bounds.step.min(EXPECTED_MAX),
+                _ => bounds.step,
+            };
+            let is_half_used = deliveries >= covered / 2 && !bounds.is_unbounded();
             // Consumers get the time to work off a burst, or to show their rate.
             let is_idle = self.consumers.attached == 0
                 && deliveries == 0
@@ -182,6 +208,7 @@ impl Queue {
     /// Whether the bounds have to change even if nothing more is delivered.
     fn has_stale_bounds(&self, bounds: &Bounds, ctx: &Ctx<'_>) -> bool {
         bounds.step > 2 * self.least_step(ctx)
+            || self.is_gap_stale(bounds.logged_gap.as_deref(), bounds.step)
             || bounds
                 .logged
                 .iter()
@@ -210,13 +237,21 @@ impl Queue {
             None => self.ready.seq_behind(level, step),
         };
         let mut ends = Vec::from_iter((0..bounds.ends.len()).map(end_of));
-        if let Some((level, seq)) = needed {
-            ends[level] = ends[level].max(seq.saturating_add(step));
+        if let Some((level, seq)) = needed
+            && let Some(end) = ends.get_mut(level)
+        {
+            *end = (*end).max(seq.saturating_add(step));
         }
-        if ends == bounds.logged {
+        let gap = self
+            .next_gap(step, needed.map(|(_, seq)| seq))
+            .map(Arc::new);
+        if ends == bounds.logged && gap == bounds.logged_gap {
             return;
         }
-        let is_lowered = bounds.ends.iter().zip(&ends).any(|(old, new)| new < old);
+        let replaces_gap = !bounds.gaps.is_empty();
+        bounds.gaps.extend(gap.clone());
+        bounds.logged_gap.clone_from(&gap);
+        let is_lowered = gap.is_some() || bounds.ends.iter().zip(&ends).any(|(old, new)| new < old);
         for (in_force, new) in bounds.ends.iter_mut().zip(&ends) {
             *in_force = (*in_force).min(*new);
         }
@@ -224,13 +259,14 @@ impl Queue {
         let mut notes = records::bounds(&StoredBounds {
             delivered_below: self.delivered.below,
             ends,
+            gap,
         });
         if is_lowered && !self.delivered.marks.is_empty() {
             notes.extend(records::marks(&self.delivered.marks));
         }
         let log = &mut ctx.effects.bounds;
         let record = log.add(self.id, &notes);
-        if bounds.ends != bounds.logged {
+        if replaces_gap || bounds.ends != bounds.logged {
             bounds.pending = Some(record);
             // The journal's periodic sync is early enough for a slow queue.
             log.wants_sync |= deliveries > 0 && lasted_ms < STEP_MS;

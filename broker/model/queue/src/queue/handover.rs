@@ -159,7 +159,7 @@ impl Queue {
         self.delivered = Delivered::new(watermark, marks, self.next_seq);
         self.delivered_end = self.delivered.end();
         self.counters = counters;
-        self.bounds = bounds.map(|stored| self.new_bounds(stored.ends, began_ms));
+        self.bounds = bounds.map(|stored| self.new_bounds(stored.ends, stored.gap, began_ms));
         self.ledger = tokens.map(|tokens| Ledger::of(*tokens));
         let below = match planned.as_deref() {
             Some(Planned {

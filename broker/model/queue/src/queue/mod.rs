@@ -20,6 +20,7 @@ mod delay_queue;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod gap;
 mod handover;
 mod leave;
 mod ledger;

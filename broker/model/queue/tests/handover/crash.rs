@@ -6,8 +6,8 @@ use leveret_queue::internal::{BoundLog, withdraw_bounds};
 
 use super::broker::{Broker, Kind, Q};
 use super::{random_broker, random_step, with_priorities};
-use crate::common::durable;
 use crate::common::rng::{Rng, seeds};
+use crate::common::{by_routing_key, durable};
 
 fn enable_bounds(broker: &mut Broker, step_min: u64) {
     let bounds = BoundLog::of(&mut broker.effects);
@@ -66,6 +66,37 @@ fn flags_depend_on_the_rate_and_not_on_the_backlog() {
         }
         assert_eq!(broker.machine.queue(Q).unwrap().depth().ready, 0);
         assert!(broker.flagged_unseen <= 17, "{}", broker.flagged_unseen);
+    }
+}
+
+#[test]
+fn overtaken_backlog_is_not_flagged_and_does_not_wait_for_the_disk() {
+    for (is_fair, concurrency) in [(true, None), (true, Some(1)), (false, Some(1))] {
+        let rules =
+            by_routing_key(|keys| (keys.is_fair, keys.concurrency) = (is_fair, concurrency));
+        let mut broker = Broker::new(Kind::Restart, durable(), rules);
+        enable_bounds(&mut broker, 8);
+        (0..900).for_each(|at| broker.publish((at / 300) as u8, 0, None));
+        broker.consume(0, 3);
+        for _ in 0..8 {
+            broker.run(300);
+            broker.sync();
+        }
+        for delivered in 3..150 {
+            broker.run(100);
+            assert_eq!(broker.delivered.len(), delivered, "a delivery waits");
+            broker.settle(0, 0, Settle::Ack);
+            broker.sync();
+        }
+        broker.recover(false);
+        broker.consume(0, 3);
+        for _ in 0..900 {
+            broker.settle(0, 0, Settle::Ack);
+            broker.sync();
+            broker.run(1);
+        }
+        assert_eq!(broker.delivered.len(), 900);
+        assert!(broker.flagged_unseen <= 32, "{}", broker.flagged_unseen);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The key index's part in a handover: it inherits buckets and turns, and predicts deliveries.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
 use rustc_hash::FxHashMap;
 
@@ -138,6 +138,41 @@ impl KeyIndex {
             {
                 heads.push((priority, rank(next), next, allowance - 1));
             }
+        }
+    }
+
+    /// Visits the messages below `end` that may be among the next `count` deliveries, also after
+    /// settles of the `held` messages. The `needed` message and its successors are among them.
+    pub fn forecast_overtaken(
+        &self,
+        needed: Option<Seq>,
+        held: impl Iterator<Item = Seq>,
+        (count, end): (usize, Seq),
+        visit: &mut dyn FnMut(Seq),
+    ) {
+        let lane = std::iter::successors(needed, |seq| self.next_in_lane(*seq));
+        lane.take(count)
+            .take_while(|seq| *seq < end)
+            .for_each(&mut *visit);
+        let eligible = || self.eligible.iter().map(Turn::key).take(count);
+        if !self.rules.is_fair {
+            self.forecast_among(eligible(), count, visit);
+        }
+        // Settles and tokens decide the further order, so each key gets an equal share.
+        let throttled = self.throttled.iter().map(|(_, id)| *id).take(count);
+        let keys = held
+            .take(count)
+            .filter_map(|seq| self.key_of(seq))
+            .chain(eligible())
+            .chain(throttled);
+        let heads = keys.filter_map(|id| Some(self.lanes.next(id, &self.keys[id])?.1));
+        let mut heads = VecDeque::from_iter(BTreeSet::from_iter(heads.filter(|seq| *seq < end)));
+        for _ in 0..count.max(heads.len()) {
+            let Some(seq) = heads.pop_front() else {
+                return;
+            };
+            visit(seq);
+            heads.extend(self.next_in_lane(seq).filter(|next| *next < end));
         }
     }
 
