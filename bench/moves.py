@@ -7,12 +7,13 @@ Build first: `cargo build --release -p leveret`. The script needs pika.
 
 import argparse
 import json
+import random
 import struct
 import sys
 import tempfile
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
@@ -32,6 +33,7 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 BASELINE_S = 5
 OTHER_QUEUES = 4
 FILL_BATCH = 1000
+AWAITED_QUEUES = 16
 
 
 def set_policy(node: Leveret, definition: dict[str, object]) -> None:
@@ -78,21 +80,31 @@ def fill(node: Leveret, queues: int, messages: int) -> None:
         time.sleep(0.5)
 
 
+def wait_for_moves(node: Leveret) -> None:
+    """Lists the queues rarely, because a long listing would slow the clients as much as the moves do."""
+    moving = ["moving-0"]
+    while moving:
+        for name in random.sample(moving, min(len(moving), AWAITED_QUEUES)):
+            ctl(node, "sync_queue", name, "--timeout", "100", code=None)
+        moving = [row["name"] for row in rows(node, "list_queues", "name", "replica_move") if row["replica_move"]]
+
+
 def measure(cluster: Cluster, queues: int, messages: int) -> str:
     first = cluster.start().nodes[0]
     set_policy(first, {"ha-mode": "exactly", "ha-params": 1})
     fill(first, queues, messages)
     is_done, names = threading.Event(), ["moving-0", *(f"other-{number}" for number in range(OTHER_QUEUES))]
-    with ThreadPoolExecutor(len(names)) as pool:
+    with ThreadPoolExecutor(len(names) + 1) as pool:
         clients = [pool.submit(exchange_messages, cluster.nodes[at % 3], name, is_done) for at, name in enumerate(names)]
         try:
             time.sleep(1 + BASELINE_S)
             memory = [max(map(resident_mib, cluster.nodes))]
             start = time.monotonic()
             set_policy(first, {"ha-mode": "all"})
-            while any(row["replica_move"] for row in rows(first, "list_queues", "replica_move")):
+            moved = pool.submit(wait_for_moves, first)
+            while wait([moved], timeout=0.5).not_done:
                 memory.append(max(map(resident_mib, cluster.nodes)))
-                time.sleep(0.5)
+            moved.result()
             end = time.monotonic()
             time.sleep(1)
         finally:

@@ -9,11 +9,14 @@ use leveret_host::Age;
 use leveret_replication::internal::{Outgoing, Step, Submit};
 use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 
+use super::pace::DutyCycle;
 use super::requests::{POLL_INTERVAL, Request};
 use super::{COMMAND_TIMEOUT, QueueMover};
 
 /// The size at which a step is sent.
 const STEP_BYTES: usize = 1 << 20;
+/// The most queues that a step creates beside messages.
+const CREATED_BESIDE_MAX: usize = 32;
 /// A round of at most this size is short enough to be repeated behind the fence.
 const LAST_ROUND_BYTES: usize = 256 << 10;
 /// After this many rounds that reached the queues' ends, the next one will be no shorter.
@@ -110,6 +113,9 @@ struct Driver<'a> {
     messages: u64,
     remaining: u64,
     reported_at: Instant,
+    duty_cycle: DutyCycle,
+    /// When the last wait before a step ended.
+    resumed_at: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -140,6 +146,8 @@ impl<'a> Driver<'a> {
             messages: 0,
             remaining: 0,
             reported_at: leveret_host::now(),
+            duty_cycle: DutyCycle::default(),
+            resumed_at: leveret_host::now(),
         })
     }
 
@@ -235,6 +243,7 @@ impl<'a> Driver<'a> {
     fn copy_round(&mut self) -> Moved<usize> {
         let mut round = self.source.round().ok_or(MoveObstacle::Interrupted)?;
         (self.messages, self.remaining) = (round.messages, round.remaining);
+        self.duty_cycle.begin_round(round.taken, round.remaining);
         let (store, group, mut bytes) = (self.mover.base.bodies(), self.open.source, 0);
         let unreadable = |error| {
             store.read_failures().report(group, error);
@@ -242,7 +251,8 @@ impl<'a> Driver<'a> {
         };
         while let Some(entry) = round.next_entry(store).map_err(unreadable)? {
             bytes += entry.len();
-            if !self.step.entries.is_empty() {
+            // Each read of a message would also parse the parts that create many queues.
+            if !self.step.entries.is_empty() || self.step.created.len() > CREATED_BESIDE_MAX {
                 self.send()?;
             }
             self.step.entries.push(entry);
@@ -258,16 +268,27 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// Waits until `cluster.catch_up_bytes_per_second` allows `bytes`. The node's moves share it.
-    fn pace(&self, bytes: usize) -> Moved {
+    /// Waits until the duty cycle and `cluster.catch_up_bytes_per_second` allow `bytes`. The node's
+    /// moves share that rate.
+    fn pace(&mut self, bytes: usize) -> Moved {
         let rate = self.mover.base.config.cluster.catch_up_bytes_per_second;
-        if rate == 0 || bytes == 0 || self.is_fenced {
+        if bytes == 0 || self.is_fenced {
             return Ok(());
+        }
+        let open_moves = Moves::of(&self.mover.base.topology()).open.len();
+        let rest = self
+            .duty_cycle
+            .rest(bytes, self.resumed_at.age(), open_moves);
+        if !rest.is_zero() {
+            leveret_host::thread::sleep(rest);
         }
         let mut next_step = self.mover.next_step.lock();
         let due = leveret_host::now().max(*next_step);
-        *next_step = due + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        if rate > 0 {
+            *next_step = due + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
         drop(next_step);
+        self.resumed_at = due;
         self.mover.poll(self.open, Duration::MAX, || {
             (leveret_host::now() >= due).then_some(())
         })

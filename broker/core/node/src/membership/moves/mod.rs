@@ -6,6 +6,7 @@
 
 pub(crate) mod balance;
 mod driver;
+mod pace;
 mod requests;
 
 use std::collections::BTreeMap;

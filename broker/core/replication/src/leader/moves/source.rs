@@ -3,7 +3,7 @@
 //! A round has the next live messages, and the removals among those of earlier rounds. Its cost
 //! therefore does not depend on the backlog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -105,10 +105,15 @@ fn stored_bytes(queue: &QueueState) -> u64 {
 pub struct Round {
     /// The messages that the queues have.
     pub messages: u64,
-    /// Those of them that are left for later rounds.
+    /// Those of them that are in this round.
+    pub taken: u64,
+    /// Those that are left for later rounds.
     pub remaining: u64,
     settled: Vec<(QueueId, Range<Seq>)>,
     body_bytes: BTreeMap<QueueId, u64>,
+    /// The queues whose first message is in a later entry of this round. It is empty behind the
+    /// fence, where further entries would extend the pause.
+    unstarted: BTreeSet<QueueId>,
     /// The messages of each priority level.
     readers: Vec<(u8, CaptureReader)>,
     _pin: SegmentPin,
@@ -122,7 +127,9 @@ impl Round {
     pub fn next_entry(&mut self, store: &BodyStore) -> Result<Option<Bytes>, StoreError> {
         let (mut entry, mut positions, mut places) = (CopyEntry::default(), Vec::new(), Vec::new());
         let empty = entry.bytes();
-        while entry.bytes() < ENTRY_BYTES {
+        // A new leader reads the whole record once for each queue that begins in it.
+        let mut started = 0;
+        while entry.bytes() * started.max(1) < ENTRY_BYTES {
             if let Some((queue, seqs)) = self.settled.pop() {
                 entry.remove(queue, seqs);
                 continue;
@@ -140,6 +147,10 @@ impl Round {
                     .iter()
                     .map(|position| (position.queue, position.seq)),
             );
+            started += places
+                .iter()
+                .filter(|(queue, _)| self.unstarted.remove(queue))
+                .count();
             entry.add(&places, *level, &message);
         }
         let body_bytes = |queue| self.body_bytes.get(&queue).copied().unwrap_or(0);
@@ -212,7 +223,9 @@ impl Outgoing {
         let state = &mut *guard;
         let mut captures = BTreeMap::<u8, Vec<QueueCapture>>::new();
         let (mut settled, mut body_bytes) = (Vec::new(), BTreeMap::new());
-        let (mut messages, mut remaining) = (0, 0);
+        let (mut messages, mut all_taken, mut remaining) = (0, 0, 0);
+        let is_fenced = MoveMark::Fence.get(&state.replica) == self.id;
+        let mut unstarted = BTreeSet::new();
         // The simulation's backlogs are short.
         let mut budget = if leveret_host::is_simulated() {
             2 << 10
@@ -229,7 +242,9 @@ impl Outgoing {
                 continue;
             };
             let size = stored_bytes(queue) / queue.messages();
+            unstarted.extend((cursor.end == 0 && !is_fenced).then_some(*id));
             let (taken, left) = cursor.advance(queue, budget.div_ceil(size));
+            all_taken += taken.messages();
             budget = budget.saturating_sub(taken.messages() * size);
             (messages, remaining) = (messages + queue.messages(), remaining + left);
             body_bytes.insert(*id, queue.bytes);
@@ -257,9 +272,11 @@ impl Outgoing {
         );
         Some(Round {
             messages,
+            taken: all_taken,
             remaining,
             settled,
             body_bytes,
+            unstarted,
             readers: captures
                 .into_iter()
                 .map(|(level, queues)| (level, CaptureReader::new(queues)))
