@@ -9,6 +9,7 @@ mod commit;
 mod compaction;
 pub(super) mod dead_letters;
 mod operations;
+mod stream_syncs;
 mod submit;
 mod views;
 
@@ -42,6 +43,8 @@ struct State {
     has_lost_bounds: bool,
     /// A task runs the group's timers.
     has_timers: bool,
+    /// Wakes the task that runs streams after their fsyncs.
+    sync_wakeup: Option<Arc<stream_syncs::SyncWakeup>>,
 }
 
 /// A group of unreplicated queues that share one lock and one log.
@@ -89,6 +92,7 @@ impl QueueGroup {
                     unsynced_bounds: VecDeque::new(),
                     has_lost_bounds: false,
                     has_timers: false,
+                    sync_wakeup: None,
                 },
             ),
             sliced_commit: Mutex::new(()),
@@ -137,6 +141,7 @@ impl QueueGroup {
         allow_notes(&mut state.effects, || keeps_notes(&self.store));
         Self::log_settles(state);
         self.log_bounds(state);
+        state.sync_for_streams();
         if let Some(failure) = state.effects.failure.take() {
             self.store.read_failures().report(self.id, failure);
         }

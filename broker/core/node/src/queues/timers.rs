@@ -46,7 +46,11 @@ impl Queues {
         for group in self.groups() {
             group.start_bounds();
         }
-        tokio::join!(self.watch_timers(), self.dead_letters.run(&self));
+        tokio::join!(
+            self.watch_timers(),
+            self.dead_letters.run(&self),
+            self.deliver_synced_streams()
+        );
     }
 
     /// Runs one group's timers until none is due.

@@ -1,8 +1,10 @@
 //! Passes the records of delivery bounds (`queue::bounds`) to a standalone node's journal.
 
+use std::collections::BTreeMap;
+
 use super::{Effects, Machine};
 use crate::entry::EntryReader;
-use crate::{EntryBuilder, QueueId};
+use crate::{EntryBuilder, Location, QueueId};
 
 /// An entry whose first queue has this id withdraws all bounds of its group. No queue has it.
 const ALL_QUEUES: QueueId = 0;
@@ -22,6 +24,19 @@ pub struct BoundLog {
     pub durable: u64,
     /// Deliveries wait for a record, or soon will. The driver resets this.
     pub wants_sync: bool,
+    /// The bound of the group's streams, which needs no record.
+    pub streams: StreamSyncs,
+}
+
+/// The streams of a standalone node deliver only durable messages.
+#[derive(Debug, Default)]
+pub struct StreamSyncs {
+    /// The end of the journal's durable records. Without it, streams deliver all applied messages.
+    pub durable_end: Option<Location>,
+    /// The driver must run each of these streams once its record is durable.
+    pub waiting: BTreeMap<QueueId, Location>,
+    /// `waiting` has a new record. The driver resets this.
+    pub has_new_wait: bool,
 }
 
 impl Default for BoundLog {
@@ -33,6 +48,7 @@ impl Default for BoundLog {
             latest: 0,
             durable: 0,
             wants_sync: false,
+            streams: StreamSyncs::default(),
         }
     }
 }

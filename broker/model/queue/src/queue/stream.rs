@@ -9,6 +9,7 @@
 
 mod bulk;
 mod queries;
+mod unsynced;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -52,7 +53,9 @@ const GENERATION_BITS: u32 = 40;
 pub(crate) struct Stream {
     /// One past the last message's number.
     end: Seq,
-    /// The value of `end` when the consumers at the end were last woken.
+    /// The records that may not be durable, each after the value that `end` had before it.
+    unsynced: VecDeque<(Seq, Location)>,
+    /// The readable end when the consumers at the end were last woken.
     notified_end: Seq,
     /// All messages from `recent_from` on.
     recent: VecDeque<Stored>,
@@ -113,6 +116,7 @@ impl Stream {
     pub fn new(next: Seq) -> Stream {
         Stream {
             end: next,
+            unsynced: VecDeque::new(),
             notified_end: next,
             recent: VecDeque::new(),
             recent_from: next,
@@ -168,6 +172,7 @@ impl Stream {
 
     /// Caches a new message.
     fn remember(&mut self, stored: Stored, store: &dyn Store) {
+        self.note_record(stored.location);
         self.end = stored.seq.saturating_add(1);
         self.recent_bytes += u64::from(stored.message.body_len());
         self.recent.push_back(stored);
@@ -422,7 +427,8 @@ impl Queue {
             return Ok(true);
         };
         stream.groups.assign_roles(&mut self.consumers);
-        let end = stream.end;
+        stream.follow_syncs(self.id, self.consumers.attached > 0, ctx);
+        let end = stream.readable_end();
         if std::mem::replace(&mut stream.notified_end, end) < end {
             self.consumers.wake_read();
         }
@@ -454,7 +460,8 @@ impl Queue {
             if !self.may_take(index, ctx) {
                 continue;
             }
-            match self.read(index, cursor, ctx) {
+            let next = self.read(index, cursor, ctx);
+            match next.map(|next| next.filter(|stored| stored.seq < end)) {
                 Ok(Some(_))
                     if self
                         .consumers
@@ -466,7 +473,7 @@ impl Queue {
                     continue;
                 }
                 Ok(Some(stored)) => self.pass_on(index, stored, ctx),
-                // Retention has removed all the remaining messages.
+                // Retention has removed all the remaining readable messages.
                 Ok(None) => {
                     self.give_back_place(index);
                     self.consumers.deactivate(index, State::AtEnd);
@@ -583,8 +590,8 @@ impl Queue {
         seqs.iter().map(hold).collect()
     }
 
-    /// Skips the sequence numbers that a crash may have lost. Consumers may have received messages
-    /// that never reached the disk, and would miss new ones that reused their numbers. The next
+    /// Skips the sequence numbers that a crash may have lost. Consumers may know a position behind
+    /// messages that never reached the disk, and would miss new ones with their numbers. The next
     /// number comes from the clock, because even a short-lived process leaves no record of how far
     /// it got.
     pub fn pass_over_lost(&mut self, now_ms: u64) {

@@ -132,16 +132,11 @@ pub(super) async fn read_all(mut link: Link) -> Result<BTreeMap<u64, String>> {
 pub(super) async fn judge(mut link: Link, messages: &BTreeMap<u64, String>) -> Result<()> {
     let cx = &link.cx.clone();
     let readings = &cx.workload.stream_clients.readings;
-    // A standalone node delivers messages that a crash can still lose.
-    let may_lack = cx.world.plan().standalone && cx.world.first_exit_since(0).is_some();
     for (from, offset, body) in &readings.borrow().deliveries {
         let stored = messages.get(offset);
-        require(
-            cx,
-            Check::StreamOffset,
-            stored.map_or(may_lack, |stored| stored == body),
-            || format!("{offset} was {body}, and is {stored:?}"),
-        );
+        require(cx, Check::StreamOffset, stored == Some(body), || {
+            format!("{offset} was {body}, and is {stored:?}")
+        });
         let skipped = messages.range(from.min(offset)..offset).next();
         require(cx, Check::StreamComplete, skipped.is_none(), || {
             format!("{skipped:?} before {offset}")

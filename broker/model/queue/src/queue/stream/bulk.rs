@@ -18,10 +18,12 @@ impl Queue {
         let (stream, consumer) = (self.stream.as_mut()?, self.consumers.get(index)?);
         let stage = ctx.staging.of(&mut consumer.stage, &consumer.spec.link)?;
         let (mut cursor, mut count) = (cursor, 0);
+        let end = stream.readable_end();
         for stored in stream
             .in_memory(cursor.next)
             .iter()
             .take(SLICE_MESSAGES as usize)
+            .take_while(|stored| stored.seq < end)
         {
             report(self.id, || Event::Delivered(stored.seq));
             let redelivered = stored.message.may_be_again();
