@@ -1,8 +1,10 @@
 //! The machine's calls for clients of the stream protocol.
 
 use super::{Effects, Lead, Machine};
+use crate::entry::tracking::CommandKind;
 use crate::streams::query::{StreamAnswer, StreamQuery};
-use crate::{ConsumerSlot, QueueId, Seq, Store};
+use crate::streams::tracking::Change;
+use crate::{ConsumerSlot, EntryBuilder, QueueId, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
@@ -18,6 +20,10 @@ pub trait StreamMachine {
         store: &dyn Store,
         effects: &mut Effects,
     ) -> StreamAnswer;
+
+    /// Stores the offsets in an entry that a standalone node has no space for, and returns their
+    /// number. They are logged as settles are, from the journal's reserve.
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32;
 
     /// Records that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(
@@ -50,6 +56,20 @@ impl StreamMachine for Machine {
             queue.answer(query, ctx)
         });
         answer.flatten().unwrap_or(StreamAnswer::NoStream)
+    }
+
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
+        let mut count = 0;
+        for command in refused.take_commands() {
+            if let CommandKind::StoreOffset(offset) = command.kind
+                && let Some(slot) = refused.slots.get(usize::from(command.slot))
+                && let Some(queue) = self.queues.get_mut(&slot.queue)
+            {
+                queue.track(Change::Offset(&command.reference, offset), effects);
+                count += 1;
+            }
+        }
+        count
     }
 
     fn end_deactivation(

@@ -6,7 +6,7 @@ use leveret_stream_codec::internal::{Chunk, ClientFrame, OffsetSpec, Request, Se
 
 use super::link::{Link, Result, parse};
 use super::{STREAM, require};
-use crate::checks::{Check, Faults};
+use crate::checks::Check;
 
 /// The observations of all subscriptions.
 #[derive(Default)]
@@ -82,14 +82,9 @@ pub(super) async fn serve(mut link: Link) -> Result<()> {
                 stream: STREAM,
             })
             .await?;
-        // A standalone node with a full disk refuses the offset, and the protocol has no reply for that.
-        if until_ms > cx.world.standalone_until_ms()
-            || Faults::of(&cx.world).is_calm(until_ms, cx.now())
-        {
-            require(cx, Check::StoredOffset, stored == Some(next), || {
-                format!("'{reference}' has stored {next}, and reads {stored:?}")
-            });
-        }
+        require(cx, Check::StoredOffset, stored == Some(next), || {
+            format!("'{reference}' has stored {next}, and reads {stored:?}")
+        });
         cx.workload
             .stream_clients
             .readings

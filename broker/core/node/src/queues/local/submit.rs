@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use leveret_queue::internal::StreamMachine;
 use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
 use leveret_replication::BodyStore;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
@@ -173,9 +174,12 @@ impl Queues {
     ) -> Result<Submitted, AppendError> {
         let journal = self.base.store.journal();
         let refused = entry.take_if(|e| !group.has_room(e));
-        let (mut submitted, follow_up) = group.submit(entry, settles, sync, now_ms)?;
-        if let Some(refused) = refused {
-            if !journal.is_starved() {
+        let (mut submitted, mut follow_up) = group.submit(entry, settles, sync, now_ms)?;
+        if let Some(mut refused) = refused {
+            let (offsets, more) =
+                group.with(|machine, _, effects| machine.store_offsets_of(&mut refused, effects));
+            follow_up.merge(more);
+            if offsets < refused.ops() && !journal.is_starved() {
                 // A starved journal has already logged the cause.
                 let tenants = leveret_replication::internal::Tenants::of(&self.base.bodies);
                 let (vhost, queue) = refused.queues().find_map(|id| tenants.names(id)).unzip();
