@@ -24,7 +24,7 @@ pub use crate::queue::with_budgets;
 pub use crate::replica::whole::{WholeQueue, install_piece};
 pub use crate::settings::as_rabbitmq_43;
 pub use crate::settled::{SettleCause, SettledRange};
-pub use crate::streams::groups::{GroupRole, Membership};
+pub use crate::streams::groups::{GroupRole, MemberLink, Membership};
 pub use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats, StreamTracking};
 pub use crate::streams::tracking::REFERENCE_BYTES_MAX;
 pub use crate::table::{Changed, Cursor};

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::streams::groups::Membership;
 use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
 
 /// Where a message is on disk: `segment << 32 | offset` of its record, bit 63 set when it is in the pager.
@@ -108,14 +107,6 @@ pub trait Link: Send + Sync {
     fn is_mover(&self) -> bool {
         false
     }
-    /// The place of this link's only consumer in a consumer group of a stream.
-    #[doc(hidden)]
-    fn membership(&self) -> Option<Membership> {
-        None
-    }
-    /// Changes [`Link::membership`].
-    #[doc(hidden)]
-    fn set_membership(&self, _membership: Membership) {}
 }
 
 /// Why a body could not be read back.

@@ -117,9 +117,14 @@ impl<'a> GroupMember<'a> {
         cancel_on_failover: bool,
         reply: &Arc<PendingReply>,
     ) {
-        reply.track_orphan(self.replica().id(), self.cluster.groups.orphans());
+        self.track_orphan(reply);
         self.session()
             .attach(queue, spec, cancel_on_failover, reply);
+    }
+
+    /// Has an attached consumer released if its connection ends before it takes the answer.
+    pub(super) fn track_orphan(self, reply: &PendingReply) {
+        reply.track_orphan(self.replica().id(), self.cluster.groups.orphans());
     }
 }
 

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::Notify;
+use leveret_queue::ConsumerSpec;
 use leveret_queue::internal::{
-    REFERENCE_BYTES_MAX, StreamAnswer, StreamMachine, StreamQuery, StreamStats, StreamTracking,
+    MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamMachine, StreamQuery, StreamStats,
+    StreamTracking,
 };
-use leveret_replication::Reply;
-use leveret_replication::internal::{GroupExt, SessionExt};
+use leveret_replication::internal::{GroupExt, SessionExt, StreamReply};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
 use super::handle::GroupHandle;
 use super::requests::REQUEST_TIMEOUT;
-use crate::clients::pending_reply::{PendingReply, Question};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::{Base, Queues, Subscription};
 
 /// How often a blocking request checks for its answer.
@@ -57,6 +58,30 @@ pub(crate) fn last_seq(queues: &Queues, stream: &QueueInfo) -> Option<u64> {
         GroupHandle::Replicated(group) => group.replica().last_seq(id),
         GroupHandle::Local(_, group) => group.with_machine(|machine| machine.last_seq(id)),
     }
+}
+
+/// Like [`super::subscription::attach`], for a member of a consumer group.
+pub(crate) fn attach_member(
+    queues: &Queues,
+    stream: &QueueInfo,
+    spec: ConsumerSpec,
+    member: Arc<dyn MemberLink>,
+    reply: &Arc<PendingReply>,
+) -> Option<Answer> {
+    let (id, now_ms) = (stream.id.0, queues.base.now_ms());
+    let slot = match queues.group_handle(stream.group) {
+        Some(GroupHandle::Replicated(group)) => {
+            group.track_orphan(reply);
+            group.session().attach_member(id, spec, member, reply);
+            return None;
+        }
+        Some(GroupHandle::Local(_, group)) => group.with_machine(|machine| {
+            let slot = machine.consume(id, spec, now_ms);
+            slot.inspect(|slot| machine.join_group(id, *slot, member))
+        }),
+        None => None,
+    };
+    Some(Answer::Attached(slot))
 }
 
 /// Reports that a deactivating member of a consumer group has stopped reading.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use leveret_queue::internal::Membership;
+use leveret_queue::internal::{MemberLink, Membership};
 use leveret_queue::{ConsumerSlot, Delivery, Limiter, Link, QueueId, Standing, Waiter};
 use parking_lot::Mutex;
 
@@ -22,8 +22,6 @@ pub(super) struct ConsumerLink {
     pub(super) queue: QueueId,
     pub(super) is_stream: bool,
     pub(super) is_mover: bool,
-    /// The place in a consumer group with which the consumer has attached.
-    pub(super) membership: Option<Box<Membership>>,
     pub(super) key: ConsumerKey,
     pub(super) credit: AtomicI64,
     /// The credit that it shares with the other consumers of its connection.
@@ -99,18 +97,32 @@ impl Link for ConsumerLink {
         self.send(FromLeader::Cancelled { key: self.key });
     }
 
-    fn membership(&self) -> Option<Membership> {
-        self.membership.as_deref().copied()
-    }
-
-    fn set_membership(&self, membership: Membership) {
-        let key = self.key;
-        self.send(FromLeader::Membership { key, membership });
-    }
-
     fn stands(&self, _: u64, standing: Option<Standing>) {
         let key = self.key;
         self.send(FromLeader::Standing { key, standing });
+    }
+}
+
+/// The link to a member of a consumer group.
+pub(super) struct RemoteMember {
+    pub(super) link: Arc<ConsumerLink>,
+    pub(super) attached_as: Membership,
+}
+
+impl std::fmt::Debug for RemoteMember {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RemoteMember({})", self.link.key)
+    }
+}
+
+impl MemberLink for RemoteMember {
+    fn membership(&self) -> Membership {
+        self.attached_as
+    }
+
+    fn set_membership(&self, membership: Membership) {
+        let key = self.link.key;
+        self.link.send(FromLeader::Membership { key, membership });
     }
 }
 

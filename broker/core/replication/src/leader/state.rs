@@ -8,6 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
+use leveret_queue::internal::StreamMachine;
 use leveret_queue::internal::{MachineExt, has_named_publishes};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
@@ -390,7 +391,6 @@ impl LeaderState {
             queue: attach.queue,
             is_stream: attach.start.is_some(),
             is_mover: attach.is_mover,
-            membership: attach.membership.map(Box::new),
             key: attach.key,
             credit: AtomicI64::new(i64::from(credit)),
             pool,
@@ -415,6 +415,11 @@ impl LeaderState {
                 .consume_again(attach.queue, spec, before, now_ms)?,
             None => self.machine.consume(attach.queue, spec, now_ms)?,
         };
+        if let Some(attached_as) = attach.membership {
+            let link = Arc::clone(&link);
+            let member = Arc::new(super::link::RemoteMember { link, attached_as });
+            self.machine.join_group(attach.queue, slot, member);
+        }
         self.peers.entry(session).or_default().consumers.insert(
             attach.key,
             Attached {

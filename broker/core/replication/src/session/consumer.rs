@@ -1,8 +1,9 @@
 //! A session's state for one consumer: unacked messages, credit and prefetch slots.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
-use leveret_queue::internal::SettleCause;
+use leveret_queue::internal::{MemberLink, SettleCause};
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
@@ -41,6 +42,8 @@ pub(super) struct Consumer {
     pub(super) registration: Option<super::forwarding::Registration>,
     pub(super) queue: QueueId,
     pub(super) spec: ConsumerSpec,
+    /// Set for a member of a stream's consumer group.
+    pub(super) member: Option<Arc<dyn MemberLink>>,
     pub(super) cancel_on_failover: bool,
     /// The link was a mover when the consumer attached.
     pub(super) is_mover: bool,
@@ -113,7 +116,7 @@ impl Consumer {
             },
             is_mover: self.is_mover,
             start: self.spec.start,
-            membership: self.spec.link.membership(),
+            membership: self.member.as_ref().map(|member| member.membership()),
         }
     }
 

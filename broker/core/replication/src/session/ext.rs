@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::StreamQuery;
-use leveret_queue::{ConsumerSlot, QueueId};
+use leveret_queue::internal::{MemberLink, StreamQuery};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId};
 use parking_lot::Mutex;
 
 use super::transport::SessionTransport;
 use super::{Leader, Session, flow, lease};
-use crate::Reply;
 use crate::protocol::{ConsumerEvent, FromLeader, SessionId, ToLeader};
+use crate::reply::{Recipient, Reply, StreamReply};
 
 /// Further operations of a [`Session`].
 pub trait SessionExt {
@@ -32,7 +32,16 @@ pub trait SessionExt {
     fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>);
 
     /// Sends a request to a stream. It follows the session's earlier batches.
-    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>);
+    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl StreamReply>);
+
+    /// Like [`Session::attach`], for a member of a stream's consumer group.
+    fn attach_member(
+        &self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        member: Arc<dyn MemberLink>,
+        reply: &Arc<impl Reply>,
+    );
 
     /// Tells the leader that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(&self, slot: ConsumerSlot);
@@ -74,12 +83,23 @@ impl SessionExt for Session {
         });
     }
 
-    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>) {
+    fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl StreamReply>) {
+        let reply = Recipient::Stream(reply.clone());
         self.request(reply, |request| ToLeader::StreamQuery {
             request,
             queue,
             query: query.clone(),
         });
+    }
+
+    fn attach_member(
+        &self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        member: Arc<dyn MemberLink>,
+        reply: &Arc<impl Reply>,
+    ) {
+        self.attach_as(queue, spec, Some(member), false, reply);
     }
 
     fn end_deactivation(&self, slot: ConsumerSlot) {

@@ -36,8 +36,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
+use crate::reply::Recipient;
 use crate::{QueueReply, Reply};
 use leveret_cluster::{GroupId, Notify};
+use leveret_queue::internal::MemberLink;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, QueueId, Seq,
     SettleRange, Tags,
@@ -316,10 +318,21 @@ impl Session {
         cancel_on_failover: bool,
         reply: &Arc<impl Reply>,
     ) {
+        self.attach_as(queue, spec, None, cancel_on_failover, reply);
+    }
+
+    fn attach_as(
+        &self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        member: Option<Arc<dyn MemberLink>>,
+        cancel_on_failover: bool,
+        reply: &Arc<impl Reply>,
+    ) {
         let mut inner = self.inner.lock();
         if let Some(next) = self.successor(&inner, queue) {
             drop(inner);
-            return next.attach(queue, spec, cancel_on_failover, reply);
+            return next.attach_as(queue, spec, member, cancel_on_failover, reply);
         }
         self.advance_lease(&mut inner);
         let is_mover = spec.link.is_mover();
@@ -335,6 +348,7 @@ impl Session {
             registration: self.forwarding.register(key, queue),
             queue,
             spec,
+            member,
             cancel_on_failover,
             state: State::Attaching,
             held: Tags::default(),
@@ -355,7 +369,7 @@ impl Session {
         if let Some(cell) = inner.consumers.get_mut(index) {
             *cell = Some(consumer);
         }
-        inner.request(reply.clone(), |request| ToLeader::Attach {
+        inner.request(reply.into(), |request| ToLeader::Attach {
             request,
             attach: Box::new(attach),
         });
@@ -371,7 +385,7 @@ impl Session {
                 return reply.complete(QueueReply::Ended);
             };
             consumer.state = State::Cancelled;
-            inner.request(reply.clone(), |request| ToLeader::Cancel { request, key });
+            inner.request(reply.into(), |request| ToLeader::Cancel { request, key });
             session.pump(inner);
         });
     }
@@ -442,7 +456,7 @@ impl Session {
         });
     }
 
-    pub(crate) fn request(&self, reply: &Arc<impl Reply>, msg: impl Fn(u64) -> ToLeader) {
+    pub(crate) fn request(&self, reply: impl Into<Recipient>, msg: impl Fn(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
         let queue = inner
             .has_departures
@@ -452,7 +466,7 @@ impl Session {
             drop(inner);
             return next.request(reply, msg);
         }
-        inner.request(reply.clone(), msg);
+        inner.request(reply.into(), msg);
         self.pump(inner);
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
+use crate::reply::Recipient;
 use leveret_cluster::Notify;
 use leveret_queue::internal::SettleCause;
 use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
@@ -86,13 +87,16 @@ impl Session {
                 // An attach whose reply was lost is sent again, as that of a new member.
                 if let Some(consumer) = inner.consumer(key)
                     && consumer.state != State::Attaching
+                    && let Some(member) = &consumer.member
                 {
-                    consumer.spec.link.set_membership(membership);
+                    member.set_membership(membership);
                 }
             }
             FromLeader::StreamAnswer { request, answer } => {
-                if let Some(pending) = inner.requests.remove(&request) {
-                    pending.reply.complete_query(answer);
+                if let Some(pending) = inner.requests.remove(&request)
+                    && let Recipient::Stream(reply) = pending.reply
+                {
+                    reply.complete_query(answer);
                 }
             }
             FromLeader::SlotsWanted { key } => {
@@ -118,7 +122,7 @@ impl Session {
                 // The consumer's unacked messages are gone with its queue.
                 if let Some(gone) = inner.remove(key)
                     && gone.state == State::Attached
-                    && (!gone.spec.passive || gone.spec.link.membership().is_some())
+                    && (!gone.spec.passive || gone.member.is_some())
                 {
                     // Under the lock, so that nothing reaches the consumer after its client cancels
                     // it.
@@ -246,7 +250,7 @@ impl Session {
             return pending.reply.complete(QueueReply::Attached(None));
         }
         // The session holds the only reference, so the connection that asked has closed.
-        if Arc::strong_count(&pending.reply) == 1 {
+        if pending.reply.is_abandoned() {
             inner.remove(key);
             inner.send(ToLeader::Release { key });
             return;

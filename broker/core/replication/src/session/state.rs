@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::Reply;
+use crate::reply::Recipient;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::internal::{SettleCause, SettledRange, TrackingCommands};
 use leveret_queue::{
@@ -120,7 +120,7 @@ impl Batch {
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) msg: ToLeader,
-    pub(super) reply: Arc<dyn Reply>,
+    pub(super) reply: Recipient,
 }
 
 #[derive(Default)]
@@ -423,7 +423,7 @@ impl SessionState {
     pub(super) fn drop_abandoned_requests(&mut self) {
         let mut abandoned = Vec::new();
         self.requests.retain(|_, pending| {
-            let is_wanted = Arc::strong_count(&pending.reply) > 1;
+            let is_wanted = !pending.reply.is_abandoned();
             if !is_wanted && let ToLeader::Attach { attach, .. } = &pending.msg {
                 abandoned.push(attach.key);
             }
@@ -434,7 +434,7 @@ impl SessionState {
         }
     }
 
-    pub(super) fn request(&mut self, reply: Arc<dyn Reply>, msg: impl FnOnce(u64) -> ToLeader) {
+    pub(super) fn request(&mut self, reply: Recipient, msg: impl FnOnce(u64) -> ToLeader) {
         if self.leader.is_none() && self.requests.len() >= self.requests_max {
             self.drop_abandoned_requests();
             self.requests_max = REQUESTS_SWEEP_MIN.max(2 * self.requests.len());

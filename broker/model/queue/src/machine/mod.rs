@@ -320,15 +320,18 @@ impl Machine {
         self.deleted.absorb(queue.tally.account());
         queue.release_paged(store);
         let mut wakes = Vec::new();
-        for consumer in queue.consumers.iter_mut() {
+        for (index, consumer) in queue.consumers.iter() {
             if let Some(limiter) = &consumer.spec.limiter {
                 wakes.extend(limiter.settled(consumer.unacked_len));
             }
             let is_attached =
                 !consumer.spec.passive && consumer.state != crate::consumer::State::Holding;
+            let is_member = queue
+                .stream
+                .as_ref()
+                .is_some_and(|stream| stream.groups.has_member(index));
             // A session also tracks passive and cancelled consumers.
-            if is_attached || self.lead != Lead::Local || consumer.spec.link.membership().is_some()
-            {
+            if is_attached || self.lead != Lead::Local || is_member {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
         }

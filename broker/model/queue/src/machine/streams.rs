@@ -1,7 +1,10 @@
 //! The machine's calls for clients of the stream protocol.
 
+use std::sync::Arc;
+
 use super::{Effects, Lead, Machine};
 use crate::entry::tracking::CommandKind;
+use crate::streams::groups::MemberLink;
 use crate::streams::query::{StreamAnswer, StreamQuery};
 use crate::streams::tracking::Change;
 use crate::{ConsumerSlot, EntryBuilder, QueueId, Seq, Store};
@@ -24,6 +27,9 @@ pub trait StreamMachine {
     /// Stores the offsets in an entry that a standalone node has no space for, and returns their
     /// number. They are logged as settles are, from the journal's reserve.
     fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32;
+
+    /// Makes a passive consumer that has just attached a member of a consumer group.
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>);
 
     /// Records that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(
@@ -70,6 +76,16 @@ impl StreamMachine for Machine {
             }
         }
         count
+    }
+
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
+        if let Some(stream) = self
+            .queues
+            .get_mut(&id)
+            .and_then(|queue| queue.stream.as_mut())
+        {
+            stream.groups.join(slot.index, link);
+        }
     }
 
     fn end_deactivation(

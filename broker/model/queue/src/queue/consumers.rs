@@ -19,12 +19,7 @@ impl Queue {
         if spec.passive {
             // A new leader learns of a client that polls from its reattach.
             self.consumers.polled_ms = now_ms;
-            let membership = spec.link.membership();
-            let (index, slot) = self.consumers.add(spec);
-            if let Some((stream, member)) = self.stream.as_mut().zip(membership) {
-                stream.groups.join(index, member);
-            }
-            return Ok(slot);
+            return Ok(self.consumers.add(spec).1);
         }
         let is_sole_consumer =
             self.consumers.attached == 0 && !self.settings.single_active_consumer;

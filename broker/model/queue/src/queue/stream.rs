@@ -426,7 +426,7 @@ impl Queue {
         let Some(stream) = &mut self.stream else {
             return Ok(true);
         };
-        stream.groups.assign_roles(&mut self.consumers);
+        stream.groups.assign_roles();
         stream.follow_syncs(self.id, self.consumers.attached > 0, ctx);
         let end = stream.readable_end();
         if std::mem::replace(&mut stream.notified_end, end) < end {

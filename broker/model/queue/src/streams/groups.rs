@@ -1,11 +1,10 @@
 //! Chooses the single active consumer of each of a stream's consumer groups.
 //!
-//! A member is a passive consumer whose [link](crate::Link::membership) keeps its role. The log has
+//! A member is a passive consumer whose [`MemberLink`] keeps its role. The log has
 //! nothing of it: a new leader learns the groups when the sessions reattach their consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use crate::consumer::Consumers;
+use std::sync::Arc;
 
 /// The state of a member of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +30,20 @@ pub struct Membership {
     pub role: GroupRole,
 }
 
+/// The connection of a member, seen from its stream.
+pub trait MemberLink: std::fmt::Debug + Send + Sync {
+    /// The place with which the member attaches to a leader.
+    fn membership(&self) -> Membership;
+
+    /// Reports the member's new place.
+    fn set_membership(&self, membership: Membership);
+}
+
 /// The consumer groups of one stream. A member is named by the index of its consumer.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     members: BTreeMap<u32, Membership>,
+    links: BTreeMap<u32, Arc<dyn MemberLink>>,
     groups: BTreeMap<[u64; 2], Group>,
     /// The groups whose roles may be wrong.
     changed: BTreeSet<[u64; 2]>,
@@ -52,7 +61,9 @@ struct Group {
 }
 
 impl Groups {
-    pub fn join(&mut self, index: u32, mut member: Membership) {
+    pub fn join(&mut self, index: u32, link: Arc<dyn MemberLink>) {
+        let mut member = link.membership();
+        self.links.insert(index, link);
         let group = self.groups.entry(member.group).or_default();
         if member.arrival == 0 {
             member.arrival = group
@@ -72,7 +83,12 @@ impl Groups {
         self.changed.insert(member.group);
     }
 
+    pub fn has_member(&self, index: u32) -> bool {
+        self.members.contains_key(&index)
+    }
+
     pub fn leave(&mut self, index: u32) {
+        self.links.remove(&index);
         if let Some(member) = self.members.remove(&index)
             && let Some(group) = self.groups.get_mut(&member.group)
         {
@@ -122,14 +138,14 @@ impl Groups {
 
     /// Assigns the roles in the groups that have changed, and tells the members.
     #[inline]
-    pub fn assign_roles(&mut self, consumers: &mut Consumers) {
+    pub fn assign_roles(&mut self) {
         while let Some(name) = self.changed.pop_first() {
             self.choose(name);
         }
         self.unreported.dedup();
         for index in self.unreported.drain(..) {
-            if let Some((consumer, member)) = consumers.get(index).zip(self.members.get(&index)) {
-                consumer.spec.link.set_membership(*member);
+            if let Some((link, member)) = self.links.get(&index).zip(self.members.get(&index)) {
+                link.set_membership(*member);
             }
         }
     }

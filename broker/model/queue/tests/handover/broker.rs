@@ -13,6 +13,7 @@ use leveret_queue::{
     NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
 };
 
+use super::groups::Member;
 use crate::common::{FakeLink, FakeStore, message, spec};
 
 pub const Q: QueueId = 1;
@@ -43,7 +44,7 @@ pub struct Broker {
     pub now_ms: u64,
     pub clients: BTreeMap<u64, Client>,
     /// The members of a stream's consumer groups, oldest first.
-    pub members: Vec<(ConsumerSpec, ConsumerSlot)>,
+    pub members: Vec<(Arc<Member>, ConsumerSlot)>,
     /// All that clients and dead-letter targets have observed.
     pub observed: Vec<String>,
     pub delivered: BTreeSet<Seq>,
@@ -330,8 +331,8 @@ impl Broker {
         (self.replica, self.effects) = (Some(replica), effects());
         self.machine.take_over(&mut self.effects);
         self.commit(None);
-        for (spec, slot) in self.members.iter_mut().rev() {
-            *slot = self.machine.consume(Q, spec.clone(), now_ms).unwrap();
+        for (member, slot) in self.members.iter_mut().rev() {
+            *slot = member.attach(&mut self.machine, now_ms);
         }
         for client in self.clients.values_mut() {
             let slot = match client.link.standing() {

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use leveret_queue::internal::GroupRole::{self, Active, Deactivating, Waiting};
-use leveret_queue::internal::{Membership, StreamAnswer, StreamMachine, StreamQuery};
-use leveret_queue::{ConsumerSpec, Delivery, Link, Waiter};
+use leveret_queue::internal::{MemberLink, Membership, StreamAnswer, StreamMachine, StreamQuery};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, Delivery, Link, Machine, Waiter};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};
@@ -13,7 +13,20 @@ use crate::common::rng::{Rng, seeds};
 
 const GROUP: [u64; 2] = [1, 2];
 
-struct Member(Mutex<Membership>);
+#[derive(Debug)]
+pub struct Member(Mutex<Membership>);
+
+impl Member {
+    pub fn attach(self: &Arc<Self>, machine: &mut Machine, now_ms: u64) -> ConsumerSlot {
+        let spec = ConsumerSpec {
+            passive: true,
+            ..ConsumerSpec::new(self.clone(), 0)
+        };
+        let slot = machine.consume(Q, spec, now_ms).unwrap();
+        machine.join_group(Q, slot, self.clone());
+        slot
+    }
+}
 
 impl Link for Member {
     fn room(&self) -> usize {
@@ -29,9 +42,11 @@ impl Link for Member {
     }
 
     fn cancelled(&self, _: u64) {}
+}
 
-    fn membership(&self) -> Option<Membership> {
-        Some(*self.0.lock().unwrap())
+impl MemberLink for Member {
+    fn membership(&self) -> Membership {
+        *self.0.lock().unwrap()
     }
 
     fn set_membership(&self, membership: Membership) {
@@ -39,12 +54,9 @@ impl Link for Member {
     }
 }
 
-fn attach(broker: &mut Broker, spec: ConsumerSpec) {
-    let slot = broker
-        .machine
-        .consume(Q, spec.clone(), broker.now_ms)
-        .unwrap();
-    broker.members.push((spec, slot));
+fn attach(broker: &mut Broker, member: Arc<Member>) {
+    let slot = member.attach(&mut broker.machine, broker.now_ms);
+    broker.members.push((member, slot));
     broker.run(0);
 }
 
@@ -55,29 +67,21 @@ fn join(broker: &mut Broker, partition: Option<u32>) {
         arrival: 0,
         role: Waiting,
     }));
-    attach(
-        broker,
-        ConsumerSpec {
-            passive: true,
-            ..ConsumerSpec::new(Arc::new(link), 0)
-        },
-    );
+    attach(broker, Arc::new(link));
 }
 
-fn leave(broker: &mut Broker, at: usize) -> ConsumerSpec {
-    let (spec, slot) = broker.members.remove(at);
+fn leave(broker: &mut Broker, at: usize) -> Arc<Member> {
+    let (member, slot) = broker.members.remove(at);
     broker
         .machine
         .release(Q, slot, broker.now_ms, &broker.store, &mut broker.effects);
-    spec
+    member
 }
 
 fn answer_deactivations(broker: &mut Broker) {
-    for (ConsumerSpec { link, .. }, slot) in &broker.members {
-        if let Some(member) = link
-            .membership()
-            .filter(|member| member.role == Deactivating)
-        {
+    for (link, slot) in &broker.members {
+        let member = link.membership();
+        if member.role == Deactivating {
             link.set_membership(Membership {
                 role: Waiting,
                 ..member
@@ -97,7 +101,7 @@ fn roles(broker: &Broker) -> Vec<GroupRole> {
     broker
         .members
         .iter()
-        .map(|(spec, _)| spec.link.membership().unwrap().role)
+        .map(|(link, _)| link.membership().role)
         .collect()
 }
 

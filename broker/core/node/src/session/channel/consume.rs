@@ -17,6 +17,7 @@ use super::streams::{Inbox, check_stream};
 use super::{SessionChannel, automatic_acks, stream};
 use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
+use crate::queues::streams::attach_member;
 use crate::queues::subscription::{self, Subscription};
 use crate::session::routing::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault};
@@ -254,6 +255,7 @@ impl SessionChannel {
             Some(inbox) => check_stream(client, &queue).map(|()| Some(inbox.start))?,
             None => self.start(&queue, request, client.base.queue_time(), credit.is_some())?,
         };
+        let member = inbox.and_then(|inbox| inbox.member.clone());
         let window = self.limiter.as_ref().filter(|_| start.is_none());
         let spec = ConsumerSpec {
             link: match inbox {
@@ -267,12 +269,13 @@ impl SessionChannel {
             priority,
             prefetch: self.prefetch,
             limiter: credit.or(window).cloned(),
-            passive: inbox.is_some_and(|inbox| inbox.membership().is_some()),
+            passive: member.is_some(),
             start,
         };
         let now_ms = client.now_ms;
-        let attached = client.ask(Question::Attach, |parts, reply| {
-            subscription::attach(&parts.queues, &queue, spec, failover, now_ms, reply)
+        let attached = client.ask(Question::Attach, |parts, reply| match member {
+            Some(member) => attach_member(&parts.queues, &queue, spec, member, reply),
+            None => subscription::attach(&parts.queues, &queue, spec, failover, now_ms, reply),
         });
         if let Err(fault) = &attached
             && fault.waits

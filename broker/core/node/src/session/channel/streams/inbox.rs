@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::FieldTable;
-use leveret_queue::internal::Membership;
+use leveret_queue::internal::{MemberLink, Membership};
 use leveret_queue::{Delivery, Link, Start, Waiter};
 use parking_lot::Mutex;
 
@@ -23,7 +23,7 @@ const BYTES_MIN: usize = 32 << 10;
 pub(in crate::session) struct Inbox {
     pub start: Start,
     outbox: Arc<Outbox>,
-    pub(super) membership: Mutex<Option<Membership>>,
+    pub member: Option<Arc<MemberState>>,
     buffer: Mutex<Buffer>,
 }
 
@@ -56,7 +56,12 @@ impl Inbox {
             Arc::new(Inbox {
                 start,
                 outbox: Arc::clone(&client.outbox),
-                membership: Mutex::new(membership),
+                member: membership.map(|place| {
+                    Arc::new(MemberState {
+                        place: Mutex::new(place),
+                        outbox: Arc::clone(&client.outbox),
+                    })
+                }),
                 buffer: Mutex::new(Buffer {
                     credit: credit(channel, client),
                     ..Buffer::default()
@@ -127,13 +132,22 @@ impl Link for Inbox {
     fn cancelled(&self, handle: u64) {
         self.outbox.cancelled(handle);
     }
+}
 
-    fn membership(&self) -> Option<Membership> {
-        *self.membership.lock()
+/// A consumer's place in its consumer group.
+#[derive(Debug)]
+pub(in crate::session) struct MemberState {
+    pub(super) place: Mutex<Membership>,
+    outbox: Arc<Outbox>,
+}
+
+impl MemberLink for MemberState {
+    fn membership(&self) -> Membership {
+        *self.place.lock()
     }
 
     fn set_membership(&self, membership: Membership) {
-        *self.membership.lock() = Some(membership);
+        *self.place.lock() = membership;
         self.outbox.wake();
     }
 }

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use leveret_queue::Start;
 use leveret_queue::internal::{GroupRole, Membership};
-use leveret_queue::{Link, Start};
 use leveret_topology::QueueInfo;
 
+use super::inbox::MemberState;
 use super::{Inbox, check_reference};
 use crate::Subscription;
 use crate::queues::streams::{end_deactivation, group_digest};
@@ -16,7 +17,7 @@ use crate::session::{ClientSession, Fault, SessionChannel};
 #[derive(Debug)]
 pub struct GroupMember {
     subscription: Subscription,
-    inbox: Arc<Inbox>,
+    state: Arc<MemberState>,
 }
 
 impl GroupMember {
@@ -45,7 +46,10 @@ impl GroupMember {
         )?;
         Ok(GroupMember {
             subscription,
-            inbox,
+            state: inbox
+                .member
+                .clone()
+                .expect("the inbox was made for a member"),
         })
     }
 
@@ -56,19 +60,14 @@ impl GroupMember {
 
     /// The member's role. A change wakes the connection.
     pub fn role(&self) -> GroupRole {
-        self.inbox
-            .membership()
-            .map_or(GroupRole::Waiting, |member| member.role)
+        self.state.place.lock().role
     }
 
     /// Ends the member's deactivation, if it has one. The session must be flushed, so that the next
     /// active member finds the offset that this one has stored.
     pub fn deactivated(&self, client: &mut ClientSession) {
-        match &mut *self.inbox.membership.lock() {
-            Some(Membership {
-                role: role @ GroupRole::Deactivating,
-                ..
-            }) => *role = GroupRole::Waiting,
+        match &mut self.state.place.lock().role {
+            role @ GroupRole::Deactivating => *role = GroupRole::Waiting,
             _ => return,
         }
         end_deactivation(&client.parts.queues, &self.subscription, client.now_ms);
