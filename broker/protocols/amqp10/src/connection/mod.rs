@@ -15,10 +15,9 @@ use std::sync::Arc;
 
 use leveret_amqp10_codec::message::outbound::FALSE;
 use leveret_amqp10_codec::{Frame, HEARTBEAT};
-use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
+use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, Reaction, Status};
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
-    Sessions, WriteProgress, generations,
+    ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_topology::Name;
 
@@ -147,28 +146,7 @@ impl Connection {
 }
 
 impl ClientProtocol for Connection {
-    type Channel = SessionChannel;
-
-    #[inline]
-    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
-        (&self.client, &self.channels, self.wire.output.parts())
-    }
-
-    #[inline]
-    fn split(
-        &mut self,
-    ) -> (
-        &mut ClientSession,
-        &mut Channels<SessionChannel>,
-        impl Encoder,
-    ) {
-        (&mut self.client, &mut self.channels, &mut self.wire)
-    }
-
-    #[inline]
-    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
-        self.wire.output.parts_mut()
-    }
+    leveret_node::lend_parts!(client, channels, wire.output);
 
     #[inline(always)]
     fn status(&self) -> Status {

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use leveret_config::{Protocol, Protocols};
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
+    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
 };
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
-    Sessions, WriteProgress, generations,
+    Channels, ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions,
+    generations,
 };
 
 use self::connect::Arrival;
@@ -303,28 +303,7 @@ impl Connection {
 }
 
 impl ClientProtocol for Connection {
-    type Channel = SessionChannel;
-
-    #[inline]
-    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
-        (&self.client, &self.channels, self.sender.output.parts())
-    }
-
-    #[inline]
-    fn split(
-        &mut self,
-    ) -> (
-        &mut ClientSession,
-        &mut Channels<SessionChannel>,
-        impl Encoder,
-    ) {
-        (&mut self.client, &mut self.channels, &mut self.sender)
-    }
-
-    #[inline]
-    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
-        self.sender.output.parts_mut()
-    }
+    leveret_node::lend_parts!(client, channels, sender.output);
 
     #[inline(always)]
     fn status(&self) -> Status {

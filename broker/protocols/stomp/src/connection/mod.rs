@@ -10,11 +10,10 @@ use std::sync::Arc;
 use leveret_config::Protocol;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
+    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
 };
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Fault, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions,
-    WriteProgress, generations,
+    ClientSession, Fault, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_protocol::ReplyCode;
 
@@ -199,28 +198,7 @@ impl Connection {
 }
 
 impl ClientProtocol for Connection {
-    type Channel = SessionChannel;
-
-    #[inline]
-    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
-        (&self.client, &self.channels, self.writer.output.parts())
-    }
-
-    #[inline]
-    fn split(
-        &mut self,
-    ) -> (
-        &mut ClientSession,
-        &mut Channels<SessionChannel>,
-        impl Encoder,
-    ) {
-        (&mut self.client, &mut self.channels, &mut self.writer)
-    }
-
-    #[inline]
-    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
-        self.writer.output.parts_mut()
-    }
+    leveret_node::lend_parts!(client, channels, writer.output);
 
     #[inline(always)]
     fn status(&self) -> Status {

@@ -17,12 +17,9 @@ use std::sync::Arc;
 use leveret_config::internal::StreamSettings;
 use leveret_node::Reservation;
 use leveret_node::internal::{StreamAccess, count_stream_error};
-use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
-};
+use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Status};
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
-    Sessions, WriteProgress, generations,
+    ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_protocol::ReplyCode;
 use leveret_stream_codec::internal::{
@@ -217,28 +214,7 @@ impl Connection {
 }
 
 impl ClientProtocol for Connection {
-    type Channel = SessionChannel;
-
-    #[inline]
-    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
-        (&self.client, &self.channels, self.writer.output.parts())
-    }
-
-    #[inline]
-    fn split(
-        &mut self,
-    ) -> (
-        &mut ClientSession,
-        &mut Channels<SessionChannel>,
-        impl Encoder,
-    ) {
-        (&mut self.client, &mut self.channels, &mut self.writer)
-    }
-
-    #[inline]
-    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
-        self.writer.output.parts_mut()
-    }
+    leveret_node::lend_parts!(client, channels, writer.output);
 
     #[inline]
     fn status(&self) -> Status {

@@ -98,6 +98,47 @@ pub trait ClientProtocol: Send {
     }
 }
 
+/// Implements `Channel`, `parts`, `split` and `output` of a [`ClientProtocol`] whose channels have no
+/// state of their own. The arguments name the fields of the session, the channels and the output,
+/// which is a field of the encoder: `lend_parts!(client, channels, writer.output);`.
+#[macro_export]
+macro_rules! lend_parts {
+    ($client:ident, $channels:ident, $encoder:ident.$output:ident) => {
+        type Channel = $crate::session::SessionChannel;
+
+        #[inline]
+        fn parts(
+            &self,
+        ) -> (
+            &$crate::session::ClientSession,
+            &$crate::session::Channels<Self::Channel>,
+            $crate::session::driver::OutputRef<'_>,
+        ) {
+            (
+                &self.$client,
+                &self.$channels,
+                self.$encoder.$output.parts(),
+            )
+        }
+
+        #[inline]
+        fn split(
+            &mut self,
+        ) -> (
+            &mut $crate::session::ClientSession,
+            &mut $crate::session::Channels<Self::Channel>,
+            impl $crate::session::Encoder,
+        ) {
+            (&mut self.$client, &mut self.$channels, &mut self.$encoder)
+        }
+
+        #[inline]
+        fn output(&mut self) -> (&mut Vec<u8>, &mut $crate::session::WriteProgress) {
+            self.$encoder.$output.parts_mut()
+        }
+    };
+}
+
 /// What happens to a consumer that has exceeded its timeout. Its late deliveries are requeued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reaction {
