@@ -28,6 +28,10 @@ pub enum Via {
     File,
     /// A connection of the stream protocol, which needs cluster version 8.
     Stream,
+    /// An MQTT connection. Before cluster version 8 it counts as [`Via::Amqp`].
+    Mqtt,
+    /// A STOMP connection. Before cluster version 8 it counts as [`Via::Amqp`].
+    Stomp,
 }
 
 impl Via {
@@ -40,6 +44,8 @@ impl Via {
             Via::Amqp => "amqp",
             Via::File => "file",
             Via::Stream => "stream",
+            Via::Mqtt => "mqtt",
+            Via::Stomp => "stomp",
         }
     }
 }
