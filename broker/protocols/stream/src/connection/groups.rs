@@ -124,9 +124,24 @@ impl Connection {
         Ok(())
     }
 
+    /// Gives the client its full time again, because the broker has not been reading its input.
+    pub(super) fn restart_answer_timeouts(&mut self) {
+        let members = self
+            .subscriptions
+            .values_mut()
+            .filter_map(|subscription| subscription.member.as_mut());
+        for (_, deadline_ms) in members.filter_map(|member| member.unanswered.as_mut()) {
+            *deadline_ms = self.client.polled_ms() + ANSWER_TIMEOUT_MS;
+        }
+    }
+
     pub(super) fn check_unanswered_updates(&mut self) {
         // An idle connection has not read the clock.
         self.client.begin_poll();
+        // The answer may be behind a frame that waits for the broker.
+        if self.frame.was_held || self.frame.is_repeated || self.client.is_in_flight_full() {
+            self.restart_answer_timeouts();
+        }
         let mut unanswered = self
             .subscriptions
             .values()

@@ -71,6 +71,8 @@ pub struct Connection {
 #[derive(Default)]
 struct FrameProgress {
     is_repeated: bool,
+    /// The frame has had to wait for the end of an alarm, or for memory.
+    was_held: bool,
     /// The memory of a large frame.
     reservation: Option<Reservation>,
     /// The entries of a Publish that are published or refused.
@@ -237,6 +239,7 @@ impl ClientProtocol for Connection {
 
     fn parse(&mut self, input: &[u8]) -> Parsed {
         if let Some(held) = self.hold(input) {
+            self.frame.was_held = true;
             return held;
         }
         let bytes = match next_frame(input, self.input_frame_max) {
@@ -268,6 +271,9 @@ impl ClientProtocol for Connection {
             Ok(()) => {}
         }
         self.client.end_request();
+        if self.frame.was_held {
+            self.restart_answer_timeouts();
+        }
         self.frame = FrameProgress::default();
         if was_repeated {
             // A client that pipelines requests has an unfinished frame at every poll.

@@ -175,8 +175,12 @@ impl Connection {
                     let bytes = batch.unpacked_bytes as usize;
                     let _reservation = if bytes >= RESERVED_BYTES_MIN {
                         // A connection must not wait for memory while it holds some.
-                        self.frame.reservation = None;
-                        Some(client.admit_body(bytes as u64, true).ok_or(Error::Waits)?)
+                        let may_wait = self.frame.reservation.is_none();
+                        Some(
+                            client
+                                .admit_body(bytes as u64, may_wait)
+                                .ok_or(Error::Waits)?,
+                        )
                     } else {
                         None
                     };
