@@ -9,12 +9,12 @@ use leveret_config::internal::StreamSettings;
 use leveret_management::Reach;
 use leveret_management::internal::StreamSource;
 use leveret_node::Node;
-use leveret_node::internal::streams::{StreamAdmin, StreamStats};
+use leveret_node::internal::streams::{StreamAdmin, StreamStats, place_partition};
 use leveret_node::internal::{Configured, StreamClients};
 use leveret_stats::internal::{
     StreamConsumerReport, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::{DeclareQueue, QueueId, QueueInfo};
 
 use super::queries::gather;
 use super::query::StatusQuery;
@@ -135,7 +135,7 @@ impl StreamSource for Source {
         partitions_max(&self.0)
     }
 
-    fn choose_group(&self, vhost: &str, stream: &str) -> u32 {
-        self.0.queues().choose_group(vhost, stream, true, false)
+    fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
+        place_partition(self.0.queues(), super_stream, order, declare);
     }
 }

@@ -55,6 +55,7 @@ pub use crate::wiring::node::queries::{answer_message_tools, answer_node_query};
 pub mod streams {
     pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
 
+    pub use crate::queues::partitions::place_partition;
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;
     pub use crate::session::channel::streams::member::GroupMember;

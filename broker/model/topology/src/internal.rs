@@ -30,5 +30,7 @@ pub use crate::placement::moves::{
 };
 pub use crate::placement::queue_count;
 pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
-pub use crate::streams::{SuperStream, partitions_of, stream_arguments, stream_name};
+pub use crate::streams::{
+    DeclareSuperStream, PARTITION_ORDER, SuperStream, partitions_of, stream_arguments, stream_name,
+};
 pub use crate::tasks::{ChangeTask, Task, task, tasks};

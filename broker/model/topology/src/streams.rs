@@ -7,13 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, FieldValue};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, Destination,
     Name, Permission, QueueInfo, QueueType, Refusal, Resource, Topology, strip_cr_lf,
 };
 
-const PARTITION_ORDER: &str = "x-stream-partition-order";
+const SUPER_STREAM: &str = "x-super-stream";
+/// The argument of a binding that makes its stream a partition.
+pub const PARTITION_ORDER: &str = "x-stream-partition-order";
 const LEADER_LOCATOR: &str = "x-queue-leader-locator";
 /// AMQP 0-9-1 cannot express a longer name or binding key.
 const NAME_BYTES_MAX: usize = 255;
@@ -53,13 +56,53 @@ pub fn stream_arguments(given: &[(&str, &str)]) -> Result<FieldTable, Refusal> {
     Ok(arguments)
 }
 
-/// The objects of a new super stream. The caller creates them in order, and places each queue.
+/// The command that makes existing streams the partitions of a new super stream.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DeclareSuperStream {
+    /// The vhost.
+    pub vhost: Name,
+    /// The name of the exchange.
+    pub name: Name,
+    /// The user who creates it.
+    pub user: Option<Name>,
+    /// Each stream with its binding key, in order.
+    pub partitions: Vec<(Name, String)>,
+}
+
+impl DeclareSuperStream {
+    /// The declare of its exchange.
+    pub fn exchange(&self) -> DeclareExchange {
+        DeclareExchange {
+            durable: true,
+            arguments: [(SUPER_STREAM, FieldValue::Bool(true))].into(),
+            user: self.user.clone(),
+            ..DeclareExchange::new(&self.vhost, &self.name, "direct")
+        }
+    }
+
+    pub(crate) fn bindings(&self) -> impl Iterator<Item = ChangeBinding> {
+        self.partitions
+            .iter()
+            .zip(0..)
+            .map(|((stream, key), order)| ChangeBinding {
+                vhost: self.vhost.clone(),
+                source: self.name.clone(),
+                destination: Destination::Queue(stream.clone()),
+                routing_key: key.as_str().into(),
+                arguments: [(PARTITION_ORDER, FieldValue::Long(order))].into(),
+                connection: None,
+            })
+    }
+}
+
+/// The steps that create a super stream. A queue's id is the index of its command, so each stream
+/// needs a command of its own. Clients see the super stream only after the last step.
 #[derive(Debug, Clone)]
 pub struct SuperStream {
-    /// The exchange.
-    pub exchange: DeclareExchange,
-    /// Each partition with its binding.
-    pub partitions: Vec<(DeclareQueue, ChangeBinding)>,
+    /// The streams, which the caller places and declares first.
+    pub streams: Vec<DeclareQueue>,
+    /// The last step.
+    pub declare: DeclareSuperStream,
 }
 
 impl SuperStream {
@@ -89,49 +132,42 @@ impl SuperStream {
         }
         let arguments = Arguments::from(arguments);
         let (mut partitions, mut seen) = (Vec::new(), BTreeSet::new());
-        for ((stream, key), order) in streams.iter().zip(keys).zip(0..) {
+        for (stream, key) in streams.iter().zip(keys) {
             let stream = stream_name(stream)?;
             if !seen.insert(stream.clone()) {
                 return Err(Refusal::precondition(format!(
                     "the partition '{stream}' is named twice"
                 )));
             }
-            let declare = DeclareQueue {
-                durable: true,
-                arguments: arguments.clone(),
-                ..DeclareQueue::new(vhost, &stream)
-            };
-            let binding = ChangeBinding {
-                vhost: vhost.into(),
-                source: name.clone(),
-                destination: Destination::Queue(stream),
-                routing_key: (*key).into(),
-                arguments: [(PARTITION_ORDER, FieldValue::Long(order))].into(),
-                connection: None,
-            };
-            partitions.push((declare, binding));
+            partitions.push((stream, (*key).to_owned()));
         }
-        let exchange = DeclareExchange {
+        let streams = partitions.iter().map(|(stream, _)| DeclareQueue {
             durable: true,
-            arguments: [("x-super-stream", FieldValue::Bool(true))].into(),
-            ..DeclareExchange::new(vhost, &name, "direct")
-        };
+            arguments: arguments.clone(),
+            ..DeclareQueue::new(vhost, stream)
+        });
         Ok(SuperStream {
-            exchange,
-            partitions,
+            streams: streams.collect(),
+            declare: DeclareSuperStream {
+                vhost: vhost.into(),
+                name,
+                user: None,
+                partitions,
+            },
         })
     }
 
-    /// Checks the permissions and arguments of all steps. Returns the first object that exists
-    /// already, in which case nothing may be created.
+    /// Checks the permissions and arguments of all steps. Returns the first object that is in the
+    /// way, in which case nothing may be created. A stream with the same arguments and no binding is
+    /// not: an interrupted or concurrent creation leaves such streams.
     pub fn check_create(
         &self,
         topology: &Topology,
         actor: Option<&Actor<'_>>,
     ) -> Result<Option<Resource<'_>>, Refusal> {
-        let (vhost, name) = (&self.exchange.vhost, &self.exchange.name);
+        let (vhost, name) = (&self.declare.vhost, &self.declare.name);
         let exchange = Resource::exchange(vhost, name);
-        let streams = self.partitions.iter().map(|(declare, _)| declare);
+        let streams = self.streams.iter();
         check_access(
             topology,
             actor,
@@ -141,8 +177,12 @@ impl SuperStream {
         if topology.exchange(vhost, name).is_some() {
             return Ok(Some(exchange));
         }
+        let objects = topology.expect_vhost(vhost)?;
         for stream in streams {
-            if topology.queue(vhost, &stream.name).is_some() {
+            if let Some(existing) = topology.queue(vhost, &stream.name)
+                && (*existing.arguments.clone().sorted() != *stream.arguments.clone().sorted()
+                    || objects.has_bindings_to(&Destination::Queue(stream.name.clone())))
+            {
                 return Ok(Some(Resource::queue(vhost, &stream.name)));
             }
             topology.check_declare_queue(stream, None)?;
@@ -151,14 +191,21 @@ impl SuperStream {
     }
 
     /// Checks the deletion of a super stream, and returns its partitions. The caller deletes them
-    /// before the exchange, so that an interrupted deletion can be repeated.
+    /// before the exchange, so that an interrupted deletion can be repeated. A stream whose binding
+    /// has no partition order belongs to another application, and stays.
     pub fn check_delete(
         topology: &Topology,
         actor: Option<&Actor<'_>>,
         vhost: &str,
         name: &str,
     ) -> Result<Vec<Arc<QueueInfo>>, Refusal> {
-        let streams = partitions_of(topology, vhost, name);
+        let streams = bound_streams(topology, vhost, name).map(|bound| {
+            Vec::from_iter(
+                bound
+                    .into_iter()
+                    .filter_map(|(order, stream)| order.and(Some(stream))),
+            )
+        });
         let names = streams.iter().flatten().map(|stream| &stream.name);
         check_access(topology, actor, Resource::exchange(vhost, name), names)?;
         let delete = DeleteExchange {
@@ -167,7 +214,13 @@ impl SuperStream {
             if_unused: false,
         };
         topology.check_delete_exchange(&delete, actor)?;
-        streams
+        let (streams, exchange) = (streams?, topology.expect_exchange(vhost, name)?);
+        if streams.is_empty() && !exchange.arguments.contains(SUPER_STREAM) {
+            return Err(Refusal::precondition(format!(
+                "the exchange '{name}' is not a super stream"
+            )));
+        }
+        Ok(streams)
     }
 }
 
@@ -198,22 +251,32 @@ pub fn partitions_of(
     vhost: &str,
     name: &str,
 ) -> Result<Vec<Arc<QueueInfo>>, Refusal> {
+    let bound = bound_streams(topology, vhost, name)?;
+    Ok(bound.into_iter().map(|(_, stream)| stream).collect())
+}
+
+/// A stream, after the partition order of its binding.
+type BoundStream = (Option<i64>, Arc<QueueInfo>);
+
+fn bound_streams(
+    topology: &Topology,
+    vhost: &str,
+    name: &str,
+) -> Result<Vec<BoundStream>, Refusal> {
     topology.expect_exchange(vhost, name)?;
-    let mut bindings = topology.expect_vhost(vhost)?.bindings_from(name);
-    bindings.sort_by_key(|binding| {
+    let bindings = topology.expect_vhost(vhost)?.bindings_from(name);
+    let mut bound = Vec::from_iter(bindings.iter().filter_map(|binding| {
+        let Destination::Queue(queue) = &binding.id.destination else {
+            return None;
+        };
+        let stream = topology
+            .queue(vhost, queue)
+            .filter(|queue| queue.kind == QueueType::Stream)?;
         let order = binding.id.arguments.get(PARTITION_ORDER);
         let order =
             order.and_then(|order| order.as_integer().or_else(|| order.as_text()?.parse().ok()));
-        order.unwrap_or(i64::MAX)
-    });
-    let queues = bindings
-        .iter()
-        .filter_map(|binding| match &binding.id.destination {
-            Destination::Queue(queue) => topology.queue(vhost, queue),
-            Destination::Exchange(_) => None,
-        });
-    Ok(queues
-        .filter(|queue| queue.kind == QueueType::Stream)
-        .cloned()
-        .collect())
+        Some((order, Arc::clone(stream)))
+    }));
+    bound.sort_by_key(|(order, _)| order.unwrap_or(i64::MAX));
+    Ok(bound)
 }

@@ -3,7 +3,7 @@
 use leveret_stats::internal::{
     StreamConsumerReport, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };
-use leveret_topology::QueueInfo;
+use leveret_topology::{DeclareQueue, QueueInfo};
 
 use crate::broker::Reach;
 
@@ -27,6 +27,6 @@ pub trait StreamSource: Send + Sync {
     /// The value of `stream.max_super_stream_partitions`.
     fn partitions_max(&self) -> usize;
 
-    /// Chooses the queue group of a new stream.
-    fn choose_group(&self, vhost: &str, stream: &str) -> u32;
+    /// Chooses the queue group of a new partition.
+    fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue);
 }

@@ -109,6 +109,10 @@ fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
             }
             Ok(dry_run.of_queues(|queue| (queue.id == deleted.id).then_some(Extent::All)))
         }
+        "delete_super_stream" => {
+            let deleted = super::streams::to_delete(node, command)?;
+            Ok(dry_run.of_queues(|queue| deleted.contains(&queue.id).then_some(Extent::All)))
+        }
         "purge_queue" => {
             let purged = queues::to_purge(node, command)?;
             Ok(dry_run.of_queues(|queue| (queue.id == purged.id).then_some(Extent::Waiting)))

@@ -1,13 +1,15 @@
 //! Super streams, stored offsets and the activation of consumers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_ctl::internal::{SuperStreamOptions, stream_and_reference};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{OperationError, Partitioning};
 use leveret_node::Node;
-use leveret_node::internal::streams::{StreamAdmin, StreamError};
-use leveret_topology::{QueueInfo, QueueType};
+use leveret_node::internal::streams::{StreamAdmin, StreamError, place_partition};
+use leveret_topology::internal::SuperStream;
+use leveret_topology::{QueueId, QueueInfo, QueueType};
 use serde_json::{Value, json};
 
 use super::operations::find_vhost;
@@ -102,14 +104,19 @@ pub fn add_super_stream(node: &Node, request: &Request) -> Result {
         .map_or(Partitioning::Count(options.partitions), Partitioning::Keys);
     let keys = partitioning.keys(partitions_max(node)).map_err(failed)?;
     let vhost = find_vhost(node, request.vhost())?;
-    let group_of = |stream: &str| {
-        node.queues()
-            .choose_group(request.vhost(), stream, true, false)
-    };
+    let place = |order, declare: &mut _| place_partition(node.queues(), name, order, declare);
     vhost
-        .add_super_stream(None, name, &keys, &options.arguments, &group_of)
+        .add_super_stream(None, name, &keys, &options.arguments, &place)
         .map_err(failed)?;
     Ok(Output::Message(format!("Super stream {name} has been created")).into())
+}
+
+/// The streams that `delete_super_stream` would delete.
+pub(super) fn to_delete(node: &Node, request: &Request) -> Result<BTreeSet<QueueId>> {
+    let streams =
+        SuperStream::check_delete(&node.topology(), None, request.vhost(), arg(request, 0)?);
+    let streams = streams.map_err(|refusal| failed(refusal.into()))?;
+    Ok(streams.iter().map(|stream| stream.id).collect())
 }
 
 pub fn delete_super_stream(node: &Node, request: &Request) -> Result {

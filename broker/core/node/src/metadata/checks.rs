@@ -48,6 +48,10 @@ impl MetadataLog {
             self.base
                 .require_version(since, "a queue that behaves as in RabbitMQ 4.3")?;
         }
+        if matches!(command, Command::DeclareSuperStream(_)) {
+            self.base
+                .require_version(ClusterFeature::StreamProtocol.since(), "a super stream")?;
+        }
         command.check_plugin_version(version)?;
         command.check_dispatch(&self.base.topology(), version)
     }

@@ -122,7 +122,10 @@ impl MetadataLog {
     pub(super) fn submit_if_space(&self, command: &Command) -> Proposed {
         let creates = matches!(
             command,
-            Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
+            Command::DeclareExchange(_)
+                | Command::DeclareQueue(_)
+                | Command::Bind(_)
+                | Command::DeclareSuperStream(_)
         );
         if (creates || command.is_session_change()) && !self.base.store.journal().has_last_room(0) {
             return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));

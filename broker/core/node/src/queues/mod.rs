@@ -19,6 +19,7 @@ mod handle;
 mod key_sweep;
 pub(crate) mod local;
 mod packed_sender;
+pub(crate) mod partitions;
 mod replicated;
 pub(crate) mod reports;
 mod requests;

@@ -1,9 +1,14 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
 use leveret_bytes::internal::ClusterFeature;
+use leveret_topology::internal::{Command, SuperStream};
 use leveret_topology::{Actor, Permission, QueueInfo, Refusal, Resource, Topology};
 
-use super::{ClientSession, Fault};
+use super::{ClientSession, Fault, Location};
+use crate::queues::partitions::place_partition;
+
+/// Whether a request has created its object, and the record that the response must wait for.
+type Created = (bool, Option<Location>);
 
 /// The metadata as one client may see it.
 pub struct MetadataView<'a> {
@@ -49,6 +54,12 @@ pub trait StreamAccess {
         read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
     ) -> Result<R, Fault>;
 
+    /// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
+    fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault>;
+
+    /// A request that completes the super stream.
+    fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault>;
+
     /// A number that changes with the node's metadata.
     fn metadata_version(&self) -> u64;
 
@@ -88,6 +99,31 @@ impl StreamAccess for ClientSession {
                 checks_lookups,
             })
         })
+    }
+
+    fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault> {
+        self.await_metadata()?;
+        let mut declare = new.streams[order].clone();
+        if !self.has_proposed() && !self.has_queue(&declare.name)? {
+            self.check_queue_share(1)?;
+        }
+        declare.user = Some(self.session.user.clone());
+        place_partition(&self.parts.queues, &new.declare.name, order, &mut declare);
+        let (outcome, record) = self.propose_for_outcome(|| declare.into())?;
+        self.counts.queues_declared += 1;
+        Ok((outcome.changed, record))
+    }
+
+    fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault> {
+        self.await_metadata()?;
+        if !self.has_proposed() {
+            self.check_exchange_share()?;
+        }
+        let mut declare = new.declare.clone();
+        declare.user = Some(self.session.user.clone());
+        let (outcome, record) =
+            self.propose_for_outcome(|| Command::DeclareSuperStream(declare))?;
+        Ok((outcome.changed, record))
     }
 
     #[inline]

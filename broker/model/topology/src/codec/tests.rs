@@ -17,6 +17,7 @@ const VERSION_8: &[&str] = &[
     r#"{"v":1,"command":{"PauseLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
     r#"{"v":1,"command":{"ResumeLink":{"vhost":"/","component":"shovel","name":"s"}}}"#,
     r#"{"v":1,"command":{"ChangeTask":{"name":"job a","revision":1,"value":null}}}"#,
+    r#"{"v":1,"command":{"DeclareSuperStream":{"vhost":"/","name":"s","user":null,"partitions":[["s-0","0"]]}}}"#,
     r#"{"v":1,"command":{"SetCallView":{"vhost":"/","is_on":true}}}"#,
     r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
 ];
@@ -53,7 +54,7 @@ fn every_variant_has_a_captured_sample() {
     let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
         DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
-        SetCallView PauseLink ResumeLink ChangeTask
+        SetCallView PauseLink ResumeLink ChangeTask DeclareSuperStream
         DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode

@@ -17,6 +17,7 @@ use crate::paused_links::LinkId;
 use crate::placement::PlacementChange;
 use crate::placement::moves::MoveChange;
 use crate::stored::SessionChange;
+use crate::streams::DeclareSuperStream;
 use crate::tasks::ChangeTask;
 
 /// A change of the metadata.
@@ -38,6 +39,8 @@ pub enum Command {
     DeclareQueue(NewQueue),
     /// queue.delete, auto-delete and expiry.
     DeleteQueue(DeleteQueue),
+    /// Creates a super stream's exchange with all its bindings. It needs cluster version 8.
+    DeclareSuperStream(DeclareSuperStream),
     /// Deletes the exclusive queues of a closed connection.
     CloseConnection(CloseConnection),
     /// Creates a vhost, or changes its description and tags.

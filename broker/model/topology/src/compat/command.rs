@@ -112,6 +112,7 @@ macro_rules! conversions {
                     | Working::PauseLink(_)
                     | Working::ResumeLink(_)
                     | Working::ChangeTask(_)
+                    | Working::DeclareSuperStream(_)
                     | Working::KeepClusterName(_)
                     | Working::SetImportedHash(_)
                     | Working::SetRestoreMarker(_)

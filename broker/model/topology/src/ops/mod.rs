@@ -14,6 +14,7 @@ pub(crate) mod policies;
 pub(crate) mod queues;
 mod rabbitmq_4;
 mod regroup;
+mod super_streams;
 pub(crate) mod unfinished;
 mod users;
 mod vhosts;
@@ -60,6 +61,7 @@ impl Topology {
             Command::Unbind(command) => self.apply_unbind(command),
             Command::DeclareQueue(command) => self.apply_declare_queue(index, command.written()),
             Command::DeleteQueue(command) => self.apply_delete_queue(command),
+            Command::DeclareSuperStream(command) => self.apply_declare_super_stream(index, command),
             Command::CloseConnection(command) => self.apply_close_connection(command),
             Command::PutVhost(command) => self.apply_put_vhost(command),
             Command::DeleteVhost(command) => self.apply_delete_vhost(command),

@@ -4,6 +4,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{Switch, flag, integer, text};
 use crate::columns::Columns;
+use crate::dry_run::DRY_RUN;
 use crate::stream_options;
 use crate::tools::Tool::{Ctl, Diagnostics, Streams};
 
@@ -161,7 +162,8 @@ pub(super) const STREAMS: &[Command] = &[
         ]),
     command("delete_super_stream")
         .about("Deletes a super stream, with its partitions and their messages")
-        .usage("<name> [--vhost <vhost>]")
+        .usage("<name> [--vhost <vhost>] [--dry-run]")
+        .switches(&[DRY_RUN])
         .args(1, 1)
         .tools(&[Streams])
         .banner("Deleting a super stream..."),

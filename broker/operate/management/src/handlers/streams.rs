@@ -187,7 +187,7 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
             .collect(),
         Some(_) => return Err(Failure::bad_request("arguments must be an object")),
     };
-    let group_of = |stream: &str| source.choose_group(call.vhost(), stream);
-    vhost.add_super_stream(Some(&actor(call)), name, &keys, &arguments, &group_of)?;
+    let place = |order, declare: &mut _| source.place_partition(name, order, declare);
+    vhost.add_super_stream(Some(&actor(call)), name, &keys, &arguments, &place)?;
     Ok(Reply::Done)
 }

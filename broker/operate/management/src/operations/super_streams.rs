@@ -2,7 +2,7 @@
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::internal::{Command, SuperStream};
-use leveret_topology::{Actor, DeleteExchange, DeleteQueue, Refusal, Topology};
+use leveret_topology::{Actor, DeclareQueue, DeleteExchange, DeleteQueue, Name, Refusal};
 
 use super::vhosts::VhostHandle;
 use super::{Backend, OperationError, Result};
@@ -46,33 +46,16 @@ impl Partitioning<'_> {
     }
 }
 
-/// Whether an exchange was meant as a super stream. Any exchange can be bound to streams.
-fn is_super_stream(topology: &Topology, vhost: &str, name: &str) -> bool {
-    let exchange = topology.exchange(vhost, name);
-    let mut bindings = topology
-        .vhost(vhost)
-        .into_iter()
-        .flat_map(|vhost| vhost.bindings_from(name));
-    exchange.is_some_and(|exchange| exchange.arguments.get("x-super-stream").is_some())
-        || bindings.any(|binding| {
-            binding
-                .id
-                .arguments
-                .get("x-stream-partition-order")
-                .is_some()
-        })
-}
-
 impl<B: Backend> VhostHandle<B> {
-    /// Creates a super stream with the permissions of `actor`. `group_of` chooses a partition's
-    /// queue group. If a step is refused, such as by a limit on queues, the earlier ones are undone.
+    /// Creates a super stream with the permissions of `actor`. `place` chooses the group of the
+    /// partition with a number. If a step is refused, such as by a limit, the earlier ones are undone.
     pub fn add_super_stream(
         self,
         actor: Option<&Actor<'_>>,
         name: &str,
         keys: &[String],
         arguments: &[(&str, String)],
-        group_of: &dyn Fn(&str) -> u32,
+        place: &dyn Fn(usize, &mut DeclareQueue),
     ) -> Result {
         let streams = Vec::from_iter(keys.iter().map(|key| format!("{name}-{key}")));
         let streams = Vec::from_iter(streams.iter().map(String::as_str));
@@ -86,34 +69,48 @@ impl<B: Backend> VhostHandle<B> {
         if let Some(existing) = new.check_create(&self.backend.topology(), actor)? {
             return Err(refused(format!("{existing} exists already")));
         }
-        let name = new.exchange.name.clone();
-        self.backend
-            .commit(Command::DeclareExchange(new.exchange.into()))?;
-        let created = new
-            .partitions
-            .into_iter()
-            .try_for_each(|(mut declare, binding)| {
-                let group = group_of(&declare.name);
-                (declare.placement.local, declare.placement.mirrored) = (group, group);
-                self.backend.commit(Command::DeclareQueue(declare.into()))?;
-                self.backend.commit(Command::Bind(binding))
-            });
-        if matches!(&created, Err(OperationError::Refused(refusal)) if refusal.reply_code == ReplyCode::PreconditionFailed)
+        let (name, mut created) = (new.declare.name.clone(), Vec::new());
+        let result = self.declare_all(new, place, &mut created);
+        let is_refused = matches!(&result, Err(OperationError::Refused(refusal)) if refusal.reply_code == ReplyCode::PreconditionFailed);
+        if is_refused
+            && self
+                .backend
+                .topology()
+                .exchange(&self.name, &name)
+                .is_none()
         {
-            // The first error is the one to report, and the operator can repeat the deletion.
-            let _ = self.delete_super_stream(&name);
+            for name in created {
+                let (vhost, id) = (self.name.clone(), None);
+                // The first error is the one to report, and the next attempt uses a stream that stays.
+                let _ = self
+                    .backend
+                    .commit(Command::DeleteQueue(DeleteQueue { vhost, name, id }));
+            }
         }
-        created
+        result
+    }
+
+    fn declare_all(
+        &self,
+        new: SuperStream,
+        place: &dyn Fn(usize, &mut DeclareQueue),
+        created: &mut Vec<Name>,
+    ) -> Result {
+        for (order, mut declare) in new.streams.into_iter().enumerate() {
+            let name = declare.name.clone();
+            if self.backend.topology().queue(&self.name, &name).is_none() {
+                place(order, &mut declare);
+                self.backend.commit(declare.into())?;
+                created.push(name);
+            }
+        }
+        self.backend
+            .commit(Command::DeclareSuperStream(new.declare))
     }
 
     /// Deletes a super stream's partitions, and then its exchange.
     pub fn delete_super_stream(self, name: &str) -> Result {
         let streams = SuperStream::check_delete(&self.backend.topology(), None, &self.name, name)?;
-        if !is_super_stream(&self.backend.topology(), &self.name, name) {
-            return Err(refused(format!(
-                "the exchange '{name}' is not a super stream"
-            )));
-        }
         for stream in streams {
             self.backend.commit(Command::DeleteQueue(DeleteQueue {
                 vhost: stream.vhost.clone(),

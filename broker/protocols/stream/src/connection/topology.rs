@@ -3,12 +3,14 @@
 //! A command is checked as a whole, and then runs as a plan of the session's ordinary requests. So
 //! limits, placement, events and the audit trail apply as they do for the other protocols.
 
+use std::sync::Arc;
+
 use leveret_node::internal::StreamAccess;
-use leveret_node::session::{BindingSpec, ClientSession, ExchangeSpec, Fault, Location, QueueSpec};
+use leveret_node::session::{ClientSession, Fault, Location, QueueSpec};
 use leveret_protocol::FieldTable;
 use leveret_stream_codec::internal::Code;
 use leveret_topology::internal::{SuperStream, stream_arguments, stream_name};
-use leveret_topology::{Name, Permission};
+use leveret_topology::{Destination, Name, Permission};
 
 use super::Connection;
 use super::lookup::expect_stream;
@@ -16,52 +18,11 @@ use crate::error::{Error, Result};
 
 #[derive(Clone)]
 enum Step {
-    DeclareExchange(ExchangeSpec),
     DeclareStream(Name, FieldTable),
-    Bind(BindingSpec),
+    DeclarePartition(Arc<SuperStream>, usize),
+    DeclareSuperStream(Arc<SuperStream>),
     DeleteStream { name: Name, if_unused: bool },
     DeleteExchange(Name),
-}
-
-impl Step {
-    /// Returns the journal record that the response must wait for.
-    fn run(self, client: &mut ClientSession) -> std::result::Result<Option<Location>, Fault> {
-        match self {
-            Step::DeclareExchange(spec) => client.declare_exchange(spec),
-            Step::DeclareStream(name, arguments) => {
-                let spec = QueueSpec {
-                    name: Some(name),
-                    durable: true,
-                    arguments,
-                    ..QueueSpec::default()
-                };
-                Ok(client.declare_queue(spec)?.at)
-            }
-            Step::Bind(spec) => client.bind(spec),
-            Step::DeleteStream { name, if_unused } => {
-                Ok(client.delete_queue(&name, if_unused, if_unused)?.1)
-            }
-            Step::DeleteExchange(name) => client.delete_exchange(name, false),
-        }
-    }
-
-    /// Whether a failed step may have met the stream of another client, which then also needs the
-    /// objects of the earlier steps.
-    fn has_conflict(&self, client: &mut ClientSession) -> bool {
-        matches!(self, Step::DeclareStream(name, _) if client.has_queue(name).unwrap_or(true))
-    }
-
-    /// The step that removes what this one has created, unless it has messages or consumers by now.
-    fn undo(&self) -> Option<Step> {
-        match self {
-            Step::DeclareExchange(spec) => Some(Step::DeleteExchange(spec.name.clone())),
-            Step::DeclareStream(name, _) => Some(Step::DeleteStream {
-                name: name.clone(),
-                if_unused: true,
-            }),
-            _ => None,
-        }
-    }
 }
 
 /// The steps of one command.
@@ -72,6 +33,64 @@ pub(super) struct Plan {
     record: Option<Location>,
     /// The response after the last step.
     outcome: Result,
+    /// The partitions that the steps have created.
+    created: Vec<Name>,
+}
+
+impl Plan {
+    /// Returns the journal record that the response must wait for.
+    fn run(
+        &mut self,
+        step: Step,
+        client: &mut ClientSession,
+    ) -> std::result::Result<Option<Location>, Fault> {
+        match step {
+            Step::DeclareStream(name, arguments) => {
+                let spec = QueueSpec {
+                    name: Some(name),
+                    durable: true,
+                    arguments,
+                    ..QueueSpec::default()
+                };
+                Ok(client.declare_queue(spec)?.at)
+            }
+            Step::DeclarePartition(new, order) => {
+                let (is_new, record) = client.declare_partition(&new, order)?;
+                self.created
+                    .extend(is_new.then(|| new.streams[order].name.clone()));
+                Ok(record)
+            }
+            Step::DeclareSuperStream(new) => {
+                let (is_new, record) = client.declare_super_stream(&new)?;
+                if !is_new {
+                    self.outcome = Err(Error::Routine(Code::STREAM_ALREADY_EXISTS));
+                }
+                Ok(record)
+            }
+            Step::DeleteStream { name, if_unused } => {
+                Ok(client.delete_queue(&name, if_unused, if_unused)?.1)
+            }
+            Step::DeleteExchange(name) => client.delete_exchange(name, false),
+        }
+    }
+
+    /// Replaces the steps by the deletion of the created partitions that no other client uses.
+    fn undo(&mut self, client: &mut ClientSession) {
+        let created = std::mem::take(&mut self.created);
+        let steps = client.read_metadata(|view| {
+            let vhost = view.topology.expect_vhost(view.vhost)?;
+            let unbound = created
+                .into_iter()
+                .filter(|name| !vhost.has_bindings_to(&Destination::Queue(name.clone())));
+            Ok(unbound
+                .map(|name| Step::DeleteStream {
+                    name,
+                    if_unused: true,
+                })
+                .collect())
+        });
+        (self.steps, self.done) = (steps.unwrap_or_default(), 0);
+    }
 }
 
 impl Connection {
@@ -119,25 +138,11 @@ impl Connection {
         if existing.is_some() {
             return Err(Error::Routine(Code::STREAM_ALREADY_EXISTS));
         }
-        let mut steps = vec![Step::DeclareExchange(ExchangeSpec {
-            name: new.exchange.name,
-            kind: new.exchange.kind,
-            durable: new.exchange.durable,
-            arguments: FieldTable::clone(&new.exchange.arguments),
-            ..ExchangeSpec::default()
-        })];
-        for (stream, binding) in new.partitions {
-            steps.push(Step::DeclareStream(
-                stream.name,
-                FieldTable::clone(&stream.arguments),
-            ));
-            steps.push(Step::Bind(BindingSpec {
-                source: binding.source,
-                destination: binding.destination,
-                key: binding.routing_key,
-                arguments: FieldTable::clone(&binding.arguments),
-            }));
-        }
+        let new = Arc::new(new);
+        let partitions =
+            (0..new.streams.len()).map(|order| Step::DeclarePartition(Arc::clone(&new), order));
+        let mut steps = Vec::from_iter(partitions);
+        steps.push(Step::DeclareSuperStream(new));
         self.start_plan(steps, Ok(()))
     }
 
@@ -162,6 +167,7 @@ impl Connection {
             done: 0,
             record: None,
             outcome,
+            created: Vec::new(),
         });
         self.continue_plan()
     }
@@ -170,23 +176,19 @@ impl Connection {
         let Some(plan) = &mut self.frame.plan else {
             return Ok(());
         };
-        while let Some(step) = plan.steps.get(plan.done) {
+        while let Some(step) = plan.steps.get(plan.done).cloned() {
             if self.client.should_yield() {
                 self.client.outbox().wake();
                 return Err(Error::Waits);
             }
             self.client.begin_request();
-            match step.clone().run(&mut self.client) {
+            match plan.run(step, &mut self.client) {
                 Ok(record) => (plan.done, plan.record) = (plan.done + 1, plan.record.max(record)),
                 Err(fault) if fault.waits => return Err(Error::Waits),
-                Err(fault) if step.has_conflict(&mut self.client) => return Err(fault.into()),
+                Err(fault) if plan.created.is_empty() => return Err(fault.into()),
                 Err(fault) => {
-                    plan.steps = plan.steps[..plan.done]
-                        .iter()
-                        .rev()
-                        .filter_map(Step::undo)
-                        .collect();
-                    (plan.done, plan.outcome) = (0, Err(fault.into()));
+                    plan.outcome = Err(fault.into());
+                    plan.undo(&mut self.client);
                 }
             }
             self.client.end_request();

@@ -66,6 +66,9 @@ impl Rules {
                     declare.name, declare.vhost
                 )
             }),
+            Command::DeclareSuperStream(declare) => {
+                return self.check_count_limits(base, &declare.exchange().into(), pending);
+            }
             Command::SetParameter(set) => {
                 let component = set.component.as_str();
                 reached(limits.parameters.get(component).copied(), pending, || {

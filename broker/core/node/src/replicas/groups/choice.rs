@@ -18,7 +18,7 @@ impl Groups {
         })
     }
 
-    fn groups_of_class(&self, durable: bool) -> Range<GroupId> {
+    pub(crate) fn groups_of_class(&self, durable: bool) -> Range<GroupId> {
         let first = match durable {
             true => MIRRORED_DURABLE,
             false => MIRRORED_TRANSIENT,

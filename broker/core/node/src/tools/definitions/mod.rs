@@ -4,6 +4,7 @@ mod batch;
 mod default_content;
 pub(crate) mod files;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -18,6 +19,7 @@ use sha2::{Digest, Sha256};
 use self::batch::Import;
 use self::files::failed;
 use crate::StartError;
+use crate::queues::partitions::{bound_partition, place_partition};
 use crate::{Base, MetadataLog, Queues, Rules, base::random};
 
 /// The result of a definitions import.
@@ -195,6 +197,11 @@ impl Definitions {
             .extend(self.base.config.compatibility_advice(source));
         import.warnings.extend(plan.warnings);
         let validate = *self.validator.lock();
+        let partitions = BTreeMap::from_iter(
+            plan.steps
+                .iter()
+                .filter_map(|step| bound_partition(&step.command)),
+        );
         for mut step in plan.steps {
             import.prepare_for(&step)?;
             if let Command::DeclareQueue(declare) = &mut step.command {
@@ -204,6 +211,12 @@ impl Definitions {
                     .choose_group(&declare.vhost, &declare.name, durable, false);
                 declare.placement.local = group;
                 declare.placement.mirrored = group;
+                if durable
+                    && let Some((super_stream, order)) =
+                        partitions.get(&(declare.vhost.clone(), declare.name.clone()))
+                {
+                    place_partition(&self.queues, super_stream, *order, declare);
+                }
             }
             if let Command::SetParameter(set) = &mut step.command {
                 let topology = self.base.topology();
