@@ -26,6 +26,6 @@ pub use crate::settings::as_rabbitmq_43;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::streams::groups::{GroupRole, MemberLink, Membership};
 pub use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats, StreamTracking};
-pub use crate::streams::tracking::REFERENCE_BYTES_MAX;
+pub use crate::streams::tracking::{REFERENCE_BYTES_MAX, tracking_in};
 pub use crate::table::{Changed, Cursor};
 pub use crate::tenant::{Budgets, Tenant};

@@ -78,8 +78,8 @@ pub(crate) enum QueueStep {
         token: Option<String>,
         messages: Range<u64>,
     },
-    /// As [`RestoreStep::Note`].
-    Note,
+    /// As [`RestoreStep::Note`]. These named publishers are connected to the target.
+    Note { publishers: Vec<String> },
     /// Ends the restore. A queue that it has created gets these bindings.
     Finish(Vec<ChangeBinding>),
 }
@@ -191,6 +191,9 @@ pub(crate) struct Done {
     /// After [`QueueStep::Finish`]: the exchanges whose bindings were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing_exchanges: Vec<String>,
+    /// After [`QueueStep::Note`]: a line for each part of the note that was left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) remarks: Vec<String>,
     /// After [`PartStep::Finish`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) queues: Vec<CapturedQueue>,

@@ -6,7 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::ByteReader;
+
+use super::query::StreamTracking;
 use crate::Seq;
+use crate::handover::{Notes, records};
 use crate::memory::{Area, Charge};
 
 /// The longest name of a publisher or of a stored offset.
@@ -120,7 +124,25 @@ impl Change<'_> {
     }
 }
 
+/// The stored offsets and publisher sequences in a piece of a backup. The piece of a stream without
+/// messages also gives a piece with nothing but the number at which that stream continues.
+pub fn tracking_in(piece: &[u8]) -> Option<(StreamTracking, Option<Vec<u8>>)> {
+    let tracking = Notes::decode(&mut ByteReader::new(piece)).ok()?.tracking?;
+    let floor = (tracking.floor > 0).then(|| records::tracking(Change::Floor(tracking.floor)));
+    Some((tracking.listed(), floor))
+}
+
 impl Tracking {
+    pub fn listed(&self) -> StreamTracking {
+        let [offsets, sequences] = [&self.offsets, &self.sequences].map(|references| {
+            references
+                .iter()
+                .map(|(name, number)| (String::from_utf8_lossy(name).into_owned(), number))
+                .collect()
+        });
+        StreamTracking { offsets, sequences }
+    }
+
     /// The changes that build this state. There is at least one.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         let Tracking {

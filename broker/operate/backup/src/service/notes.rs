@@ -1,10 +1,15 @@
 //! Takes the notes of a captured queue, and gives them to a restored one.
 
+use std::collections::BTreeMap;
+
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
+use leveret_node::internal::streams::StreamAdmin;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
-use leveret_queue::internal::{captured_rates, consumed_keys, restore_keys, restore_rates};
+use leveret_queue::internal::{
+    captured_rates, consumed_keys, restore_keys, restore_rates, tracking_in,
+};
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::{refused, temporary};
@@ -75,4 +80,57 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
         true => Ok(()),
         false => Err(temporary("a queue refused its state: the disk is full")),
     }
+}
+
+/// Gives an existing stream the stored offsets and publisher sequences of a note, except those that
+/// could cost a message. Returns a remark on each exception. `publishers` are connected to it.
+pub(super) fn merge_tracking(
+    node: &Node,
+    stream: &QueueInfo,
+    note: &[u8],
+    publishers: &[String],
+    had_messages: bool,
+) -> Result<Vec<String>, Failure> {
+    let Some(Note::Rates(piece)) = Note::decode(note) else {
+        return Ok(Vec::new());
+    };
+    let (backup, floor) = tracking_in(&piece).unwrap_or_default();
+    if let Some(floor) = floor {
+        // New messages must not get the offsets that the consumers have passed.
+        restore(node, stream, &Note::Rates(floor).encode())?;
+    }
+    let admin = StreamAdmin::new(node.queues(), stream);
+    let own = admin.tracking().map_err(temporary)?;
+    let [offsets, sequences] = [own.offsets, own.sequences].map(BTreeMap::from_iter);
+    let first_own = admin
+        .stats()
+        .map_err(temporary)?
+        .first
+        .filter(|_| had_messages);
+    let mut remarks = Vec::new();
+    for (name, offset) in backup.offsets {
+        match offsets.get(&name) {
+            Some(own) if *own == offset => {}
+            Some(own) => remarks.push(format!(
+                "Consumer {name:?} keeps its stored offset {own}; the backup has {offset}."
+            )),
+            None if first_own.is_some_and(|first| first <= offset) => remarks.push(format!(
+                "Consumer {name:?} does not get the backup's stored offset {offset}, with which it \
+                 would skip messages that the stream already has."
+            )),
+            // A restored message never gets a lower offset than it had, so none is skipped.
+            None => admin.store_offset(&name, offset).map_err(temporary)?,
+        }
+    }
+    for (name, id) in backup.sequences {
+        match sequences.get(&name) {
+            Some(own) if *own >= id => {}
+            None if !publishers.contains(&name) => admin.raise_sequence(&name, id).map_err(temporary)?,
+            _ => remarks.push(format!(
+                "Publisher {name:?} does not get the backup's sequence {id}, because it has started \
+                 again with lower ids."
+            )),
+        }
+    }
+    Ok(remarks)
 }

@@ -99,10 +99,14 @@ pub(super) fn run(
         }
         QueueStep::Stage { token } => done.token = Some(target::stage(node, token, &data)?),
         QueueStep::Write { token, messages } => restore.write(token, messages, data)?,
-        QueueStep::Note => {
+        QueueStep::Note { publishers } => {
             let (stored, queue) = restore.current()?;
             if stored.progress.is_new {
                 notes::restore(node, &queue, &data)?;
+            } else if queue.kind == QueueType::Stream {
+                let had_messages = stored.progress.had_messages;
+                done.remarks =
+                    notes::merge_tracking(node, &queue, &data, &publishers, had_messages)?;
             }
         }
         QueueStep::Finish(bindings) => done.missing_exchanges = restore.finish(bindings)?,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use leveret_ctl::protocol::Failure;
+use leveret_ctl::protocol::{Failure, Output, Request, VERSION};
 use leveret_topology::internal::{Command, NewQueue};
 use leveret_topology::{ChangeBinding, Destination};
 
@@ -34,6 +34,7 @@ pub(super) fn find(input: &Input, contents: &Contents, name: &str) -> Result<New
 struct Restore {
     client: Client,
     id: QueueRestoreId,
+    is_stream: bool,
 }
 
 pub(super) fn run(
@@ -63,7 +64,15 @@ pub(super) fn run(
         }
     }
     client.check_version()?;
-    let (restore, mut has_begun) = (Restore { client, id }, false);
+    let is_stream = declare.arguments.text("x-queue-type") == Some("stream");
+    let (restore, mut has_begun) = (
+        Restore {
+            client,
+            id,
+            is_stream,
+        },
+        false,
+    );
     let filled = with_retries(progress, |progress| {
         let begin = QueueStep::Begin {
             declare: Box::new(Command::DeclareQueue(declare.clone())),
@@ -101,6 +110,29 @@ impl Restore {
     fn call(&self, step: QueueStep, data: &[u8]) -> Result<Done, Failure> {
         self.client
             .call(&Step::RestoreQueue(self.id.clone(), step), data)
+    }
+
+    /// The names of the stream protocol's publishers that are connected to the target.
+    fn publishers(&self) -> Result<Vec<String>, Failure> {
+        if !self.is_stream {
+            return Ok(Vec::new());
+        }
+        let request = Request {
+            v: VERSION,
+            verb: "list_stream_publishers".to_owned(),
+            args: vec!["stream".to_owned(), "reference".to_owned()],
+            options: [("vhost".to_owned(), self.id.vhost.clone())].into(),
+        };
+        let (_, Output::Rows { rows, .. }) =
+            self.client.remote.call(request, self.client.timeout)?
+        else {
+            return Err(malformed(()));
+        };
+        let names = rows.iter().filter_map(|row| match &row[..] {
+            [stream, name] if *stream == self.id.target => name.as_str().map(str::to_owned),
+            _ => None,
+        });
+        Ok(names.collect())
     }
 
     /// A copy under another name gets no bindings, because it would collect live messages.
@@ -158,6 +190,7 @@ impl Target for Restore {
     }
 
     fn note(&self, _: QueueName, data: &[u8]) -> Result<Done, Failure> {
-        self.call(QueueStep::Note, data)
+        let publishers = self.publishers()?;
+        self.call(QueueStep::Note { publishers }, data)
     }
 }

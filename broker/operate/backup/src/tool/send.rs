@@ -82,7 +82,9 @@ pub(super) fn send_messages(
                 skip.get(*number as usize),
             )
         {
-            target.note(name_of(queue), &note.encode())?;
+            for remark in target.note(name_of(queue), &note.encode())?.remarks {
+                progress.line(&remark);
+            }
         }
         let Record::Message(mut message) = record else {
             continue;

@@ -3,18 +3,12 @@
 use crate::handover::records;
 use crate::queue::{Ctx, Queue};
 use crate::ready::Seek;
-use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats, StreamTracking};
-use crate::streams::tracking::{Change, References};
+use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats};
+use crate::streams::tracking::{Change, Tracking};
 use crate::{Effects, Seq, Start};
 
 /// The most interrupted searches that a stream keeps. A forgotten one starts again.
 const RESOLVING_MAX: usize = 64;
-
-fn listed(references: &References) -> Vec<(String, u64)> {
-    let all = references.iter();
-    all.map(|(name, number)| (String::from_utf8_lossy(name).into_owned(), number))
-        .collect()
-}
 
 impl Queue {
     /// Returns `None` unless the queue is a stream.
@@ -45,10 +39,7 @@ impl Queue {
                 );
             }
             StreamQuery::Tracking => {
-                let all = tracking.map(|all| StreamTracking {
-                    offsets: listed(&all.offsets),
-                    sequences: listed(&all.sequences),
-                });
+                let all = tracking.map(Tracking::listed);
                 return Some(StreamAnswer::Tracking(Box::new(all.unwrap_or_default())));
             }
             StreamQuery::Offset(name) => return Some(offset(name)),
