@@ -211,7 +211,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "delete_super_stream" => streams::delete_super_stream,
         "import_stream_position" => stream_import::position,
         "import_stream_write" => stream_import::write,
-        "import_stream" => stream_import::finish,
+        "import_stream" | "import_stream_update" => stream_import::finish,
         verb if leveret_backup::VERBS.contains(&verb) => {
             |node, request| leveret_backup::handle(node, request).map(Handled::from)
         }

@@ -82,8 +82,9 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
         Some("it is exclusive to a connection of the source")
     } else if kind == Some("stream") {
         Some(
-            "it is a stream, whose messages and stored offsets are copied only without --live, from \
-             RabbitMQ 3.13 or later with the plugin rabbitmq_stream_management",
+            "it is a stream, whose messages and stored offsets are copied only from RabbitMQ 3.13 \
+             or later with the plugin rabbitmq_stream_management, and with --live only if it is \
+             unbound or a partition",
         )
     } else if name.starts_with(OWN_PREFIX) {
         Some("it belongs to a live migration")

@@ -51,6 +51,7 @@ const INTERNAL: &[Command] = &[
     command("restore_write").step_of("restore"),
     command("import_stream"),
     command("import_stream_position").properties(&[Property::ReadOnly]),
+    command("import_stream_update").step_of("import_stream"),
     command("import_stream_write").step_of("import_stream"),
     command(crate::dry_run::COMMAND).properties(&[Property::ReadOnly, Property::WhileStarting]),
     command("messages_read").properties(&[Property::ReadOnly]),

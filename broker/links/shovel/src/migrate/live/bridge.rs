@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;
 use super::control::Control;
+use super::copier::Copier;
 use super::link::{Forwarded, Link};
 use super::listing::{Listing, Object, binding_method};
 use super::pins::{self, Usage};
@@ -47,6 +48,7 @@ pub struct Bridge {
     pub controls: [Control; 2],
     /// The link that consumes on each side.
     pub links: [Link; 2],
+    pub copier: Copier,
     pub report: Rc<Report>,
     served: Served,
     /// The last signs of each queue, and when they changed.
@@ -70,6 +72,7 @@ impl Bridge {
                 .map(|it| Control::start(it, vhost.to_owned())),
             links: [OLD, NEW]
                 .map(|side| Link::start(vhost, &brokers[side], &brokers[1 - side], report)),
+            copier: Copier::start(vhost, brokers, report),
             report: report.clone(),
             served: Served::new(),
             signs: BTreeMap::new(),
@@ -147,9 +150,11 @@ impl Bridge {
         self.find_consumers(&sides)
             .await
             .map_err(|why| self.error(why))?;
+        let copied = &self.copier.choose(&sides).await?;
         let view = View {
             sides: &sides,
             served: &self.served,
+            copied,
             finishes,
         };
         let mut created = state.created(&self.vhost);
@@ -167,6 +172,7 @@ impl Bridge {
         let view = View {
             sides: &sides,
             served: &self.served,
+            copied,
             finishes,
         };
         view.update(&mut self.paired, &mut created);

@@ -21,6 +21,7 @@ use crate::migrate::mover::Mover;
 use crate::migrate::progress::Progress;
 use crate::migrate::queues::{self, OWN_PREFIX, Queue, SPARE_PREFIX, TAP_PREFIX};
 use crate::migrate::state::{Created, State};
+use crate::migrate::streams::Streams;
 use crate::migrate::{move_all, summary};
 
 /// The time that the source may take to notice a dead connection of the bridge, and to report that.
@@ -106,6 +107,21 @@ pub async fn finish(
     let mut listed = queues::list_current(&source, vhost).await?;
     listed.retain(|queue| !queue.name.starts_with(OWN_PREFIX));
     let (queues, mut skipped): (Vec<_>, Vec<_>) = listed.into_iter().partition(covers);
+    let is_copied = |queue: &mut Queue| {
+        bridges
+            .get(&queue.vhost)
+            .is_some_and(|bridge| bridge.copier.copies(&queue.name))
+    };
+    let (mut copied, destination) = (
+        skipped.extract_if(.., is_copied).collect(),
+        brokers[NEW].http(),
+    );
+    let streams = Streams::take(&source, &destination, &mut copied).await?;
+    if let Some(stream) = copied.first() {
+        return Err(format!(
+            "the source no longer lets stream {stream} be copied; check its stream plugins"
+        ));
+    }
     for queue in &mut skipped {
         queue.why_not.get_or_insert("its consumers have ended");
     }
@@ -123,7 +139,10 @@ pub async fn finish(
         vhost,
         covers: &covers,
     };
-    let outcome = move_all(mover, &queues, &survey).await?;
+    let mut outcome = move_all(mover, &queues, &survey).await?;
+    if let Some(streams) = streams {
+        streams.finish(&mut outcome).await;
+    }
     if let Some(queue) = outcome.served.keys().next() {
         return Err(format!(
             "queue {queue:?} has a consumer at the source again; run the command again"

@@ -6,7 +6,7 @@
 //! routes nothing again, so no message loops or multiplies.
 //!
 //! A stream has readers on both sides. On each side a *tap*, a queue with the stream's bindings,
-//! collects the messages for the other side's stream.
+//! collects the messages for the other side's stream. `copier` serves the streams of stream clients.
 //!
 //! A broker must not delete a queue whose consumers are on the other one: see `pins` and `spares`.
 //!
@@ -15,6 +15,7 @@
 mod bridge;
 mod broker;
 mod control;
+mod copier;
 mod finish;
 mod forwarder;
 mod link;
@@ -219,6 +220,9 @@ impl Migration {
 
     /// Ends the links after their confirms have arrived, so that no message is repeated.
     async fn stop(&mut self) {
+        self.bridges
+            .values()
+            .for_each(|bridge| bridge.copier.stop());
         for link in self.bridges.values_mut().flat_map(|it| &mut it.links) {
             link.stop().await;
         }

@@ -51,6 +51,8 @@ pub struct Paired {
 pub struct View<'a> {
     pub sides: &'a [Listing; 2],
     pub served: &'a Served,
+    /// The streams that need no tap.
+    pub copied: &'a BTreeSet<String>,
     /// Every queue of the source needs a twin, to take its backlog.
     pub finishes: bool,
 }
@@ -137,7 +139,7 @@ impl View<'_> {
                 }
                 (None, None) => continue,
             };
-            let tap = queue.is_stream().then(|| Object::tap(name));
+            let tap = (queue.is_stream() && !self.copied.contains(name)).then(|| Object::tap(name));
             changes.extend(
                 tap.clone()
                     .filter(|it| !here.queues.contains_key(it.name()))

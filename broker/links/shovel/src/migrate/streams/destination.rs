@@ -43,6 +43,11 @@ impl Destination<'_> {
         self.run("import_stream", tracking.to_string()).await
     }
 
+    /// Repeats [`Self::finish`] without a further entry in the audit trail.
+    pub async fn update(&self, tracking: &Value) -> Result<Vec<String>, String> {
+        self.run("import_stream_update", tracking.to_string()).await
+    }
+
     async fn run<T: DeserializeOwned>(&self, verb: &str, data: String) -> Result<T, String> {
         let Queue { vhost, name, .. } = self.stream;
         let request = json!({"v": 1, "verb": verb, "args": [name], "options": {"vhost": vhost, "data": data}});

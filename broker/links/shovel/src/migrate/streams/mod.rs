@@ -140,10 +140,41 @@ impl<'a> Streams<'a> {
         }
     }
 
+    /// Copies all that is new. `known` is the tracking that the last call has stored. Returns whether
+    /// the source has changed since.
+    pub async fn follow(&self, stream: &Queue, known: &mut Value) -> Result<bool, String> {
+        let tracking = self.tracking(stream).await?;
+        let messages = self
+            .copy_messages(stream, &mut Progress::new(stream.messages))
+            .await?;
+        if tracking == *known {
+            return Ok(messages > 0);
+        }
+        match known.is_null() {
+            true => self.destination(stream).finish(&tracking).await?,
+            false => self.destination(stream).update(&tracking).await?,
+        };
+        *known = tracking;
+        Ok(true)
+    }
+
     async fn copy(&self, stream: &Queue, progress: &mut Progress) -> Result<Copied, String> {
-        progress.at(&stream.to_string());
         // The sequences are read first and stored last, so none covers a message that is missing.
         let tracking = self.tracking(stream).await?;
+        let messages = self.copy_messages(stream, progress).await?;
+        if messages > 0 {
+            progress.line(&format!("{stream}: {messages} messages copied"));
+        }
+        let remarks = self.destination(stream).finish(&tracking).await?;
+        Ok(Copied {
+            messages,
+            tracking,
+            remarks,
+        })
+    }
+
+    async fn copy_messages(&self, stream: &Queue, progress: &mut Progress) -> Result<u64, String> {
+        progress.at(&stream.to_string());
         let destination = self.destination(stream);
         let mut reader = self
             .read(stream, destination.position().await?.next)
@@ -161,15 +192,7 @@ impl<'a> Streams<'a> {
             progress.add(piece.messages);
         }
         reader.close().await;
-        if messages > 0 {
-            progress.line(&format!("{stream}: {messages} messages copied"));
-        }
-        let remarks = destination.finish(&tracking).await?;
-        Ok(Copied {
-            messages,
-            tracking,
-            remarks,
-        })
+        Ok(messages)
     }
 
     fn destination<'s>(&'s self, stream: &'s Queue) -> Destination<'s> {
@@ -199,15 +222,17 @@ impl<'a> Streams<'a> {
     }
 }
 
-/// Warns that a bridge does not serve the clients of the stream protocol, if the source may have any.
+/// Says how the clients of the stream protocol move with a bridge, if the source may have any.
 pub async fn warn_of_bridge(source: &Http, vhost: Option<&str>) -> Option<()> {
     source.listener(&source.get("/overview").await.ok()?, "stream")?;
     let queues = queues::list(source, vhost).await.ok()?;
     let stream = queues.iter().find(|queue| queue.is_stream)?;
     line(&format!(
-        "Warning: the source serves the stream protocol, and has streams such as {stream}. The bridge \
-         copies no history, no stored offsets and no messages that stream clients publish. Migrate \
-         the virtual hosts of such clients without --live, before a bridge runs there."
+        "Warning: the source serves the stream protocol, and has streams such as {stream}. With \
+         rabbitmq_stream_management, the bridge copies partitions and unbound streams with their \
+         offsets, but only to the new broker: stop all publishers of such a stream, and start them \
+         there once its copy is up to date. Other streams get no history, no stored offsets and no \
+         messages of stream clients."
     ));
     Some(())
 }
