@@ -28,8 +28,6 @@ pub enum Via {
     File,
     /// A connection of the stream protocol, which needs cluster version 8.
     Stream,
-    /// An MQTT connection. Before cluster version 8 it counts as [`Via::Amqp`].
-    Mqtt,
     /// A STOMP connection. Before cluster version 8 it counts as [`Via::Amqp`].
     Stomp,
 }
@@ -44,7 +42,6 @@ impl Via {
             Via::Amqp => "amqp",
             Via::File => "file",
             Via::Stream => "stream",
-            Via::Mqtt => "mqtt",
             Via::Stomp => "stomp",
         }
     }

@@ -47,7 +47,6 @@ fn begin(client: &ClientSession, method: Discard, queue: &str) -> Option<Box<Pen
     let via = match info.protocol().family() {
         // Earlier releases cannot read the other names, from a peer or from the file.
         _ if !ClusterFeature::StreamProtocol.is_on(&client.base) => Via::Amqp,
-        "mqtt" => Via::Mqtt,
         "stomp" => Via::Stomp,
         "stream" => Via::Stream,
         _ => Via::Amqp,
