@@ -1,5 +1,6 @@
 //! The machine's calls for clients of the stream protocol.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Effects, Lead, Machine};
@@ -7,7 +8,7 @@ use crate::entry::tracking::CommandKind;
 use crate::streams::groups::MemberLink;
 use crate::streams::query::{StreamAnswer, StreamQuery};
 use crate::streams::tracking::Change;
-use crate::{ConsumerSlot, EntryBuilder, QueueId, Seq, Store};
+use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
@@ -30,6 +31,20 @@ pub trait StreamMachine {
 
     /// Makes a passive consumer that has just attached a member of a consumer group.
     fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>);
+
+    /// The first run of a stream's readable messages that ends after `seq`.
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run>;
+
+    /// Moves a consumer past the messages that it has read from its own node's journal.
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    );
 
     /// Records that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(
@@ -86,6 +101,24 @@ impl StreamMachine for Machine {
         {
             stream.groups.join(slot.index, link);
         }
+    }
+
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
+        self.queues.get(&id)?.readable_run(seq)
+    }
+
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, _| {
+            queue.skip_replayed(slot, seqs)
+        });
     }
 
     fn end_deactivation(

@@ -9,6 +9,7 @@
 
 mod bulk;
 mod queries;
+mod replay;
 mod unsynced;
 
 use std::cmp::Reverse;
