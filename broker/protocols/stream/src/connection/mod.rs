@@ -17,12 +17,9 @@ use std::sync::Arc;
 use leveret_config::internal::StreamSettings;
 use leveret_node::Reservation;
 use leveret_node::internal::{StreamAccess, count_stream_error};
-use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
-};
+use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Status};
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
-    Sessions, WriteProgress, generations,
+    ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_protocol::ReplyCode;
 use leveret_stream_codec::internal::{
@@ -74,6 +71,8 @@ pub struct Connection {
 #[derive(Default)]
 struct FrameProgress {
     is_repeated: bool,
+    /// The frame has had to wait for the end of an alarm, or for memory.
+    was_held: bool,
     /// The memory of a large frame.
     reservation: Option<Reservation>,
     /// The entries of a Publish that are published or refused.
@@ -217,28 +216,7 @@ impl Connection {
 }
 
 impl ClientProtocol for Connection {
-    type Channel = SessionChannel;
-
-    #[inline]
-    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
-        (&self.client, &self.channels, self.writer.output.parts())
-    }
-
-    #[inline]
-    fn split(
-        &mut self,
-    ) -> (
-        &mut ClientSession,
-        &mut Channels<SessionChannel>,
-        impl Encoder,
-    ) {
-        (&mut self.client, &mut self.channels, &mut self.writer)
-    }
-
-    #[inline]
-    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
-        self.writer.output.parts_mut()
-    }
+    leveret_node::lend_parts!(client, channels, writer.output);
 
     #[inline]
     fn status(&self) -> Status {
@@ -261,6 +239,7 @@ impl ClientProtocol for Connection {
 
     fn parse(&mut self, input: &[u8]) -> Parsed {
         if let Some(held) = self.hold(input) {
+            self.frame.was_held = true;
             return held;
         }
         let bytes = match next_frame(input, self.input_frame_max) {
@@ -292,6 +271,9 @@ impl ClientProtocol for Connection {
             Ok(()) => {}
         }
         self.client.end_request();
+        if self.frame.was_held {
+            self.restart_answer_timeouts();
+        }
         self.frame = FrameProgress::default();
         if was_repeated {
             // A client that pipelines requests has an unfinished frame at every poll.

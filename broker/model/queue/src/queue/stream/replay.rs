@@ -9,7 +9,10 @@ use crate::{ConsumerSlot, Run, Seq};
 impl Queue {
     /// The first run that ends after `seq`, without the messages that consumers may not read yet.
     pub fn readable_run(&self, seq: Seq) -> Option<Run> {
-        let (end, run) = (self.stream.as_ref()?.end, self.ready.run_after(seq)?);
+        let (end, run) = (
+            self.stream.as_ref()?.readable_end(),
+            self.ready.run_after(seq)?,
+        );
         let count = run.end().min(end).saturating_sub(run.first) as u32;
         (count > 0).then_some(Run { count, ..run })
     }
