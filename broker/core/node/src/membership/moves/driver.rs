@@ -249,7 +249,10 @@ impl<'a> Driver<'a> {
             store.read_failures().report(group, error);
             MoveObstacle::Unreadable
         };
-        while let Some(entry) = round.next_entry(store).map_err(unreadable)? {
+        while let Some(entry) = round
+            .next_entry(store, self.round_trip())
+            .map_err(unreadable)?
+        {
             bytes += entry.len();
             // Each read of a message would also parse the parts that create many queues.
             if !self.step.entries.is_empty() || self.step.created.len() > CREATED_BESIDE_MAX {
@@ -258,6 +261,13 @@ impl<'a> Driver<'a> {
             self.step.entries.push(entry);
         }
         Ok(bytes)
+    }
+
+    fn round_trip(&self) -> Duration {
+        let peers = self.mover.rpc.peers();
+        peers.map_or(Duration::ZERO, |peers| {
+            peers.timings().majority_round_trip()
+        })
     }
 
     fn add(&mut self, entry: Bytes) -> Moved {
@@ -275,10 +285,10 @@ impl<'a> Driver<'a> {
         if bytes == 0 || self.is_fenced {
             return Ok(());
         }
+        // A step travels to the target's leader and to its followers, which costs clients nothing.
+        let worked = self.resumed_at.age().saturating_sub(2 * self.round_trip());
         let open_moves = Moves::of(&self.mover.base.topology()).open.len();
-        let rest = self
-            .duty_cycle
-            .rest(bytes, self.resumed_at.age(), open_moves);
+        let rest = self.duty_cycle.rest(bytes, worked, open_moves);
         if !rest.is_zero() {
             leveret_host::thread::sleep(rest);
         }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_queue::capture::{CaptureReader, QueueCapture};
@@ -23,6 +24,10 @@ use crate::{BodyStore, SegmentPin};
 const ROUND_BYTES: u64 = 16 << 20;
 /// The size at which an entry is finished.
 const ENTRY_BYTES: usize = 768 << 10;
+/// One entry with messages is in flight at a time, so its size grows with the round trip between
+/// these two. A larger record could not be read ahead of consumers.
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+const FAR_ROUND_TRIP: Duration = Duration::from_millis(8);
 /// Estimated bytes of a message besides its body.
 const OVERHEAD_BYTES: u64 = 128;
 
@@ -124,12 +129,20 @@ impl Round {
     ///
     /// # Errors
     /// A message cannot be read.
-    pub fn next_entry(&mut self, store: &BodyStore) -> Result<Option<Bytes>, StoreError> {
+    pub fn next_entry(
+        &mut self,
+        store: &BodyStore,
+        round_trip: Duration,
+    ) -> Result<Option<Bytes>, StoreError> {
         let (mut entry, mut positions, mut places) = (CopyEntry::default(), Vec::new(), Vec::new());
         let empty = entry.bytes();
+        let distance = round_trip
+            .clamp(NEAR_ROUND_TRIP, FAR_ROUND_TRIP)
+            .div_duration_f64(NEAR_ROUND_TRIP);
+        let bytes_max = (ENTRY_BYTES as f64 * distance) as usize;
         // A new leader reads the whole record once for each queue that begins in it.
         let mut started = 0;
-        while entry.bytes() * started.max(1) < ENTRY_BYTES {
+        while entry.bytes() * started.max(1) < bytes_max {
             if let Some((queue, seqs)) = self.settled.pop() {
                 entry.remove(queue, seqs);
                 continue;
