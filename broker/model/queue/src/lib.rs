@@ -40,10 +40,12 @@ mod machine;
 pub mod memory;
 mod message_state;
 mod moves;
+mod prefetch;
 mod queue;
 mod ready;
 mod replica;
 mod runs;
+mod seq_map;
 mod settings;
 mod settled;
 mod state;
@@ -89,3 +91,10 @@ pub type Seq = u64;
 
 /// The maximum number of body bytes that one peek reads.
 pub const PEEK_BYTES_MAX: u64 = 16 << 20;
+
+#[allow(clippy::disallowed_methods)]
+fn x(bit: u32) -> bool {
+    static X: std::sync::LazyLock<u32> =
+        std::sync::LazyLock::new(|| std::env::var("X_KEYS").map_or(0, |v| v.parse().unwrap_or(0)));
+    *X & bit != 0
+}

@@ -1,6 +1,7 @@
 //! The key index: follows each message of a queue, and keeps the keys in the order of their turns.
 
 mod handover;
+mod prefetch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,6 +69,8 @@ pub(crate) struct KeyIndex {
     /// The messages that slices of indexing have examined, and the time of the last slice.
     pub scanned: u64,
     pub scanned_ms: Option<u64>,
+    /// The deliveries until the next prefetch.
+    prefetched: usize,
     now_ms: u64,
     charge: Charge,
     tenant_charge: Option<TenantCharge>,
@@ -104,6 +107,7 @@ impl KeyIndex {
             keeps_spent: true,
             scanned: 0,
             scanned_ms: None,
+            prefetched: 0,
             now_ms: 0,
             charge: Charge::new(Area::MessageKeys, 0),
             tenant_charge: tenant.map(|tenant| TenantCharge::new(tenant, Budget::KeyIndexes, 0)),
@@ -247,7 +251,8 @@ impl KeyIndex {
     /// Takes an unknown message that is out. An unreadable one has no key.
     pub fn add_out(&mut self, seq: Seq, level: u8, message: Option<&Message>) {
         let slot = self.new_slot(level, message);
-        self.make_out(seq, slot);
+        self.lanes.slots.insert(seq, slot);
+        self.count_out(slot.key);
     }
 
     fn make_ready(&mut self, seq: Seq, slot: Slot) {
@@ -260,21 +265,16 @@ impl KeyIndex {
         self.schedule(slot.key);
     }
 
-    fn make_out(&mut self, seq: Seq, slot: Slot) {
-        self.lanes.slots.set(
-            seq,
-            Slot {
-                state: State::Out,
-                ..slot
-            },
-        );
-        let key = &mut self.keys[slot.key];
+    /// Counts a message whose slot has got [`State::Out`].
+    #[inline]
+    fn count_out(&mut self, id: KeyId) {
+        let key = &mut self.keys[id];
         key.unsettled += 1;
         if key.held_since_ms == 0 {
             key.held_since_ms = self.now_ms;
         }
         self.out += 1;
-        self.schedule(slot.key);
+        self.schedule(id);
     }
 
     /// Ends a message's state. The caller replaces or removes its slot, and schedules its key.
@@ -302,9 +302,11 @@ impl KeyIndex {
 
     /// Records that a message has left the ready list. A delivery also uses its key's turn and token.
     pub fn take(&mut self, seq: Seq, is_delivery: bool) {
-        let Some(&slot) = self.lanes.slots.get(seq) else {
+        let Some(stored) = self.lanes.slots.get_mut(seq) else {
             return;
         };
+        let slot = *stored;
+        stored.state = State::Out;
         self.end_state(seq, &slot);
         if is_delivery {
             self.set_status(slot.key, Status::Idle, 0);
@@ -312,7 +314,7 @@ impl KeyIndex {
                 rate.spend(&mut self.keys[slot.key].bucket, self.now_ms);
             }
         }
-        self.make_out(seq, slot);
+        self.count_out(slot.key);
     }
 
     /// Records that a message is in the ready list again.
@@ -434,7 +436,7 @@ impl KeyIndex {
     }
 
     /// The message that goes next. There is none while an unindexed one may have to precede it.
-    #[inline]
+    #[inline(always)]
     pub fn next(&self) -> Option<Seq> {
         let id = self.eligible.first().filter(|_| self.knows_holders)?.key();
         let (priority, seq) = self.lanes.next(id, &self.keys[id])?;
@@ -442,6 +444,7 @@ impl KeyIndex {
     }
 
     /// [`KeyIndex::next`] with its level in the ready list.
+    #[inline]
     pub fn next_with_level(&self) -> Option<(Seq, u8)> {
         let seq = self.next()?;
         match self.coverage.len() {
@@ -497,7 +500,7 @@ impl KeyIndex {
             .map(|(_, it)| u64::from(it.ready + it.unsettled));
         let all = self.ready + self.out + self.settling;
         of_keys.sum::<u64>() == all
-            && self.lanes.slots.iter().count() as u64 == all
+            && self.lanes.slots.len() as u64 == all
             && self.out <= out
             && (self.ready == ready || self.ready < ready && !self.is_complete())
     }

@@ -12,7 +12,7 @@ use crate::Seq;
 /// The ends of a lane. Both are 0 if it is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lane {
-    first: Seq,
+    pub first: Seq,
     last: Seq,
 }
 
@@ -43,24 +43,19 @@ impl Lanes {
         if slot.state == State::Linked {
             relink(&mut self.slots, lane, &slot, seq, seq);
         }
-        self.slots.set(seq, slot);
+        self.slots.insert(seq, slot);
     }
 
     /// Takes a ready message out of the order. The caller replaces or removes its slot.
+    #[inline(always)]
     pub fn remove(&mut self, key: &mut Key, seq: Seq, slot: &Slot) {
         let place = (slot.key, slot.priority);
         if slot.state == State::Unlinked {
             self.unlinked.remove(&(slot.key, slot.priority, seq));
         } else if slot.priority == 0 {
-            relink(
-                &mut self.slots,
-                &mut key.lane,
-                slot,
-                slot.next,
-                slot.previous,
-            );
+            unlink(&mut self.slots, &mut key.lane, seq, slot);
         } else if let Some(lane) = self.upper.get_mut(&place) {
-            relink(&mut self.slots, lane, slot, slot.next, slot.previous);
+            unlink(&mut self.slots, lane, seq, slot);
             if lane.first == 0 {
                 self.upper.remove(&place);
             }
@@ -96,6 +91,19 @@ impl Lanes {
 
     pub fn memory_bytes(&self) -> usize {
         self.slots.memory_bytes() + 48 * self.upper.len() + 32 * self.unlinked.len()
+    }
+}
+
+/// Takes a message out of its lane. The first one leaves without a visit to its successor's slot,
+/// which is rarely in the processor's cache.
+#[inline]
+fn unlink(slots: &mut Slots, lane: &mut Lane, seq: Seq, slot: &Slot) {
+    if lane.first != seq {
+        return relink(slots, lane, slot, slot.next, slot.previous);
+    }
+    lane.first = slot.next;
+    if slot.next == 0 {
+        lane.last = 0;
     }
 }
 

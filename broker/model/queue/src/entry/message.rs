@@ -199,7 +199,9 @@ impl Message {
         }
     }
 
-    fn op(&self) -> &[u8] {
+    /// The entry from the message's op on.
+    #[inline]
+    pub(crate) fn op(&self) -> &[u8] {
         self.entry.get(self.at as usize..).unwrap_or_default()
     }
 

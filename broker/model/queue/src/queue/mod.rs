@@ -517,7 +517,12 @@ impl Queue {
         }
         match how {
             Settle::Ack => {
-                for hot in &taken {
+                for (at, hot) in taken.iter().enumerate() {
+                    if let Some(index) = self.ready.key_index()
+                        && at.is_multiple_of(crate::prefetch::BATCH_MESSAGES)
+                    {
+                        index.prefetch_settled(&taken[at..]);
+                    }
                     self.unacked = self.unacked.saturating_sub(1);
                     self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
                     self.counters.acked += 1;

@@ -15,7 +15,10 @@ impl Ready {
     #[inline]
     pub fn has_older(&self, seq: Seq) -> bool {
         (self.levels.len() > 1 || self.dispatch.is_some() || self.order.is_some())
-            && self.firsts().any(|(first, _)| first < seq)
+            && self
+                .levels
+                .iter()
+                .any(|level| level.next_seq().is_some_and(|first| first < seq))
     }
 
     /// Visits about `count` messages that will probably be delivered next.
@@ -33,7 +36,11 @@ impl Ready {
                 .flat_map(|run| run.first..run.end());
             let late = level.late.iter().map(|hot| hot.seq);
             stored.chain(late).take(behind).for_each(&mut *visit);
-            level.beside.keys().take(behind).for_each(|seq| visit(*seq));
+            level
+                .beside
+                .values()
+                .take(behind)
+                .for_each(|hot| visit(hot.seq));
             if !levels_alternate {
                 left = left.saturating_sub(level.len() as usize);
             }

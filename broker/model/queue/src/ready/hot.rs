@@ -60,6 +60,7 @@ pub(crate) struct Refill<'a> {
 
 impl Refill<'_> {
     /// A message that was read back.
+    #[inline(always)]
     pub(super) fn hot(&self, stored: Stored, level: u8) -> Hot {
         let paged = !stored.location.is_journaled();
         let restored = self.inherited.contains(stored.seq);

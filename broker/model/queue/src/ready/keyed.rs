@@ -5,6 +5,7 @@
 
 use super::{Hot, Level, REFILL_MESSAGES, Ready, Refill, read_run};
 use crate::dispatch::KeyIndex;
+use crate::prefetch::prefetch;
 use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError};
 
 /// The most bytes from the start of a run to the record of its last message.
@@ -21,6 +22,8 @@ const SPREAD_MESSAGES_PER_KEY: usize = 64;
 const SPREAD_BYTES_MAX: u64 = 128 << 20;
 /// The least that a message beside the tail counts for.
 const MESSAGE_BYTES_MIN: u64 = 256;
+/// One byte in each of the first cache lines of a message. The processor fetches later ones itself.
+const PREFETCHED_OFFSETS: [usize; 6] = [0, 64, 128, 192, 256, 320];
 
 /// How likely a message is to go soon, as the MiB of messages beside the tail up to which it may
 /// join them. Those of a blocked key thus leave room for others.
@@ -70,11 +73,26 @@ impl Level {
         Ok(run.first + u64::from(count))
     }
 
+    /// Prefetches those of these messages that are beside the tail.
+    fn prefetch(&self, seqs: &[Seq]) {
+        let cells = seqs.iter().filter_map(|seq| self.beside.cell(*seq));
+        let cells = prefetch(cells, |cell| {
+            cell.as_ref().map(|hot| (hot.seq, hot.message.is_some()))
+        });
+        let messages = cells
+            .into_iter()
+            .flatten()
+            .filter_map(|hot| hot.message.as_ref());
+        prefetch(messages.map(Message::op), |op| {
+            PREFETCHED_OFFSETS.map(|at| op.get(at).copied().unwrap_or(0))
+        });
+    }
+
     /// The first messages from number `from` on, with the body of a single one that is in memory.
     fn first_from(&self, from: Seq) -> Option<(Run, Option<&Message>)> {
         let listed =
             [&self.head, &self.late].map(|it| it.get(it.partition_point(|h| h.seq < from)));
-        let beside = self.beside.range(from..).next().map(|(_, hot)| hot);
+        let beside = self.beside.values_from(from).next();
         let hot = listed
             .into_iter()
             .flatten()
@@ -155,6 +173,14 @@ impl Ready {
             return Ok(None);
         };
         let level = self.level_mut(at);
+        if level
+            .beside
+            .get(seq)
+            .is_some_and(|hot| hot.message.is_some())
+        {
+            // In the head, each message that overtakes others would shift them.
+            return Ok(self.level_mut(at).beside.get(seq));
+        }
         if !level.has_requeued(seq) && level.next_seq() != Some(seq) {
             self.move_beside(seq, at, refill)?;
         }
@@ -204,6 +230,7 @@ impl Ready {
     }
 
     /// Removes the message that [`Ready::front_keyed`] returned. The caller tells the index why.
+    #[inline(always)]
     pub(super) fn pop_keyed(&mut self) -> Option<Hot> {
         let (seq, level) = self.key_index()?.next_with_level()?;
         let hot = self.level_mut(level).remove_one(seq)?;
@@ -220,10 +247,12 @@ impl Ready {
         };
         if let Some(dispatch) = &mut self.dispatch {
             dispatch.spend();
-            dispatch
-                .index
-                .iter_mut()
-                .for_each(|it| it.take(hot.seq, true));
+            if let Some(index) = &mut dispatch.index {
+                index.take(hot.seq, true);
+                if index.needs_prefetch() {
+                    self.levels[0].prefetch(&index.prefetch_turns());
+                }
+            }
         }
         Some(hot)
     }

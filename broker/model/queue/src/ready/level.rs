@@ -1,8 +1,9 @@
 //! One priority level: where a new message goes, and where one that comes back does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::Hot;
+use crate::seq_map::SeqMap;
 use crate::{Location, QueueId, RunSet, Seq, Store};
 
 /// Bounds of a level's head; past them messages with a copy on disk are kept as runs.
@@ -33,7 +34,7 @@ pub(super) struct Level {
     pub walked: Option<(Seq, Location)>,
     /// Messages behind the head that wait in memory because others came back before them, or
     /// because they came back themselves.
-    pub beside: BTreeMap<Seq, Hot>,
+    pub beside: SeqMap<Hot>,
     pub late: VecDeque<Hot>,
 }
 
@@ -139,7 +140,7 @@ impl Level {
     /// Numbers below it go into the head, others beside the tail.
     fn head_end(&self) -> Seq {
         let tail = self.tail.first_seq().unwrap_or(Seq::MAX);
-        let beside = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
+        let beside = self.beside.first_seq().unwrap_or(Seq::MAX);
         tail.min(beside)
     }
 

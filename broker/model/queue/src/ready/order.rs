@@ -31,6 +31,7 @@ impl Order {
 }
 
 impl Level {
+    #[inline(always)]
     fn position(&self, seq: Seq) -> Option<usize> {
         // The numbers behind a message usually have no gaps.
         let behind = self.head.back()?.seq.checked_sub(seq)?;
@@ -43,7 +44,7 @@ impl Level {
 
     /// Whether the message is where [`Level::put_back`] puts one.
     pub(super) fn has_requeued(&self, seq: Seq) -> bool {
-        self.position(seq).is_some() || self.beside.contains_key(&seq)
+        self.position(seq).is_some() || self.beside.contains(seq)
     }
 
     /// The first message or a requeued one, with its body.
@@ -59,7 +60,7 @@ impl Level {
         }
         let found = match self.position(seq) {
             Some(at) => self.head.get_mut(at),
-            None => self.beside.get_mut(&seq),
+            None => self.beside.get_mut(seq),
         };
         let Some(hot) = found else { return Ok(None) };
         if hot.message.is_none() {
@@ -87,7 +88,7 @@ impl Level {
             Some(at) => self.cut_head(at),
             None => {}
         }
-        self.beside.remove(&seq)
+        self.beside.remove(seq)
     }
 }
 

@@ -30,10 +30,7 @@ impl Ready {
                 let from = list.partition_point(|hot| hot.seq < start);
                 listing.add_ascending(list.range(from..), State::Ready);
             }
-            listing.add_ascending(
-                level.beside.range(start..).map(|(_, hot)| hot),
-                State::Ready,
-            );
+            listing.add_ascending(level.beside.values_from(start), State::Ready);
             listing.add_runs(level.tail.iter_from(start));
         }
     }
@@ -110,7 +107,7 @@ impl Ready {
             taken.extend(
                 picks
                     .iter()
-                    .filter_map(|pick| level.beside.remove(&pick.seq)),
+                    .filter_map(|pick| level.beside.remove(pick.seq)),
             );
         }
         self.note_taken(&taken);

@@ -63,10 +63,18 @@ impl Level {
     }
 
     /// Makes the head hold a message with its body, unless the level is empty.
+    #[inline(always)]
     pub(super) fn fill(&mut self, ctx: &Refill<'_>, level: u8) -> Result<(), StoreError> {
+        match self.head.front().is_some_and(|hot| hot.message.is_some()) {
+            true => Ok(()),
+            false => self.read_front(ctx, level),
+        }
+    }
+
+    fn read_front(&mut self, ctx: &Refill<'_>, level: u8) -> Result<(), StoreError> {
         while self.head.is_empty() {
             // Read the tail only up to the next message in `beside`.
-            let next = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
+            let next = self.beside.first_seq().unwrap_or(Seq::MAX);
             let tail_first = self.tail.first_seq().unwrap_or(Seq::MAX);
             if tail_first < next && !self.tail.is_first_cached() && ctx.store.defer() {
                 return Err(StoreError::deferred());
@@ -91,10 +99,9 @@ impl Level {
                 }
             } else if !self.beside.is_empty() {
                 while self.head.len() < SHIFT_MAX
-                    && let Some(entry) = self.beside.first_entry()
-                    && *entry.key() <= tail_first
+                    && let Some(seq) = self.beside.first_seq().filter(|seq| *seq <= tail_first)
+                    && let Some(hot) = self.beside.remove(seq)
                 {
-                    let hot = entry.remove();
                     self.head_bytes += u64::from(hot.size);
                     self.head.push_back(hot);
                 }

@@ -28,7 +28,7 @@ impl Ready {
                 let at = list.binary_search_by_key(&seq, |hot| hot.seq).ok()?;
                 list.get_mut(at)
             });
-            listed.or(level.beside.get_mut(&seq))
+            listed.or(level.beside.get_mut(seq))
         })
     }
 

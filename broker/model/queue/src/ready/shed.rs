@@ -22,8 +22,10 @@ impl Ready {
 
     /// The bytes of the lists of single messages, without bodies.
     pub fn list_bytes(&self) -> usize {
-        let levels = self.levels.iter();
-        let slots = levels.map(|l| l.head.capacity() + l.beside.len() + l.late.capacity());
-        slots.sum::<usize>() * size_of::<Hot>()
+        let bytes = self.levels.iter().map(|level| {
+            (level.head.capacity() + level.late.capacity()) * size_of::<Hot>()
+                + level.beside.memory_bytes()
+        });
+        bytes.sum()
     }
 }

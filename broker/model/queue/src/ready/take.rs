@@ -43,10 +43,12 @@ impl Level {
         take_from(&mut self.head, first, end, may_take, out);
         let taken = out.iter().skip(before);
         self.head_bytes -= taken.map(|hot| u64::from(hot.size)).sum::<u64>();
-        let beside = self.beside.range(first..end.max(first));
-        let beside = beside.filter(|(_, hot)| may_take(hot));
-        let seqs: Vec<Seq> = beside.map(|(seq, _)| *seq).collect();
-        out.extend(seqs.iter().filter_map(|seq| self.beside.remove(seq)));
+        let beside = self
+            .beside
+            .values_from(first)
+            .take_while(|hot| hot.seq < end);
+        let seqs = Vec::from_iter(beside.filter(|hot| may_take(hot)).map(|hot| hot.seq));
+        out.extend(seqs.iter().filter_map(|seq| self.beside.remove(*seq)));
         take_from(&mut self.late, first, end, may_take, out);
     }
 
