@@ -95,7 +95,8 @@ pub fn enter(host: Option<Arc<dyn Host>>) -> Option<Arc<dyn Host>> {
 /// Whether this thread has entered a [`Host`].
 #[inline]
 pub fn is_simulated() -> bool {
-    ENTERED.get()
+    // `get` would add two calls in a crate with several units of code.
+    ENTERED.try_with(Cell::get).unwrap_or(false)
 }
 
 /// The host that this thread has entered.

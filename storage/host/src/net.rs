@@ -242,6 +242,7 @@ impl AsyncWrite for TcpStream {
         true
     }
 
+    #[inline]
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled<()> {
         delegate!(self.poll_flush(cx))
     }

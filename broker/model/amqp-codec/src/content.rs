@@ -60,6 +60,13 @@ impl ContentHeaderError {
     }
 }
 
+/// Validates properties that may end with the original of another protocol.
+fn validate_trusted(properties: &[u8]) -> Result<(), ContentHeaderError> {
+    let plain = PropertiesRef::new(properties).without_original();
+    PropertiesRef::new(plain.as_deref().unwrap_or(properties)).validate()?;
+    Ok(())
+}
+
 impl<'a> ContentHeaderRef<'a> {
     /// Reads the payload of a header frame. The properties are walked over once,
     /// the headers table in them included; nothing is allocated.
@@ -79,7 +86,7 @@ impl<'a> ContentHeaderRef<'a> {
     ///
     /// # Errors
     /// As [`ContentHeaderRef::parse`].
-    #[inline]
+    #[inline(always)]
     pub fn parse_from(payload: &'a [u8], is_trusted: bool) -> Result<Self, ContentHeaderError> {
         let mut cursor = Cursor::new(payload);
         let (Some(class_id), Some(weight), Some(body_size)) =
@@ -91,8 +98,10 @@ impl<'a> ContentHeaderRef<'a> {
             return Err(ContentHeaderError::Weight { class_id });
         }
         let properties = cursor.rest();
-        let plain = is_trusted.then(|| PropertiesRef::new(properties).without_original());
-        PropertiesRef::new(plain.flatten().as_deref().unwrap_or(properties)).validate()?;
+        match is_trusted {
+            true => validate_trusted(properties)?,
+            false => PropertiesRef::new(properties).validate()?,
+        }
         Ok(ContentHeaderRef {
             class_id,
             body_size,

@@ -95,7 +95,7 @@ impl ContentMethod for Deliver<'_> {
             + self.routing_key.len()
     }
 
-    #[inline]
+    #[inline(always)]
     fn put_frame(&self, channel: u16, out: &mut Vec<u8>) {
         let (tag_len, tag) = short_parts(self.consumer_tag);
         let (exchange_len, exchange) = short_parts(self.exchange);
@@ -208,7 +208,11 @@ pub fn put_content(
     frame_max: u32,
 ) {
     let part_max = body_part_max(frame_max);
-    let body_frames = body.len() / part_max + 1;
+    // Most bodies fit into one frame, and a division is slow.
+    let body_frames = match body.len() <= part_max {
+        true => 1,
+        false => body.len().div_ceil(part_max),
+    };
     out.reserve(
         method.frame_size_max()
             + HEADER_FRAME_OVERHEAD

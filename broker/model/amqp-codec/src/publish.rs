@@ -26,12 +26,12 @@ impl<'a> BasicPublishRef<'a> {
     /// # Errors
     /// [`MethodError::Arguments`] when they are not exactly the arguments of
     /// basic.publish.
-    #[inline]
+    #[inline(always)]
     pub fn decode(args: &'a [u8]) -> Result<Self, MethodError> {
         Self::read(args).map_err(|error| MethodError::new(BasicPublish::ID, args, error))
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(args: &'a [u8]) -> Result<Self, ArgError> {
         let mut read = ArgReader::new(args);
         let _ticket = read.short()?;

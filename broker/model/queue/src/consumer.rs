@@ -16,7 +16,7 @@ use self::room::{Awaiting, Pace};
 use self::rounds::{Neighbours, Rounds};
 use crate::account::Reason;
 use crate::queue::Place;
-use crate::ready::Hot;
+use crate::ready::{Hot, push_with};
 use crate::{Limiter, Link, PLACES_MAX, Seq, Turn};
 
 /// Identifies a consumer in its queue. The generation keeps a stale slot from matching a new
@@ -212,22 +212,28 @@ const PLACES_SPARSE_MIN: usize = 1024;
 
 impl Consumer {
     /// Remembers a delivered message and numbers it.
+    #[inline(always)]
     pub fn hold(&mut self, mut hot: Hot) -> u64 {
         if self.unacked_len >= HELD_BODIES_MAX && hot.location.is_some() {
             hot.message = None;
         }
         let here = self.unacked_len as usize - self.stragglers.len();
         if self.unacked.len() >= PLACES_SPARSE_MIN && here < self.unacked.len() / 8 {
-            let first = self.base;
-            self.base += self.unacked.len() as u64;
-            let numbered = (first..).zip(self.unacked.drain(..));
-            self.stragglers
-                .extend(numbered.filter_map(|(n, hot)| Some((n, hot?))));
+            self.move_to_stragglers();
         }
         let number = self.base + self.unacked.len() as u64;
         self.unacked.push_back(Some(hot));
         self.unacked_len += 1;
         number
+    }
+
+    #[cold]
+    fn move_to_stragglers(&mut self) {
+        let first = self.base;
+        self.base += self.unacked.len() as u64;
+        let numbered = (first..).zip(self.unacked.drain(..));
+        self.stragglers
+            .extend(numbered.filter_map(|(number, hot)| Some((number, hot?))));
     }
 
     /// Numbers a delivery to a consumer that never holds any.
@@ -264,8 +270,12 @@ impl Consumer {
         let (from, to) = (here(first) as usize, here(end) as usize);
         out.reserve((to - from).min(self.unacked_len as usize));
         for place in self.unacked.range_mut(from..to) {
-            if let Some(hot) = place.take() {
-                out.push(hot);
+            if let Some(hot) = place {
+                push_with(out, || Hot {
+                    message: hot.message.take(),
+                    ..*hot
+                });
+                *place = None;
             }
         }
         self.taken(out.len() - before);

@@ -29,7 +29,7 @@ mod upcoming;
 
 use smallvec::SmallVec;
 
-pub(crate) use self::hot::{Hot, Refill};
+pub(crate) use self::hot::{Hot, Refill, push_with};
 use self::level::Level;
 use self::refill::{REFILL_GROWTH, REFILL_MESSAGES};
 pub(crate) use self::seek::Seek;
@@ -92,16 +92,22 @@ impl Ready {
             .min(self.max_level)
     }
 
+    #[inline(always)]
     fn level_mut(&mut self, level: u8) -> &mut Level {
         let at = usize::from(level.min(self.max_level));
         if at >= self.levels.len() {
-            self.levels.resize_with(at + 1, Level::default);
+            self.add_levels(at + 1);
         }
         &mut self.levels[at]
     }
 
+    #[cold]
+    fn add_levels(&mut self, count: usize) {
+        self.levels.resize_with(count, Level::default);
+    }
+
     /// Adds a message, and returns the number of messages that this paged out.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, queue: QueueId, hot: Hot, store: &dyn Store) -> u64 {
         self.messages += 1;
         self.bytes += u64::from(hot.size);
@@ -174,7 +180,7 @@ impl Ready {
     }
 
     /// The sequence number of [`Ready::front`], without a disk read.
-    #[inline]
+    #[inline(always)]
     pub fn next_seq(&self) -> Option<Seq> {
         if let Some(index) = self.key_index() {
             return index.next();
@@ -182,12 +188,15 @@ impl Ready {
         if self.is_rabbitmq_4() {
             return self.choose().map(|(seq, _)| seq);
         }
-        let mut levels = self.levels.iter().rev();
-        levels.find(|level| level.len() > 0)?.next_seq()
+        self.levels
+            .iter()
+            .rev()
+            .find(|level| level.has_messages())?
+            .next_seq()
     }
 
     /// The next message, with its body.
-    #[inline]
+    #[inline(always)]
     pub fn front(&mut self, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
         match self.key_index() {
             Some(_) => self.front_keyed(ctx),
@@ -196,13 +205,13 @@ impl Ready {
     }
 
     /// The message that would be next without keys, with its body.
-    #[inline]
+    #[inline(always)]
     pub fn first(&mut self, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
         if self.is_rabbitmq_4() {
             return self.front_chosen(ctx);
         }
         for (i, level) in self.levels.iter_mut().enumerate().rev() {
-            if level.len() > 0 {
+            if level.has_messages() {
                 level.fill(ctx, i as u8)?;
                 return Ok(level.head.front());
             }
@@ -226,7 +235,11 @@ impl Ready {
         if self.is_rabbitmq_4() {
             return self.pop_chosen();
         }
-        let level = self.levels.iter_mut().rev().find(|l| l.len() > 0)?;
+        let level = self
+            .levels
+            .iter_mut()
+            .rev()
+            .find(|level| level.has_messages())?;
         let hot = level.pop()?;
         self.messages -= 1;
         self.bytes = self.bytes.saturating_sub(u64::from(hot.size));

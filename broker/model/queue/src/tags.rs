@@ -110,6 +110,7 @@ impl<T> Tags<T> {
 
     /// Removes all deliveries up to and including `tag`, or all if it is 0, and passes them to `f`
     /// in order. Returns `false` and removes nothing if a non-zero `tag` is not unacked.
+    #[inline]
     pub fn take_up_to(&mut self, tag: u64, mut f: impl FnMut(u64, T)) -> bool {
         if tag != 0 && !self.contains(tag) {
             return false;
@@ -121,9 +122,11 @@ impl<T> Tags<T> {
             let (tag, unacked) = first.remove_entry();
             f(tag, unacked);
         }
-        while self.base <= last
-            && let Some(entry) = self.entries.pop_front()
-        {
+        let count = last
+            .saturating_add(1)
+            .saturating_sub(self.base)
+            .min(self.entries.len() as u64);
+        for entry in self.entries.drain(..count as usize) {
             if let Some(unacked) = entry {
                 self.unacked_len -= 1;
                 f(self.base, unacked);

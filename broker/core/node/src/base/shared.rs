@@ -140,6 +140,7 @@ impl Base {
     }
 
     /// Locks the topology for reading.
+    #[inline]
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
         self.topology.read()
     }

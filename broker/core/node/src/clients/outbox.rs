@@ -134,6 +134,7 @@ impl Outbox {
     }
 
     /// Registers the task's waker. The task calls this before its last check for work.
+    #[inline]
     pub fn register(&self, waker: &std::task::Waker) {
         self.waker.register(waker);
     }
@@ -154,6 +155,7 @@ impl Outbox {
     }
 
     /// Whether something was added since the last [`Outbox::take_pending`].
+    #[inline]
     pub fn is_pending(&self) -> bool {
         self.pending.load(Ordering::Acquire)
     }
@@ -263,6 +265,7 @@ impl Outbox {
     }
 
     /// The bytes of deliveries that are queued.
+    #[inline]
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Acquire)
     }

@@ -36,13 +36,7 @@ impl EntrySink for BatchSink<'_> {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
         let client = &mut *self.client;
         let is_full = |e: &EntryBuilder| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len());
-        if client
-            .batch
-            .group(group)
-            .entry
-            .as_ref()
-            .is_some_and(is_full)
-        {
+        if client.batch.part(group).entry.as_ref().is_some_and(is_full) {
             client.submit_full_entry(group);
         }
         let part = client.batch.group(group);
@@ -69,7 +63,7 @@ impl ClientSession {
     }
 
     /// Like [`ClientSession::enqueue`], with the route's checks for duplicates.
-    #[inline]
+    #[inline(always)]
     pub(super) fn enqueue_checked(
         &mut self,
         queues: &[Arc<QueueInfo>],

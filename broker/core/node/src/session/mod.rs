@@ -366,9 +366,7 @@ impl ClientSession {
                 channel.stats_mut().flush_to(counters, self.now_ms);
             }
         }
-        if self.counts != Counts::default() {
-            counters.add(&mut self.counts);
-        }
+        counters.add(&mut self.counts);
     }
 
     /// Starts a poll that handles input.

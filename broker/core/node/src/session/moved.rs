@@ -45,11 +45,13 @@ impl ClientSession {
     /// Puts the batch's settles into the parts of their queues' present groups.
     #[inline]
     pub(super) fn regroup_settles(&mut self) {
-        let queues = &self.parts.queues;
-        let version = queues.moves_version();
-        if version == 0 {
-            return;
+        if let version @ 1.. = self.parts.queues.moves_version() {
+            self.regroup_settles_at(version);
         }
+    }
+
+    fn regroup_settles_at(&mut self, version: u64) {
+        let queues = &self.parts.queues;
         let groups = &mut self.moved.settle_groups;
         if std::mem::replace(&mut self.moved.settling, version) != version
             || groups.len() > GROUPS_MAX
@@ -91,10 +93,14 @@ impl ClientSession {
     /// The group whose lease a delivery from `queue` needs.
     #[inline]
     pub(super) fn delivering_group(&mut self, queue: &QueueInfo) -> GroupId {
-        let present = || self.parts.queues.group_of(queue.id.0, queue.group);
         match self.moved.delivering {
             0 => queue.group,
-            _ => *self.moved.groups.entry(queue.id.0).or_insert_with(present),
+            _ => self.present_group(queue),
         }
+    }
+
+    fn present_group(&mut self, queue: &QueueInfo) -> GroupId {
+        let present = || self.parts.queues.group_of(queue.id.0, queue.group);
+        *self.moved.groups.entry(queue.id.0).or_insert_with(present)
     }
 }

@@ -51,7 +51,7 @@ impl RouteCache {
         };
         rest.len() == exchange.len() + routing_key.len()
             && usize::from(len) == exchange.len()
-            && rest.starts_with(exchange)
+            && (exchange.is_empty() || rest.starts_with(exchange))
             && rest.ends_with(routing_key)
     }
 

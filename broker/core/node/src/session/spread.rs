@@ -33,7 +33,7 @@ pub(super) struct Spread {
 impl ClientSession {
     /// Like [`ClientSession::enqueue`], but a large message for several groups is left to
     /// [`ClientSession::continue_spread`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn enqueue_or_spread(
         &mut self,
         queues: &[Arc<QueueInfo>],

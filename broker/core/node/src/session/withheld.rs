@@ -103,7 +103,7 @@ impl ClientSession {
 
     /// Keeps a delivery for later unless the lease of its group is valid. Returns whether it did. The
     /// caller returns the delivery's credit in both cases.
-    #[inline]
+    #[inline(always)]
     pub(super) fn withholds(&mut self, queue: &QueueInfo, delivery: &Delivery) -> bool {
         let group = self.delivering_group(queue);
         self.withheld.checked != Some(group) && self.check_lease(group, delivery)

@@ -205,12 +205,12 @@ impl EntryBuilder {
         at
     }
 
+    #[inline(always)]
     fn begin(&mut self, kind: u8, flags: u8, slots: usize) -> usize {
         let at = self.buf.len();
-        self.buf.extend_from_slice(&[kind, flags]);
+        let [low, high] = queue_count(slots).to_le_bytes();
         self.buf
-            .extend_from_slice(&queue_count(slots).to_le_bytes());
-        self.buf.extend_from_slice(&[0; 4]);
+            .extend_from_slice(&[kind, flags, low, high, 0, 0, 0, 0]);
         self.ops += 1;
         self.open_settle = None;
         at

@@ -339,6 +339,7 @@ impl Message {
     }
 
     /// The encoded op, from which [`Message::in_buffer`] can rebuild the message.
+    #[inline]
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()
     }
@@ -353,6 +354,7 @@ impl Message {
 
     /// The message whose op occupies this byte range; `None` if the range holds no valid message
     /// op.
+    #[inline]
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
         let op = entry.get(place.clone())?;
         let kind = *op.first()?;

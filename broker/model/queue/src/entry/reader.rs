@@ -62,6 +62,7 @@ pub struct OpRef<'a> {
 
 impl<'a> OpRef<'a> {
     /// Slots of an Enqueue or Relocated op, without the refused ones and the duplicates.
+    #[inline]
     pub fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
         let bytes = self.bytes;
         let (at, n) = match self.op {
@@ -379,6 +380,15 @@ impl<'a> EntryReader<'a> {
     }
 }
 
+/// The size of the exchange, routing key, properties and body that a message's op announces.
+#[inline(always)]
+fn content_bytes(op: &[u8]) -> Option<usize> {
+    let fixed = op.get(..MESSAGE_HEADER)?;
+    (usize::from(fixed[16]) + usize::from(fixed[17]))
+        .checked_add(u32_at(fixed, 8)? as usize)?
+        .checked_add(u32_at(fixed, 12)? as usize)
+}
+
 /// Iterator over the ops of an entry.
 #[derive(Debug)]
 pub struct Ops<'a> {
@@ -396,6 +406,26 @@ impl<'a> Ops<'a> {
         Err(EntryError::Malformed(at))
     }
 
+    /// Parses an Enqueue op for one queue, as most are. Any other op is left to [`Ops::parse`].
+    #[inline(always)]
+    fn parse_single_enqueue(&self) -> Option<OpRef<'a>> {
+        let rest = self.bytes.get(self.at..)?;
+        let fixed = rest.first_chunk::<{ MESSAGE_HEADER + 2 }>()?;
+        let bytes = rest.get(..u32_at(fixed, 4)? as usize)?;
+        let is_valid = fixed[0] == KIND_ENQUEUE
+            && u16_at(fixed, 2)? == 1
+            && usize::from(u16_at(fixed, MESSAGE_HEADER)?) < self.queues.min(DUPLICATE.into())
+            && bytes.len().is_multiple_of(8)
+            && content_bytes(fixed)?.checked_add(fixed.len())? <= bytes.len();
+        is_valid.then_some(OpRef {
+            op: Op::Enqueue,
+            at: self.at as u32,
+            bytes,
+            slots: 1,
+        })
+    }
+
+    #[inline(never)]
     fn parse(&self) -> Option<OpRef<'a>> {
         let head = self.bytes.get(self.at..self.at + OP_HEADER)?;
         let slots = u16_at(head, 2)? as usize;
@@ -410,11 +440,7 @@ impl<'a> Ops<'a> {
                 if head[0] == KIND_RELOCATED {
                     need = pad8(need) + slots * 8;
                 }
-                let fixed = bytes.get(..MESSAGE_HEADER)?;
-                need += fixed[16] as usize + fixed[17] as usize;
-                need = need.checked_add(u32_at(fixed, 8)? as usize)?;
-                need = need.checked_add(u32_at(fixed, 12)? as usize)?;
-                if need > length {
+                if need.checked_add(content_bytes(bytes)?)? > length {
                     return None;
                 }
                 if head[0] == KIND_ENQUEUE {
@@ -454,14 +480,14 @@ impl<'a> Ops<'a> {
 impl<'a> Iterator for Ops<'a> {
     type Item = Result<OpRef<'a>, EntryError>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             // The ops end where the table begins.
             let malformed = self.at < self.bytes.len();
             return malformed.then(|| self.fail());
         }
-        match self.parse() {
+        match self.parse_single_enqueue().or_else(|| self.parse()) {
             Some(op) => {
                 self.left -= 1;
                 self.at += op.bytes.len();

@@ -404,7 +404,9 @@ impl Machine {
     }
 
     fn set_timers(&mut self, effects: &mut Effects) {
-        self.timers.extend(effects.timers.drain(..).map(Reverse));
+        if !effects.timers.is_empty() {
+            self.timers.extend(effects.timers.drain(..).map(Reverse));
+        }
         // Rescheduled timers leave stale heap entries, so rebuild the heap when they accumulate.
         if self.timers.len() > 2 * self.queues.len() + 64 {
             let set = self.queues.values().filter(|q| q.timer_ms != u64::MAX);

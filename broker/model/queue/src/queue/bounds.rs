@@ -84,7 +84,7 @@ impl Queue {
     }
 
     /// Whether the next message, `seq`, has to wait for a higher bound. The timer is then set.
-    #[inline]
+    #[inline(always)]
     pub(super) fn awaits_bound(&mut self, seq: Seq, ctx: &mut Ctx<'_>) -> bool {
         let Some(bounds) = &self.bounds else {
             return false;

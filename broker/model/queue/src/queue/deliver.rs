@@ -8,7 +8,7 @@ use super::expiry::{Expire, Quota};
 use super::{Ctx, Queue};
 use crate::consumer::{STALL_MS, State};
 use crate::history::{Event, report};
-use crate::ready::Hot;
+use crate::ready::{Hot, push_with};
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, StoreError, Waiter};
 
 /// The number of stages or consumers up to which a linear search is cheap.
@@ -225,7 +225,7 @@ impl Queue {
 
     /// Whether the consumer can take a message now. If not, it leaves the round-robin until
     /// resumed.
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_take(&mut self, index: u32, ctx: &mut Ctx<'_>) -> bool {
         let id = self.id;
         let Some(consumer) = self.consumers.get(index) else {
@@ -293,6 +293,7 @@ impl Queue {
         true
     }
 
+    #[inline(always)]
     pub(super) fn hand_over(&mut self, index: u32, mut hot: Hot, ctx: &mut Ctx<'_>) {
         let counts = self.settings.count_deliveries;
         self.turn += 1;
@@ -327,13 +328,15 @@ impl Queue {
         let stage = ctx.staging.of(&mut consumer.stage, &consumer.spec.link);
         let Some(stage) = stage else { return };
         stage.room -= DELIVERY_OVERHEAD + message.encoded_len() as isize;
-        let mut delivery = Delivery {
-            handle: consumer.spec.handle,
-            number: 0,
-            seq: hot.seq,
+        let (handle, seq, redelivered) = (consumer.spec.handle, hot.seq, hot.redelivered);
+        let delivery_count = (counts && hot.returns > 0).then_some(hot.returns);
+        let delivery = move |number| Delivery {
+            handle,
+            number,
+            seq,
             message,
-            redelivered: hot.redelivered,
-            delivery_count: (counts && hot.returns > 0).then_some(hot.returns),
+            redelivered,
+            delivery_count,
             turn,
         };
         match no_ack {
@@ -341,14 +344,14 @@ impl Queue {
             false => self.counters.delivered += 1,
         }
         if goes {
-            stage.deliveries.push(delivery);
+            push_with(&mut stage.deliveries, || delivery(0));
             let reason = consumer.ack_reason;
             self.leave(&hot, reason, ctx);
         } else {
             self.unacked += 1;
             self.unacked_bytes += u64::from(hot.size);
-            delivery.number = consumer.hold(hot);
-            stage.deliveries.push(delivery);
+            let number = consumer.hold(hot);
+            push_with(&mut stage.deliveries, || delivery(number));
         }
     }
 }

@@ -42,14 +42,21 @@ impl Queue {
     }
 
     /// Logs a delivery in a queue with a limit. `holder` is the index of its consumer.
-    #[inline]
+    #[inline(always)]
     pub fn log_delivery(&mut self, hot: &Hot, holder: Option<u32>, ctx: &mut Ctx<'_>) {
-        if !self.counts_ahead(ctx) || !hot.location.is_journaled() {
-            return;
+        if self.counts_ahead(ctx) && hot.location.is_journaled() {
+            self.log_count_ahead((hot.seq, self.returns_if_lost(hot)), holder, ctx);
         }
+    }
+
+    fn log_count_ahead(
+        &mut self,
+        count: (crate::Seq, u32),
+        holder: Option<u32>,
+        ctx: &mut Ctx<'_>,
+    ) {
         let holder = holder.and_then(|index| self.consumers.get(index));
         if !holder.is_some_and(|it| it.spec.link.is_mover()) {
-            let count = (hot.seq, self.returns_if_lost(hot));
             ctx.effects.make_room();
             ctx.effects.journal.returned(self.id, &[count]);
             ctx.effects.is_awaited = true;

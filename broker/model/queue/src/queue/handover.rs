@@ -263,7 +263,7 @@ impl Queue {
     }
 
     /// Records the delivery of a message that has just left the ready list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_delivery(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
         self.delivered_end = self.delivered_end.max(seq.saturating_add(1));
         if self.stream.is_some() {

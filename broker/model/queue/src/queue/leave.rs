@@ -15,7 +15,7 @@ use crate::ready::Hot;
 
 impl Queue {
     /// Removes a message for good: counts it, traces it, logs it, and frees its key and its space.
-    #[inline]
+    #[inline(always)]
     pub fn leave(&mut self, hot: &Hot, reason: Reason, ctx: &mut Ctx<'_>) {
         let counted = match reason {
             Reason::Expired if self.settings.is_delay_queue() => Reason::Moved,
@@ -53,7 +53,7 @@ impl Queue {
     }
 
     /// Records that these messages have left the queue, and why.
-    #[inline]
+    #[inline(always)]
     pub fn depart(&mut self, seqs: Range<Seq>, reason: Reason) {
         self.tally.depart(reason, seqs.end - seqs.start);
         self.delivered.marks.remove(seqs.clone());

@@ -50,6 +50,16 @@ impl Hot {
     }
 }
 
+/// Builds a value in its place. `Vec::push` would build it on the stack field by field and copy it
+/// in wide loads, which stall until those stores are done.
+#[inline(always)]
+pub(crate) fn push_with<T>(list: &mut Vec<T>, build: impl FnOnce() -> T) {
+    list.reserve(1);
+    // This lets the compiler leave out the growth within `push`.
+    assert!(list.len() < list.capacity());
+    list.push(build());
+}
+
 /// The context for reading messages back from disk.
 pub(crate) struct Refill<'a> {
     pub queue: QueueId,

@@ -43,6 +43,11 @@ impl Level {
         (self.head.len() + self.beside.len() + self.late.len()) as u64 + self.tail.len()
     }
 
+    #[inline(always)]
+    pub fn has_messages(&self) -> bool {
+        !self.head.is_empty() || self.len() > 0
+    }
+
     fn spills(&self, journaled: bool, store: &dyn Store) -> bool {
         let n = self.head.len();
         if n < TIGHT_MESSAGES_MAX {
@@ -57,7 +62,7 @@ impl Level {
     }
 
     /// Whether the next message belongs in the head.
-    #[inline]
+    #[inline(always)]
     pub fn takes(&self, journaled: bool, store: &dyn Store) -> bool {
         self.tail.is_empty()
             && self.beside.is_empty()
@@ -128,7 +133,7 @@ impl Level {
     }
 
     /// The sequence number that [`Level::fill`] puts at the front.
-    #[inline]
+    #[inline(always)]
     pub fn next_seq(&self) -> Option<Seq> {
         let behind = || match self.head_end() {
             Seq::MAX => self.late.front().map(|hot| hot.seq),

@@ -222,7 +222,7 @@ impl Connection {
 
     /// Handles one frame. `rest` is the input after it; returns how many bytes of `rest` were
     /// consumed as well.
-    #[inline]
+    #[inline(always)]
     fn frame(&mut self, frame: &FrameRef<'_>, rest: &[u8]) -> Result<usize, Failed> {
         if self.phase == Phase::Closing {
             return self.frame_while_closing(frame).map(|()| 0);
@@ -299,7 +299,7 @@ impl Connection {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn channel_frame(
         &mut self,
         channel: &mut Channel,

@@ -183,6 +183,7 @@ impl Alarms {
     }
 
     /// Whether this node's memory use is above the high watermark.
+    #[inline]
     pub fn memory(&self) -> bool {
         self.memory.load(Ordering::Acquire)
     }

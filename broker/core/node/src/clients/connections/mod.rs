@@ -191,6 +191,7 @@ impl Traffic {
 
     /// Stores the totals since the connection was accepted. `received` is (bytes, reads) and `sent`
     /// is (bytes, writes).
+    #[inline]
     pub fn set(&self, received: (u64, u64), sent: (u64, u64), flow: Flow, now_ms: u64) {
         self.received_bytes.store(received.0, Ordering::Relaxed);
         self.reads.store(received.1, Ordering::Relaxed);

@@ -48,6 +48,17 @@ pub(super) struct Routed {
     may_delay: bool,
 }
 
+impl Routed {
+    #[inline]
+    fn cached(route: Route, checks: Option<Arc<DuplicateChecks>>) -> Routed {
+        Routed {
+            route,
+            checks,
+            may_delay: false,
+        }
+    }
+}
+
 /// Properties whose values the broker has to inspect.
 const SPECIAL: [Property; 4] = [
     Property::Headers,
@@ -567,7 +578,7 @@ impl SessionChannel {
 impl ClientSession {
     /// Checks the permission to publish and returns the destination queues, with their checks for
     /// duplicates.
-    #[inline]
+    #[inline(always)]
     pub(super) fn route(
         &mut self,
         publish: &Publish<'_>,
@@ -575,25 +586,31 @@ impl ClientSession {
         properties: &PropertiesRef<'_>,
     ) -> Result<Routed, Fault> {
         self.await_metadata()?;
-        let cached = |route, checks| Routed {
-            route,
-            checks,
-            may_delay: false,
-        };
         let version = self.routes.follow(&self.base.topology);
         if extra_keys.is_empty()
             && let Some(route) = self
                 .routes
                 .get(version, publish.exchange, publish.routing_key)
         {
-            return Ok(cached(route, None));
+            return Ok(Routed::cached(route, None));
         }
+        self.route_after_miss(version, publish, extra_keys, properties)
+    }
+
+    /// [`ClientSession::route`] without a plain cached route, under the topology's `version`.
+    fn route_after_miss(
+        &mut self,
+        version: u64,
+        publish: &Publish<'_>,
+        extra_keys: &[&[u8]],
+        properties: &PropertiesRef<'_>,
+    ) -> Result<Routed, Fault> {
         if extra_keys.is_empty()
             && let Some((route, checks)) = self
                 .routes
                 .get_checked(publish.exchange, publish.routing_key)
         {
-            return Ok(cached(route, Some(checks)));
+            return Ok(Routed::cached(route, Some(checks)));
         }
         let attributes = Attributes::new(properties);
         let moves = self.parts.queues.moves_version();

@@ -193,7 +193,7 @@ impl SessionChannel {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn add_to_batch(
     client: &mut ClientSession,
     flow: &mut Flow,

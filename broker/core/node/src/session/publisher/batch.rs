@@ -122,14 +122,20 @@ impl Batch {
     }
 
     /// Returns a group's part, and marks the group for submission.
-    #[inline]
+    #[inline(always)]
     pub fn group(&mut self, id: GroupId) -> &mut GroupBatch {
         let at = self.index_of(id);
         let group = &mut self.groups[at].1;
-        if group.entry.is_none() && group.settles.is_empty() && !self.touched.contains(&id) {
-            self.touched.push(id);
+        if group.entry.is_none() && group.settles.is_empty() {
+            Self::touch(&mut self.touched, id);
         }
         group
+    }
+
+    fn touch(touched: &mut Vec<GroupId>, id: GroupId) {
+        if !touched.contains(&id) {
+            touched.push(id);
+        }
     }
 
     /// Returns a group's part without marking the group for submission.
@@ -142,10 +148,13 @@ impl Batch {
     #[inline]
     fn index_of(&mut self, id: GroupId) -> usize {
         let found = self.groups.iter().position(|(group, _)| *group == id);
-        found.unwrap_or_else(|| {
-            self.groups.push((id, GroupBatch::default()));
-            self.groups.len() - 1
-        })
+        found.unwrap_or_else(|| self.add_group(id))
+    }
+
+    #[cold]
+    fn add_group(&mut self, id: GroupId) -> usize {
+        self.groups.push((id, GroupBatch::default()));
+        self.groups.len() - 1
     }
 
     /// Keeps the vectors of a submitted part for reuse, unless they hold more than 1024 items.
@@ -196,7 +205,7 @@ impl Batch {
     }
 
     /// Adds a settled delivery, and merges it into the previous range if it is adjacent.
-    #[inline]
+    #[inline(always)]
     pub fn settle(&mut self, group: GroupId, queue: QueueId, how: Settle, range: UnackedRange) {
         let settles = &mut self.group(group).settles;
         if let Some(last) = settles.last_mut()
