@@ -100,6 +100,22 @@ impl<'a> OpRef<'a> {
         })
     }
 
+    /// The number of the op's message in the queue of `slot`, if it has one. `next` is the number of
+    /// that queue's next Enqueue op.
+    #[inline]
+    pub(super) fn seq_in(&self, slot: u16, next: &mut Seq) -> Option<Seq> {
+        match self.op {
+            Op::Enqueue if self.slots().any(|own| own == slot) => {
+                Some(std::mem::replace(next, next.saturating_add(1)))
+            }
+            Op::Relocated => self
+                .places()
+                .find(|(own, _)| *own == slot)
+                .map(|(_, seq)| seq),
+            Op::Enqueue | Op::Settle(..) | Op::Return(_) | Op::Deliver(_) | Op::Ttl(_) => None,
+        }
+    }
+
     /// Ranges of a Settle op.
     pub fn ranges(&self) -> impl Iterator<Item = SettledRange> + use<'a> {
         self.bytes
