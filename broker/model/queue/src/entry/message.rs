@@ -205,8 +205,9 @@ impl Message {
         }
     }
 
+    /// The entry from the message's op on.
     #[inline]
-    fn op(&self) -> &[u8] {
+    pub(crate) fn op(&self) -> &[u8] {
         self.entry.get(self.at as usize..).unwrap_or_default()
     }
 
@@ -344,6 +345,7 @@ impl Message {
     }
 
     /// The encoded op, from which [`Message::in_buffer`] can rebuild the message.
+    #[inline]
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()
     }
@@ -363,6 +365,7 @@ impl Message {
 
     /// The message whose op occupies this byte range; `None` if the range holds no valid message
     /// op.
+    #[inline]
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
         let op = entry.get(place.clone())?;
         let kind = *op.first()?;

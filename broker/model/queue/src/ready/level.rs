@@ -1,8 +1,9 @@
 //! One priority level: where a new message goes, and where one that comes back does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::Hot;
+use crate::seq_map::SeqMap;
 use crate::{Location, QueueId, RunSet, Seq, Store};
 
 /// Bounds of a level's head; past them messages with a copy on disk are kept as runs.
@@ -33,13 +34,18 @@ pub(super) struct Level {
     pub walked: Option<(Seq, Location)>,
     /// Messages behind the head that wait in memory because others came back before them, or
     /// because they came back themselves.
-    pub beside: BTreeMap<Seq, Hot>,
+    pub beside: SeqMap<Hot>,
     pub late: VecDeque<Hot>,
 }
 
 impl Level {
     pub fn len(&self) -> u64 {
         (self.head.len() + self.beside.len() + self.late.len()) as u64 + self.tail.len()
+    }
+
+    #[inline(always)]
+    pub fn has_messages(&self) -> bool {
+        !self.head.is_empty() || self.len() > 0
     }
 
     fn spills(&self, journaled: bool, store: &dyn Store) -> bool {
@@ -56,7 +62,7 @@ impl Level {
     }
 
     /// Whether the next message belongs in the head.
-    #[inline]
+    #[inline(always)]
     pub fn takes(&self, journaled: bool, store: &dyn Store) -> bool {
         self.tail.is_empty()
             && self.beside.is_empty()
@@ -127,7 +133,7 @@ impl Level {
     }
 
     /// The sequence number that [`Level::fill`] puts at the front.
-    #[inline]
+    #[inline(always)]
     pub fn next_seq(&self) -> Option<Seq> {
         let behind = || match self.head_end() {
             Seq::MAX => self.late.front().map(|hot| hot.seq),
@@ -139,7 +145,7 @@ impl Level {
     /// Numbers below it go into the head, others beside the tail.
     fn head_end(&self) -> Seq {
         let tail = self.tail.first_seq().unwrap_or(Seq::MAX);
-        let beside = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
+        let beside = self.beside.first_seq().unwrap_or(Seq::MAX);
         tail.min(beside)
     }
 
