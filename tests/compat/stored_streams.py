@@ -3,7 +3,7 @@
 from typing import Any
 
 from harness.servers import free_port
-from harness.stream_wire import StreamWire, data_section
+from harness.stream_wire import Key, StreamWire, data_section, string
 
 VHOST = "tracking"
 # One message of each stored form: opaque, AMQP 1.0 with only data, and AMQP 1.0 with a header and a message id.
@@ -26,14 +26,18 @@ def write(nodes: Any, stream: str) -> None:
     """The second publish leaves the record of a duplicate, and its confirm shows that the offset is stored."""
     assert nodes.apis[0].put(f"/vhosts/{VHOST}").status in (201, 204)
     with connect(nodes) as client:
-        client.create(stream)
+        client.create_super_stream(stream, [stream], ["0"])
         client.declare_publisher(stream, "writer")
         client.publish(*MESSAGES, ids=[5, 6, 7])
         client.store_offset(stream, "reader", 1)
         client.publish(b"a duplicate", b"filtered", ids=[7, 8], filter_value="red")
 
 
-def check(nodes: Any, streams: list[str]) -> None:
+def check(nodes: Any, streams: list[str], super_streams: list[str]) -> None:
+    for name in super_streams:
+        with connect(nodes) as client:
+            partitions = client.call(Key.PARTITIONS, string(name))
+            assert partitions.array(partitions.string) == [name], name
     for stream in streams:
         with connect(nodes) as client:
             assert (client.sequence(stream, "writer"), client.stored_offset(stream, "reader")) == (8, 1), stream

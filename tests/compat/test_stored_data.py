@@ -244,7 +244,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_restore.check(nodes)
     stored_calls.check(nodes, expected.get("call_views", []))
     stored_notes.check(nodes, expected.get("queues_with_notes", []))
-    stored_streams.check(nodes, expected.get("tracked_streams", []))
+    stored_streams.check(nodes, expected.get("tracked_streams", []), expected.get("super_streams", []))
     stored_history.check(nodes, expected.get("histories", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))

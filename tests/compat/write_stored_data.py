@@ -442,6 +442,7 @@ class Writer:
             "call_views": KEYS,
             "queues_with_notes": KEYS,
             "tracked_streams": KEYS,
+            "super_streams": KEYS,
             "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),

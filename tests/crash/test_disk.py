@@ -12,6 +12,9 @@ import pytest
 from harness.options import address
 from filled import body, content, fill
 from harness.servers import have
+from harness.protocols import enable
+from harness.stream_brokers import stream_client
+from harness.stream_wire import StreamError
 from harness.switches import missing_tool
 from wire import Disconnected, Refused, Silence, Wire
 
@@ -185,6 +188,25 @@ def test_what_finds_no_room_is_refused_and_the_node_goes_on(launch, small_disk):
     wire.close()
     server.restart()
     assert [text.rstrip(b".") for text in content(server, "q")] == confirmed
+    server.close()
+
+
+def test_full_disk_takes_a_consumers_offset(launch, small_disk):
+    enable(server := launch("offsets", data_dir=small_disk / "data", **SMALL, **{"disk_free_limit.absolute": 0}))
+    server.start()
+    with stream_client(server) as client:
+        client.create("s")
+        client.declare_publisher("s")
+        for size in (500_000, 20_000, 1000, 1):
+            with pytest.raises(StreamError):
+                while True:
+                    client.publish(bytes(size))
+        client.store_offset("s", "r" * 200, 7)
+        assert client.stored_offset("s", "r" * 200) == 7
+    server.kill()
+    server.start()
+    with stream_client(server) as client:
+        assert client.stored_offset("s", "r" * 200) == 7
     server.close()
 
 

@@ -5,9 +5,11 @@ import gzip
 import struct
 import subprocess
 import time
+from contextlib import closing
 
 import pika
 import pytest
+from harness.bridge import Bridge
 from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
 from harness.stream_brokers import rabbitmq_with_streams, stream_client
@@ -178,6 +180,42 @@ def test_killed_copy_of_a_truncated_stream_resumes(launch, tmp_path, name, migra
         assert [int(body) for _, body in copied] == list(range(int(first_body), count))
         kept = count - int(read(old, name, 1)[0][1])
         assert copied == [message for message in read(old, name, kept) if message[0] >= start]
+
+
+def check_bridge(old, new, name, folder):
+    with closing(Bridge(new.server.binary, old, new, folder)) as bridge:
+        with open_orders(old, name) as client:
+            client.create_super_stream("invoices", ["invoices-0"], ["0"])
+            client.declare_publisher("invoices-0", publisher=1)
+            client.publish(b"history", ids=[1])
+            bridge.start("--vhost", name)
+            client.publish(b"meanwhile", ids=[2])
+            client.store_offset("orders", "billing", 1)
+            new.api.eventually(f"/stream/{name}/orders/tracking", lambda found: found["offsets"].get("billing") == 1)
+            bridge.expect(f"{name}/orders is up to date")
+            with stream_client(new.server, name) as moved:
+                moved.declare_publisher("orders", "shop")
+                moved.publish(b"meanwhile", b"moved", ids=[2, 3])
+            bridge.close()
+            client.publish(b"last", publisher=1)
+            client.store_offset("invoices-0", "billing", 0)
+            old.api.eventually(f"/stream/{name}/invoices-0/tracking", lambda found: found["offsets"])
+        bridge.start("--vhost", name, "--finish", awaited="invoices-0: the stream is here")
+        assert bridge.wait() == 0
+    assert read(new, name, 3) == list(enumerate([b"history", b"meanwhile", b"moved"]))
+    with stream_client(new.server, name) as client:
+        client.subscribe("invoices-0")
+        assert (client.receive(1), client.stored_offset("invoices-0", "billing")) == ([(0, b"last")], 0)
+
+
+def test_bridge_copies_streams_with_their_offsets(old, new, name, tmp_path):
+    check_bridge(old, new, name, tmp_path)
+
+
+@pytest.mark.timeout(900)
+def test_bridge_follows_the_streams_of_rabbitmq(new, name, tmp_path):
+    with rabbitmq_with_streams(tmp_path / "rabbitmq") as rabbitmq:
+        check_bridge(rabbitmq, new, name, tmp_path)
 
 
 def test_stream_with_own_messages_is_refused_until_it_is_deleted(old, new, name, migrate):

@@ -8,7 +8,8 @@ import pika
 import proton
 import pytest
 from harness.any_client import Amqp10, Amqp091, Stomp
-from harness.cluster import balance_leaders
+from harness.cluster import balance_leaders, ctl, rows
+from harness.federation import until
 from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
 from harness.stream_wire import RESPONSE, Code, Key, StreamError, StreamWire, array, batch, data_section, offset_spec, sized, string
@@ -193,6 +194,66 @@ def test_super_stream_beyond_a_limit_leaves_nothing(nodes, connect, name):
     wire = connect(vhost=name)
     assert refusal(wire.create_super_stream, "super", "abc", "012") == Code.PRECONDITION_FAILED
     wire.create_super_stream("super", "ab", "01")
+
+
+def test_super_stream_appears_whole_and_is_created_once(connect, name):
+    partitions = [f"{name}-{number}" for number in range(12)]
+    *creators, watcher = connect(0), connect(1), connect(1)
+    for creator in creators:
+        creator.send(Key.CREATE_SUPER_STREAM, bytes(4) + string(name) + array(map(string, partitions)) * 2 + array([]))
+    while (seen := watcher.request(Key.PARTITIONS, string(name))).number("H") == Code.NO_STREAM:
+        pass
+    assert seen.array(seen.string) == partitions
+    assert {creator.expect(Key.CREATE_SUPER_STREAM | RESPONSE).numbers("IH")[1] for creator in creators} == {Code.OK, Code.STREAM_EXISTS}
+
+
+def test_repeated_creation_uses_the_streams_of_an_interrupted_one(wire, name):
+    partitions = [f"{name}-0", f"{name}-1"]
+    wire.create(partitions[0], {"queue-leader-locator": "balanced", "max-age": "1h"})
+    assert refusal(wire.create_super_stream, name, partitions, "01") == Code.STREAM_EXISTS
+    wire.create_super_stream(name, partitions, "01", {"max-age": "1h"})
+    assert names(wire, Key.PARTITIONS, name) == partitions
+
+
+def test_deletion_of_a_super_stream_takes_only_partitions(nodes, wire, name):
+    server, api, _ = nodes[0]
+    api.put(f"/exchanges/%2F/{name}-plain", {"type": "direct", "durable": True})
+    wire.create_super_stream(f"{name}-super", [f"{name}-0"], "0")
+    for exchange in ("plain", "super"):
+        assert api.post(f"/bindings/%2F/e/{name}-{exchange}/q/{name}", {"routing_key": "0"}).status == 201
+    assert refusal(wire.call, Key.DELETE_SUPER_STREAM, string(f"{name}-plain")) == Code.PRECONDITION_FAILED
+    predicted = ctl(server, "delete_super_stream", f"{name}-super", "--dry-run")
+    assert f"'{name}-0'" in predicted and f"'{name}'" not in predicted
+    wire.call(Key.DELETE_SUPER_STREAM, string(f"{name}-super"))
+    assert {stream: found[0] for stream, found in wire.metadata(name, f"{name}-0").items()} == {name: Code.OK, f"{name}-0": Code.NO_STREAM}
+
+
+@pytest.mark.parametrize("interface", ["stream", "cli", "http", "import"])
+def test_partitions_have_different_leaders(nodes, connect, name, interface):
+    server, api, _ = nodes[0]
+
+    def create(super_stream, partitions):
+        if interface == "stream":
+            connect(0).create_super_stream(super_stream, partitions, "012")
+        elif interface == "cli":
+            ctl(server, "add_super_stream", super_stream)
+        elif interface == "http":
+            api.put(f"/stream/super-streams/%2F/{super_stream}", {"partitions": 3})
+        else:
+            binding = {"source": super_stream, "destination_type": "queue", "routing_key": ""}
+            api.post("/definitions/%2F", {
+                "exchanges": [{"name": super_stream, "type": "direct", "durable": True}],
+                "queues": [{"name": stream, "durable": True, "arguments": {"x-queue-type": "stream"}} for stream in partitions],
+                "bindings": [{**binding, "destination": stream, "arguments": {"x-stream-partition-order": order}} for order, stream in enumerate(partitions)],
+            })
+
+    def leaders(partitions):
+        found = [row["leader"] for row in rows(server, "list_queues", "name", "leader") if row["name"] in partitions]
+        return len(found) == 3 and all(found) and set(found)
+
+    for super_stream in (f"{name}-a", f"{name}-b"):
+        create(super_stream, partitions := [f"{super_stream}-{number}" for number in range(3)])
+        assert len(until(lambda partitions=partitions: leaders(partitions), "all have leaders")) == (1 if nodes[0] is nodes[1] else 3)
 
 
 def test_next_active_consumer_finds_the_offset_of_the_former(connect, name):

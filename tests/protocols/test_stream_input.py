@@ -3,12 +3,14 @@
 import gzip
 import json
 import struct
+import time
 
 import pytest
 from harness.cluster import ctl
 from harness.federation import until
 from harness.logins import KEY, encoded, token
 from harness.protocols import start_with_protocols
+from harness.stomp_wire import StompWire
 from harness.stream_wire import Code, Key, StreamError, StreamWire, batch, sized, string
 
 pytestmark = pytest.mark.leveret_only
@@ -151,6 +153,29 @@ def test_unanswered_activation_passes_to_the_next_member(node, wire, name):
         silent.socket.settimeout(150)
         assert silent.socket.recv(1) == b""
     assert wire.answer_update()
+
+
+def test_answer_behind_a_blocked_publish_does_not_time_out(node, wire, name):
+    wire.subscribe(name, "first", {"single-active-consumer": "true", "name": "group"})
+    ctl(node.server, "set_vm_memory_high_watermark", "0")
+    try:
+        node.api.eventually("/connections", lambda listed: [connection["state"] for connection in listed] == ["blocking"])
+        wire.send_entries([sized(b"blocked")])
+        assert wire.answer_update()
+        time.sleep(95)
+    finally:
+        ctl(node.server, "set_vm_memory_high_watermark", "0.6")
+    assert wire.receive(1) == [(0, b"blocked")]
+
+
+def test_audit_trail_names_stomp_too(node, name):
+    subscription = {"destination": f"/topic/{name}", "id": "s", "durable": "true", "auto_delete": "false", "x_queue_name": name}
+    with StompWire(node.server.ports["stomp"]).connect() as stomp:
+        stomp.call("SUBSCRIBE", ack="client", prefetch_count=1, **subscription)
+        for body in (b"delivered", b"discarded"):
+            stomp.call("SEND", body, destination=f"/topic/{name}")
+        stomp.call("UNSUBSCRIBE", **subscription)
+    assert 'via="stomp"' in until(lambda: [line for line in node.server.log().splitlines() if "via=" in line and name in line], "the deletion is recorded")[0]
 
 
 def test_deletion_is_in_the_audit_trail(node, wire, name):
