@@ -340,6 +340,23 @@ def test_publish_passes_if_it_adds_to_no_backlog(full, kind, pool):
     sent.result(DEADLINE_S)
 
 
+def test_amqp10_link_without_a_target_continues_once_its_queue_is_drained(host, pool):
+    """Its messages exceed the bytes that may be in flight at the start of a block."""
+    host.declare("replies")
+    sender = host.client(Amqp10)
+    sender.publish("replies", BODY)
+    host.fill(3)
+    host.limit(2000)
+    sender.connection.wait(lambda: sender.sender.credit == 0)
+    with host.client() as caller:
+        replies = caller.channel.consume("replies", auto_ack=True, inactivity_timeout=DEADLINE_S)
+        assert next(replies)[2] == BODY
+        for _ in range(12):
+            pool.submit(sender.publish, "replies", BODY * 30).result(DEADLINE_S)
+            assert next(replies)[2] == BODY * 30
+    host.reaches(3000, True)
+
+
 def test_further_routing_key_is_not_exempt(full, pool):
     pool.submit(full.client().channel.basic_publish, "", "nobody", BODY, pika.BasicProperties(headers={"CC": ["q"]}))
     full.has_connection("blocked")

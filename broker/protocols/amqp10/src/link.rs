@@ -37,6 +37,15 @@ pub enum Target {
     Management(Box<[u8]>),
 }
 
+impl Target {
+    pub fn address(&self) -> Option<&Address<'static>> {
+        match self {
+            Target::Fixed(address) => Some(address),
+            Target::Anonymous | Target::Management(_) => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Incoming {
     pub target: Target,
@@ -48,6 +57,14 @@ pub struct Incoming {
     pub partial: Option<Partial>,
     /// The link has had a complete delivery.
     pub has_published: bool,
+    /// The route of the last message, unless the target names the exchange and the routing key.
+    pub last_route: Option<Box<Route>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Route {
+    pub exchange: Vec<u8>,
+    pub key: Vec<u8>,
 }
 
 /// A delivery whose last frame has not arrived.

@@ -421,6 +421,7 @@ impl Connection {
             credit: 0,
             partial: None,
             has_published: false,
+            last_route: None,
         };
         Ok((Link::Incoming(link), own))
     }

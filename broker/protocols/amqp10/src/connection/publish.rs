@@ -14,7 +14,7 @@ use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, Publish};
 
 use super::{Connection, channel_of};
-use crate::address::{Address, is_reply_queue};
+use crate::address::{Address, NAME_BYTES_MAX, is_reply_queue};
 use crate::error::{
     DECODE_ERROR, Error, ILLEGAL_STATE, INVALID_FIELD, LIMIT_EXCEEDED, NOT_IMPLEMENTED,
     PRECONDITION_FAILED, RESOURCE_DELETED, Result, SIZE_EXCEEDED, Scope,
@@ -52,16 +52,21 @@ fn is_management(link: &Link) -> bool {
     )
 }
 
-/// Whether `max-bytes` lets a message to the link's address pass.
+/// Whether `max-bytes` lets a message to the link's address pass. A link without a whole address
+/// is judged by its last message. A new one gets no credit, because a message that must wait would
+/// also stop the connection's consumers.
 #[cold]
 fn is_exempt(client: &ClientSession, link: &Link) -> bool {
-    if let Link::Incoming(link) = link
-        && let Target::Fixed(address) = &link.target
+    let Link::Incoming(link) = link else {
+        return false;
+    };
+    if let Some(address) = link.target.address()
         && let Some(key) = &address.key
     {
         return client.is_exempt(address.exchange.as_bytes(), key.as_bytes(), None);
     }
-    false
+    let last = link.last_route.as_ref();
+    last.is_some_and(|route| client.is_exempt(&route.exchange, &route.key, None))
 }
 
 impl Intake {
@@ -155,7 +160,7 @@ impl Connection {
             return true;
         }
         if let Link::Incoming(Incoming {
-            target: Target::Fixed(address),
+            target,
             partial: None,
             ..
         }) = &*link
@@ -164,7 +169,8 @@ impl Connection {
             // The message itself may name further routing keys.
             let (client, properties, mut passes) =
                 (&self.client, &mut self.intake.properties, false);
-            let _ = with_publish(Some(address), frame.payload, false, properties, |publish| {
+            let fixed = target.address();
+            let _ = with_publish(fixed, frame.payload, false, properties, |publish| {
                 passes = client.is_exempt(
                     publish.exchange,
                     publish.routing_key,
@@ -325,11 +331,7 @@ impl Connection {
     #[inline]
     fn receive(&mut self, delivery: Delivery, message: &[u8]) -> Result {
         let (session, _) = self.wire.session(delivery.channel)?;
-        let fixed = match session.link(delivery.handle)? {
-            Link::Incoming(Incoming {
-                target: Target::Fixed(address),
-                ..
-            }) => Some(&*address),
+        let (fixed, last_route) = match session.link(delivery.handle)? {
             Link::Incoming(Incoming {
                 target: Target::Management(name),
                 ..
@@ -337,12 +339,21 @@ impl Connection {
                 let source = Source::Management(name.clone());
                 return self.manage(delivery, &source, message);
             }
-            _ => None,
+            Link::Incoming(link) => (link.target.address(), Some(&mut link.last_route)),
+            _ => (None, None),
         };
         let open = channel_of(&mut self.channels, delivery.channel)?;
         let mut returns = Returns::default();
         let (gets_timestamp, stored) = (self.client.adds_timestamps(), &mut self.intake.properties);
         let published = with_publish(fixed, message, gets_timestamp, stored, |publish| {
+            if fixed.is_none_or(|address| address.key.is_none())
+                && publish.routing_key.len() <= NAME_BYTES_MAX
+                && let Some(last_route) = last_route
+            {
+                let route = last_route.get_or_insert_default();
+                publish.exchange.clone_into(&mut route.exchange);
+                publish.routing_key.clone_into(&mut route.key);
+            }
             Ok(match delivery.unsettled_id {
                 Some(_) => open.publish(&mut self.client, publish, &mut returns),
                 None => open.publish_unconfirmed(&mut self.client, publish, &mut returns),
