@@ -55,7 +55,8 @@ def service():
 
 @pytest.fixture(scope="module")
 def standalone(launch):
-    managed = start(launch, "calls")
+    managed = start(launch, "calls", **{"prometheus.authentication.enabled": "true"})
+    managed = managed._replace(metrics=managed.metrics.user("guest", "guest"))
     with managed.server:
         yield managed
 
@@ -65,6 +66,10 @@ def node(standalone):
     ctl(standalone.server, "calls_on")
     yield standalone
     ctl(standalone.server, "calls_off")
+
+
+def methods(series):
+    return {found.labels["method"] for found in series if found.name == "leveret_calls_total" and found.value}
 
 
 def call(server, method, timeout=DEADLINE_S, **options):
@@ -132,7 +137,8 @@ def check_oslo_causes(service, nodes):
         assert "SECRET" not in f"{view} {scrape(asked.metrics)} {asked.server.log_path.read_text()}"
     series = scrape(nodes[0].metrics)
     assert total(series, "leveret_calls_unanswered_total", vhost="/") == 3
-    assert total(series, "leveret_call_service_seconds_count", queue="compute.one", method="echo") == 8
+    assert total(series, "leveret_call_service_seconds_count", queue="compute.one") == 11
+    assert methods(series) == ({"echo", "fail", "work", "hang"} if nodes[0].metrics.login else {""})
     return caller
 
 
@@ -218,7 +224,11 @@ def test_methods_are_bounded_text_and_series_are_bounded(node):
     assert (len(series), sum(series)) == (101, 150)
 
 
-def test_command_needs_the_tag_monitoring_and_the_vhost(node):
+def test_methods_need_the_tag_monitoring_and_the_vhost(node):
+    channel = plain_channel(node.server)
+    for method in "start", "stop":
+        channel.publish("", "nowhere", envelope(method=method, _msg_id=method, _reply_q="r"))
+    node.api.eventually(ROWS, lambda rows: len(rows) == 2)
     for tag, has_access, status in [("monitoring", True, 200), ("monitoring", False, 401), ("management", True, 401)]:
         user = f"{tag}-{has_access}"
         node.api.put(f"/users/{user}", {"password": "secret", "tags": tag})
@@ -227,6 +237,10 @@ def test_command_needs_the_tag_monitoring_and_the_vhost(node):
         api = node.api.user(user)
         assert api.get(ROWS).status == api.get(CALLS).status == api.post("/ctl", {"v": 1, "verb": "calls"}).status == status
         assert api.delete(ROWS).status == api.post("/ctl", {"v": 1, "verb": "calls_off"}).status == 401
+        if tag == "monitoring":
+            series = scrape(node.metrics.user(user))
+            assert methods(series) == ({"start", "stop"} if has_access else {""})
+            assert total(series, "leveret_calls_total", queue="nowhere") == 2
 
 
 def test_watch_shows_a_new_call_and_ends_with_its_reader(node):

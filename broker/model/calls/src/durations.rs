@@ -127,6 +127,13 @@ impl Buckets {
         self.sum_us = self.sum_us.saturating_add(duration_us);
     }
 
+    pub(crate) fn add(&mut self, other: &Buckets) {
+        for (count, added) in self.counts.iter_mut().zip(other.counts) {
+            *count += added;
+        }
+        self.sum_us = self.sum_us.saturating_add(other.sum_us);
+    }
+
     /// Each bucket's upper bound in seconds, and its count, which is not cumulative.
     pub fn counts(&self) -> Vec<(f64, u64)> {
         let bounds = BOUNDS_MS.iter().map(|ms| *ms as f64 / 1000.0);

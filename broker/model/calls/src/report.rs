@@ -200,6 +200,21 @@ pub struct Metrics {
     pub is_incomplete: bool,
 }
 
+impl Metrics {
+    /// Replaces the series of each queue by their sum, which has an empty method.
+    pub fn hide_methods(&mut self) {
+        let mut sums = BTreeMap::<String, Series>::new();
+        for series in self.series.drain(..) {
+            let sum = sums.entry(series.queue).or_default();
+            sum.counts.add(&series.counts);
+            sum.wait.add(&series.wait);
+            sum.service.add(&series.service);
+        }
+        let named = sums.into_iter().map(|(queue, sum)| Series { queue, ..sum });
+        self.series.extend(named);
+    }
+}
+
 /// The calls that the consumers of one queue took and did not answer in time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stall {

@@ -96,6 +96,12 @@ impl Caller {
         self.scope(|| topology.check_vhost_access(&self.name, vhost).is_ok())
     }
 
+    /// Whether a monitoring user sees the methods and ids of calls. These come from messages, so
+    /// the user also needs access to the virtual host.
+    pub(crate) fn sees_calls(&self, topology: &Topology, vhost: &str) -> bool {
+        self.is_admin() || self.enters(topology, vhost)
+    }
+
     /// Whether the user sees that a virtual host exists.
     pub fn sees(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_monitor() || self.enters(topology, vhost)

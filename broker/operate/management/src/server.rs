@@ -1,5 +1,7 @@
 //! Serves HTTP on an accepted connection: enforces limits, then routes requests.
 
+mod scrape;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use self::scrape::scrape;
 #[doc(hidden)]
 pub use crate::api::Api;
 use crate::call::Call;
@@ -29,7 +32,7 @@ use crate::cors::AllowedOrigin;
 use crate::handlers::health;
 use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
-use crate::reply::{Failure, empty, json_response, typed};
+use crate::reply::{Failure, empty, json_response};
 use crate::routes::{ROUTES, Route};
 use crate::shares::{CONNECTIONS_MAX, Permit, Seat};
 use crate::{audit, external, openapi, page, restrictions, text};
@@ -536,7 +539,7 @@ async fn admit(
     request: &Parts,
     access: Access,
     basic_allowed: Result<(), Failure>,
-) -> Result<(), Failure> {
+) -> Result<Caller, Failure> {
     let Some(Peer(peer)) = request.extensions.get().copied() else {
         return Err(Failure::new(
             500,
@@ -545,9 +548,7 @@ async fn admit(
         ));
     };
     let credentials = credentials(api, &request.headers, basic_allowed)?;
-    enter(api, credentials, peer, access, None, &mut String::new())
-        .await
-        .map(drop)
+    enter(api, credentials, peer, access, None, &mut String::new()).await
 }
 
 /// Serves a static document. If there is a `guard`, the request must log in to it first.
@@ -566,31 +567,6 @@ async fn reference(
     }
     let work = move || Ok(serve(&request.headers));
     blocking(work).await.unwrap_or_else(Failure::into_response)
-}
-
-async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body> {
-    let (request, _) = request.into_parts();
-    let query = text::query(request.uri.query().unwrap_or_default());
-    if api.broker().restrictions().metrics_need_login
-        && let Err(failure) = admit(&api, &request, Access::Monitor, Ok(())).await
-    {
-        return failure.into_response();
-    }
-    let permit = match scope {
-        Scope::PerObject | Scope::Detailed => api.scrape_permit().await,
-        Scope::Aggregated | Scope::Memory => None,
-    };
-    let work = move || {
-        let mut pieces = metrics::pieces(&api, scope, &query);
-        if scope == Scope::Detailed {
-            pieces = metrics::queue_filter::apply(&api, &query, pieces)?;
-        }
-        Ok(pieces.into_body(permit))
-    };
-    match blocking(work).await {
-        Ok(text) => typed(200, "text/plain; version=0.0.4", text),
-        Err(failure) => failure.into_response(),
-    }
 }
 
 #[cfg(test)]

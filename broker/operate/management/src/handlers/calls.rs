@@ -22,9 +22,8 @@ pub(crate) fn summary(call: &Call) -> Result {
     call.one(json!(read(call)?))
 }
 
-/// Methods and ids come from messages, so a monitoring user also needs access to the virtual host.
 fn read(call: &Call) -> std::result::Result<Summary, Failure> {
-    if !call.caller.is_admin() && !call.caller.enters(&call.topology(), call.vhost()) {
+    if !call.caller.sees_calls(&call.topology(), call.vhost()) {
         return Err(Failure::not_authorised(
             "User not authorised to access virtual host",
         ));

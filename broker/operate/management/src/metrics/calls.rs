@@ -5,6 +5,7 @@ use leveret_stats::Histogram;
 
 use super::text::{Text, labels};
 use crate::api::Api;
+use crate::login::Caller;
 
 /// A metric's name, its help text and its value.
 type Family<T> = (&'static str, &'static str, fn(&Series) -> &T);
@@ -50,14 +51,20 @@ const HISTOGRAMS: [Family<Buckets>; 2] = [
     ),
 ];
 
-pub(super) fn write(text: &mut Text, api: &Api) {
-    let views = api
+/// `caller` is `None` if the scrape needs no login.
+pub(super) fn write(text: &mut Text, api: &Api, caller: Option<&Caller>) {
+    let mut views = api
         .call_source
         .get()
         .map(|source| source.metrics())
         .unwrap_or_default();
     if views.is_empty() {
         return;
+    }
+    for (vhost, view) in &mut views {
+        if !caller.is_some_and(|caller| caller.sees_calls(&api.broker().topology(), vhost)) {
+            view.hide_methods();
+        }
     }
     let mut labelled: Vec<(String, &Series)> = Vec::new();
     for (vhost, view) in &views {

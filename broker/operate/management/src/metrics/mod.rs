@@ -36,6 +36,7 @@ use leveret_topology::VHost;
 use serde_json::Value;
 
 use crate::api::Api;
+use crate::login::Caller;
 use crate::stream::Pieces;
 use objects::{
     BYTES, PACKETS, channels, connections, deliveries, own_channels, own_connections, publishes,
@@ -66,11 +67,16 @@ pub const SCOPES: &[(&str, Scope)] = &[
 
 /// Renders all metrics of a scope.
 pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
-    pieces(api, scope, query).collect()
+    pieces(api, scope, query, None).collect()
 }
 
 /// The same in pieces. The series of single objects are rendered as they are taken.
-pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pieces {
+pub(crate) fn pieces(
+    api: &Api,
+    scope: Scope,
+    query: &[(String, String)],
+    caller: Option<&Caller>,
+) -> Pieces {
     let broker = api.broker();
     let node = broker.node();
     let mut text = Text::new("rabbitmq_");
@@ -86,6 +92,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             identity(&mut text, api, "aggregated");
             let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
+            calls::write(&mut text, api, caller);
             ages::write(&mut text, broker, &queues, false);
             streams::highest_lag(&mut text, api);
             totals::write(&mut text, api, &node, &queues, &totals);
@@ -94,6 +101,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             identity(&mut text, api, "per-object");
             let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
+            calls::write(&mut text, api, caller);
             for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
                 each(&mut text, families, &queues);
             }
@@ -146,7 +154,6 @@ fn of_node(
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
     backends::write(text, api.broker());
-    calls::write(text, api);
     delays::write(text, api.broker(), queues);
     message_keys::write(text, api.broker(), queues);
     federation::write(text, api.broker());

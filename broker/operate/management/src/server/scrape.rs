@@ -1,0 +1,52 @@
+//! Answers a request for metrics, after a login if the configuration asks for one.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::Response;
+use axum::http::request::Parts;
+
+use super::{admit, blocking};
+use crate::api::Api;
+use crate::login::Access;
+use crate::metrics::{self, Scope};
+use crate::reply::{Failure, typed};
+use crate::{external, text};
+
+pub(super) async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body> {
+    let (request, _) = request.into_parts();
+    match render_metrics(&api, scope, &request).await {
+        Ok(text) => typed(200, "text/plain; version=0.0.4", text),
+        Err(failure) => failure.into_response(),
+    }
+}
+
+/// Starts again if the user's backend must first be asked about a virtual host.
+async fn render_metrics(api: &Arc<Api>, scope: Scope, request: &Parts) -> Result<Body, Failure> {
+    let mut caller = None;
+    if api.broker().restrictions().metrics_need_login {
+        caller = Some(admit(api, request, Access::Monitor, Ok(())).await?);
+    }
+    loop {
+        let permit = match scope {
+            Scope::PerObject | Scope::Detailed => api.scrape_permit().await,
+            Scope::Aggregated | Scope::Memory => None,
+        };
+        let query = text::query(request.uri.query().unwrap_or_default());
+        let (shared, user) = (Arc::clone(api), caller.clone());
+        let work = move || {
+            let mut pieces = metrics::pieces(&shared, scope, &query, user.as_ref());
+            if scope == Scope::Detailed {
+                pieces = metrics::queue_filter::apply(&shared, &query, pieces)?;
+            }
+            Ok(pieces.into_body(permit))
+        };
+        let body = blocking(work).await?;
+        let Some(unresolved) = caller.as_ref().filter(|caller| caller.has_unresolved()) else {
+            return Ok(body);
+        };
+        drop(body);
+        external::resolve(api, unresolved).await?;
+    }
+}
