@@ -214,7 +214,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
         // Other systems and some sandboxes lack the option. With it, the kernel may size the buffer
         // by rate and round trip.
         let limited = socket.configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX));
-        if limited.is_err() || !cfg!(target_os = "linux") {
+        if limited.is_err() {
             socket.configure(|socket| socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
         }
     }

@@ -114,7 +114,7 @@ pub fn set_user_timeout(_socket: &Socket, _timeout: Option<Duration>) -> io::Res
     Ok(())
 }
 
-/// Leaves the size of the send buffer as the only limit.
+/// Fails, because no portable option limits only the unsent bytes.
 pub fn limit_unsent_bytes(_socket: &Socket, _bytes: u32) -> io::Result<()> {
-    Ok(())
+    Err(ErrorKind::Unsupported.into())
 }
