@@ -244,7 +244,9 @@ class Figures:
         for path in ("", "/per-object", "/memory-breakdown", detailed(*OF_NODE, *OF_OBJECTS)):
             for it in scrape(node.metrics, path):
                 if it.name.startswith("rabbitmq_"):
-                    self.seen[it.name.replace("rabbitmq_detailed_", "rabbitmq_")].add(it.value)
+                    # The stream protocol's errors are one table of counters.
+                    name = "rabbitmq_global_stream_error_total" if "_stream_error_" in it.name else it.name
+                    self.seen[name.replace("rabbitmq_detailed_", "rabbitmq_")].add(it.value)
 
     def constants(self):
         """The figures that have had one value. A rate changes with its counter, and a text is no reading."""
@@ -270,6 +272,7 @@ UNCHANGED = {
         channels.messages_unconfirmed rabbitmq_channel_messages_unconfirmed nodes.being_drained nodes.being_in_minority nodes.silent
         nodes.replicas_paused nodes.slow_disk nodes.slow_link overview.is_op_policy_updating_enabled queues.delivery_limit queues.paused
         exchanges.messages_delayed rabbitmq_alarms_file_descriptor_limit rabbitmq_federation_links
+        rabbitmq_stream_consumer_max_offset_lag rabbitmq_global_stream_error_total
     """,
 }
 

@@ -319,16 +319,18 @@ def test_listed_difference(both, key, case, theirs, ours):
 
 @pytest.mark.shows("amqp091.requeues-after-a-restart")
 def test_order_of_requeues_after_a_restart(binary, tmp_path):
-    def requeue_and_restart(side):
+    def requeue_and_restart(side, end="kill"):
         client = Client(side)
         fill(client, QUORUM, "ab")
         for delivery in reversed([client.get("q", no_ack=False) for _ in range(2)]):
             client.call("basic.reject", delivery_tag=delivery["delivery_tag"], requeue=True)
         await_ready(client, 2)
-        side.node().server.restart()
+        getattr(side.node().server, end)()
+        side.node().server.start()
         client.reconnect()
         return bodies(client.drain("q"))
 
     with brokers.rabbitmq(tmp_path) as theirs, brokers.leveret(binary, tmp_path) as ours:
         both = Both(brokers.Side("rabbitmq", theirs, "/"), brokers.Side("leveret", ours, "/"))
+        assert both.same("clean restart", lambda side: requeue_and_restart(side, "stop")) == "ba"
         both.differs("amqp091.requeues-after-a-restart", requeue_and_restart, rabbitmq="ba", leveret="ab")

@@ -131,7 +131,8 @@ def set_used(node, used):
     """Makes a node that does not run wrong (or right again) about a queue, in a checkpoint that is in order otherwise. Returns the group."""
     file = checkpoint_with_a_queue(node)
     data = bytearray(file.read_bytes())
-    struct.pack_into("<I", data, places(bytes(data)), used)
+    flags_at = places(bytes(data))
+    data[flags_at] = data[flags_at] & ~1 | used
     # storage/src/checkpoint.rs: the checksum of what follows the header, and then the header's own.
     struct.pack_into("<I", data, 72, crc32c(data[80:]))
     struct.pack_into("<I", data, 76, crc32c(data[:76]))
