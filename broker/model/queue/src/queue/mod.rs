@@ -20,6 +20,7 @@ mod delay_queue;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod gap;
 mod handover;
 mod leave;
 mod ledger;
@@ -517,7 +518,12 @@ impl Queue {
         }
         match how {
             Settle::Ack => {
-                for hot in &taken {
+                for (at, hot) in taken.iter().enumerate() {
+                    if let Some(index) = self.ready.key_index()
+                        && at.is_multiple_of(crate::prefetch::BATCH_MESSAGES)
+                    {
+                        index.prefetch_settled(&taken[at..]);
+                    }
                     self.unacked = self.unacked.saturating_sub(1);
                     self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
                     self.counters.acked += 1;
