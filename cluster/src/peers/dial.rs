@@ -227,7 +227,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
         // by rate and round trip.
         let limited = socket
             .configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX * x_unsent() as u32));
-        if limited.is_err() || !cfg!(target_os = "linux") {
+        if limited.is_err() {
             socket.configure(|socket| socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
         }
     }
