@@ -28,6 +28,8 @@ pub(crate) struct ConnectionRecord {
     /// The queue that it reads, by a subscription or with `basic.get`.
     pub(crate) reads: Option<QueueId>,
     pub(crate) has_automatic_acks: bool,
+    /// Its consumer takes the redelivered flag from AMQP 1.0's `first-acquirer`.
+    pub(crate) is_amqp10: bool,
     /// The broker has refused its automatic acks.
     pub(crate) is_refused: bool,
     pub(crate) subscription: Option<Subscription>,

@@ -179,7 +179,11 @@ impl Checker<'_> {
         let stored = self
             .ledger
             .copies_of(deliveries[0].message, Stage::Queue(id));
+        // `first-acquirer` is false for every dead letter.
+        let shows_flag = deliveries[0].deaths.is_empty()
+            || !self.history.connections[deliveries[0].connection].is_amqp10;
         if self.faults.starts_with_notes
+            && shows_flag
             && level == Duplicates::Never
             && stored.map(|copy| copy.deliveries.len()).sum::<usize>() == 1
             && self.faults.is_planned(from_ms, until_ms)

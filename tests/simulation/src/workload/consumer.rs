@@ -140,6 +140,7 @@ async fn use_connection(cx: &Context, id: QueueId, habits: Habits) -> Result<()>
     let connection = Connection::open_with(cx, cx.any_node(), VHOST, dialect).await?;
     cx.history().connections[connection.id].reads = Some(id);
     cx.history().connections[connection.id].has_automatic_acks = habits.auto_ack;
+    cx.history().connections[connection.id].is_amqp10 = is_amqp10;
     cx.world.note(format_args!(
         "connection {} reads q{id} with {habits:?}",
         connection.id
