@@ -212,6 +212,25 @@ def test_a_move_finishes_by_itself_after_a_kill_during_the_copy(cluster_of, vict
         assert bodies(connection.channel(), "large", len(sent)) == [body for _, body in sorted(sent, key=lambda message: -message[0])]
 
 
+def test_no_queue_moves_to_a_node_that_is_safe_to_stop(cluster_of):
+    first, second, third = cluster_of({**SETTINGS, "cluster.catch_up_bytes_per_second": "64KiB"}).nodes
+    connection, channel = opened(first)
+    for queue, count in (("small", 1), ("large", 100)):
+        channel.queue_declare(queue, durable=True)
+        for _ in range(count):
+            channel.basic_publish("", queue, bytes(100_000), PERSISTENT)
+    connection.close()
+    ctl(second, "drain")
+    set_policy(first, "small", {"ha-mode": "nodes", "ha-params": [name_of(second)]})
+    until(lambda: "not available" in (listed(first, "replica_move")["small"] or "") or sizes(first)["small"] == 1, "the first attempt has ended")
+    assert sizes(first)["small"] == 3
+    ctl(second, "revive")
+    await_sizes(first, {"small": 1, "large": 3})
+
+    set_policy(first, "large", {"ha-mode": "nodes", "ha-params": [name_of(third)]})
+    until(lambda: "queues are moving" in ctl(third, "check_if_node_is_quorum_critical", code=None), "the target's node is critical")
+
+
 @contextmanager
 def repeating(action):
     """Calls `action` again and again on another thread."""

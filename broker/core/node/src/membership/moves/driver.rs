@@ -25,6 +25,8 @@ const CHASES_MAX: u32 = 8;
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a step may take while they are fenced, and how long dead letters may take to arrive.
 const FENCED_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the target's nodes may take to learn of the move, and to say that they keep running.
+const STAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of progress reports and of checks of the target's free space.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -154,7 +156,9 @@ impl<'a> Driver<'a> {
     fn run(mut self) -> Moved {
         let (mover, open) = (self.mover, self.open);
         self.check_room(self.source.stored_bytes())?;
+        self.await_staying_majority()?;
         self.catch_up()?;
+        self.await_staying_majority()?;
         // The next eras would send the dead letters in flight again. They do so if this times out.
         let drain = |group| {
             mover.ask_leader(
@@ -198,6 +202,24 @@ impl<'a> Driver<'a> {
             .collect();
         let is_switched = mover.commit(MoveChange::Switch { id: open.id, cut });
         is_switched.then_some(()).ok_or(MoveObstacle::Interrupted)
+    }
+
+    /// Fails if the target's majority needs a node that an operator may be about to stop.
+    fn await_staying_majority(&self) -> Moved {
+        let (mover, open) = (self.mover, self.open);
+        mover.poll(open, STAY_TIMEOUT, || {
+            let holders = mover.base.topology().holders_of(open.target);
+            let stays = |node: &&u64| {
+                mover
+                    .ask(**node, &Request::Stay(open.id), STAY_TIMEOUT)
+                    .is_some()
+            };
+            holders
+                .iter()
+                .filter(stays)
+                .nth(holders.len() / 2)
+                .map(drop)
+        })
     }
 
     /// Fails if a reachable node of the target cannot store `bytes`.

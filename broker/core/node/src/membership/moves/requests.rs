@@ -8,6 +8,7 @@ use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_replication::internal::{Step, StepState, offer_step};
 use leveret_replication::leader::DeadLetterPause;
+use leveret_topology::internal::Moves;
 
 use super::QueueMover;
 use crate::replicas::rpc::PeerRequest;
@@ -24,6 +25,9 @@ pub(super) enum Request {
     PauseDeadLetters(GroupId, u64),
     /// Commits a step in a group. Asks for the number of messages in the copy.
     Commit(GroupId, Step),
+    /// Only a node that is neither drained nor stopping answers, and only once it knows this move.
+    /// Its later checks of whether it can stop then count the move's target.
+    Stay(u64),
 }
 
 impl Request {
@@ -31,6 +35,10 @@ impl Request {
         let mut out = Vec::new();
         match self {
             Request::FreeSpace => out.put_u8(1),
+            Request::Stay(id) => {
+                out.put_u8(4);
+                out.put_u64_le(*id);
+            }
             Request::PauseDeadLetters(group, id) => {
                 out.put_u8(2);
                 out.put_u32_le(*group);
@@ -54,6 +62,7 @@ impl Request {
                 input.u32().ok()?,
                 Step::decode(&bytes.slice(input.offset()..))?,
             ),
+            4 => Request::Stay(input.u64().ok()?),
             _ => return None,
         })
     }
@@ -82,6 +91,12 @@ impl QueueMover {
 
     fn execute(&self, request: &Request) -> Option<u64> {
         match request {
+            Request::Stay(id) => {
+                let topology = self.base.topology();
+                let knows_move = Moves::of(&topology).open.iter().any(|open| open.id == *id);
+                let is_drained = topology.node(self.groups.id())?.maintenance;
+                (knows_move && !is_drained && !self.groups.is_shutting_down()).then_some(0)
+            }
             Request::FreeSpace => {
                 let alarms = self.base.alarms();
                 if alarms.memory() || alarms.disk() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_topology::internal::Moves;
 use leveret_topology::{NodeState, QueueInfo, Topology};
 
 use super::Majorities;
@@ -142,7 +143,11 @@ impl Majorities {
             None if is_placed(group.id) => "it has too few replicas".to_owned(),
             None => "there are too few nodes".to_owned(),
         };
+        let is_target = Moves::of(&self.base.topology())
+            .of_group(group.id)
+            .is_some_and(|open| open.target == group.id);
         let whole = match is_placed(group.id) {
+            true if is_target => format!("group {}, to which queues are moving", group.id),
             true => format!("group {}", group.id),
             false => format!("the cluster's {} nodes", shortfall.voters),
         };

@@ -34,7 +34,7 @@ pub(crate) struct GroupView {
     pub(crate) lost_logs: BTreeSet<u64>,
     /// The number of voters that the group can and should have in this cluster.
     pub(super) wanted: usize,
-    /// The group is placed, and has no queue.
+    /// The group is placed, has no queue, and is not the target of a move.
     pub(super) is_unused: bool,
     /// The group's queues asked for one replica, so no other node can stand in.
     pub(super) is_unreplicated: bool,

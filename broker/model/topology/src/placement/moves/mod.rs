@@ -42,7 +42,7 @@ pub enum MoveObstacle {
     /// The node with this name lacks disk space, or has an alarm.
     #[error("{0} has no room for the messages: its disk is too full, or it has an alarm")]
     NoRoom(String),
-    /// The target did not commit a step.
+    /// The target did not commit a step, or needs a node that is drained or stopping.
     #[error("the target group is not available")]
     Unavailable,
     /// The source's leader could not read a message.
