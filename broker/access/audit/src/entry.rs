@@ -28,6 +28,8 @@ pub enum Via {
     File,
     /// A connection of the stream protocol, which needs cluster version 8.
     Stream,
+    /// A STOMP connection. Before cluster version 8 it counts as [`Via::Amqp`].
+    Stomp,
 }
 
 impl Via {
@@ -40,6 +42,7 @@ impl Via {
             Via::Amqp => "amqp",
             Via::File => "file",
             Via::Stream => "stream",
+            Via::Stomp => "stomp",
         }
     }
 }

@@ -18,6 +18,7 @@ pub use crate::protocol::{
     RefusedPublishes, SettleMode, Settlement, ToLeader,
 };
 pub use crate::reader::records::{cached_records, spawn_cached_read};
+pub use crate::reply::StreamReply;
 pub use crate::session::ext::SessionExt;
 pub use crate::session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
 pub use crate::session::lease::{LeasePeriod, SessionLease};

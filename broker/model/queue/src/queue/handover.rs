@@ -159,7 +159,7 @@ impl Queue {
         self.delivered = Delivered::new(watermark, marks, self.next_seq);
         self.delivered_end = self.delivered.end();
         self.counters = counters;
-        self.bounds = bounds.map(|stored| self.new_bounds(stored.ends, began_ms));
+        self.bounds = bounds.map(|stored| self.new_bounds(stored.ends, stored.gap, began_ms));
         self.ledger = tokens.map(|tokens| Ledger::of(*tokens));
         let below = match planned.as_deref() {
             Some(Planned {
@@ -263,7 +263,7 @@ impl Queue {
     }
 
     /// Records the delivery of a message that has just left the ready list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_delivery(&mut self, seq: Seq, ctx: &mut Ctx<'_>) {
         self.delivered_end = self.delivered_end.max(seq.saturating_add(1));
         if self.stream.is_some() {

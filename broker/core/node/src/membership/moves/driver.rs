@@ -9,11 +9,14 @@ use leveret_host::Age;
 use leveret_replication::internal::{Outgoing, Step, Submit};
 use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 
+use super::pace::DutyCycle;
 use super::requests::{POLL_INTERVAL, Request};
 use super::{COMMAND_TIMEOUT, QueueMover};
 
 /// The size at which a step is sent.
 const STEP_BYTES: usize = 1 << 20;
+/// The most queues that a step creates beside messages.
+const CREATED_BESIDE_MAX: usize = 32;
 /// A round of at most this size is short enough to be repeated behind the fence.
 const LAST_ROUND_BYTES: usize = 256 << 10;
 /// After this many rounds that reached the queues' ends, the next one will be no shorter.
@@ -22,6 +25,8 @@ const CHASES_MAX: u32 = 8;
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a step may take while they are fenced, and how long dead letters may take to arrive.
 const FENCED_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the target's nodes may take to learn of the move, and to say that they keep running.
+const STAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of progress reports and of checks of the target's free space.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -110,6 +115,9 @@ struct Driver<'a> {
     messages: u64,
     remaining: u64,
     reported_at: Instant,
+    duty_cycle: DutyCycle,
+    /// When the last wait before a step ended.
+    resumed_at: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -140,13 +148,17 @@ impl<'a> Driver<'a> {
             messages: 0,
             remaining: 0,
             reported_at: leveret_host::now(),
+            duty_cycle: DutyCycle::default(),
+            resumed_at: leveret_host::now(),
         })
     }
 
     fn run(mut self) -> Moved {
         let (mover, open) = (self.mover, self.open);
         self.check_room(self.source.stored_bytes())?;
+        self.await_staying_majority()?;
         self.catch_up()?;
+        self.await_staying_majority()?;
         // The next eras would send the dead letters in flight again. They do so if this times out.
         let drain = |group| {
             mover.ask_leader(
@@ -192,6 +204,24 @@ impl<'a> Driver<'a> {
         is_switched.then_some(()).ok_or(MoveObstacle::Interrupted)
     }
 
+    /// Fails if the target's majority needs a node that an operator may be about to stop.
+    fn await_staying_majority(&self) -> Moved {
+        let (mover, open) = (self.mover, self.open);
+        mover.poll(open, STAY_TIMEOUT, || {
+            let holders = mover.base.topology().holders_of(open.target);
+            let stays = |node: &&u64| {
+                mover
+                    .ask(**node, &Request::Stay(open.id), STAY_TIMEOUT)
+                    .is_some()
+            };
+            holders
+                .iter()
+                .filter(stays)
+                .nth(holders.len() / 2)
+                .map(drop)
+        })
+    }
+
     /// Fails if a reachable node of the target cannot store `bytes`.
     fn check_room(&self, bytes: u64) -> Moved {
         let holders = self.mover.base.topology().holders_of(self.open.target);
@@ -235,19 +265,31 @@ impl<'a> Driver<'a> {
     fn copy_round(&mut self) -> Moved<usize> {
         let mut round = self.source.round().ok_or(MoveObstacle::Interrupted)?;
         (self.messages, self.remaining) = (round.messages, round.remaining);
+        self.duty_cycle.begin_round(round.taken, round.remaining);
         let (store, group, mut bytes) = (self.mover.base.bodies(), self.open.source, 0);
         let unreadable = |error| {
             store.read_failures().report(group, error);
             MoveObstacle::Unreadable
         };
-        while let Some(entry) = round.next_entry(store).map_err(unreadable)? {
+        while let Some(entry) = round
+            .next_entry(store, self.round_trip())
+            .map_err(unreadable)?
+        {
             bytes += entry.len();
-            if !self.step.entries.is_empty() {
+            // Each read of a message would also parse the parts that create many queues.
+            if !self.step.entries.is_empty() || self.step.created.len() > CREATED_BESIDE_MAX {
                 self.send()?;
             }
             self.step.entries.push(entry);
         }
         Ok(bytes)
+    }
+
+    fn round_trip(&self) -> Duration {
+        let peers = self.mover.rpc.peers();
+        peers.map_or(Duration::ZERO, |peers| {
+            peers.timings().majority_round_trip()
+        })
     }
 
     fn add(&mut self, entry: Bytes) -> Moved {
@@ -258,16 +300,27 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// Waits until `cluster.catch_up_bytes_per_second` allows `bytes`. The node's moves share it.
-    fn pace(&self, bytes: usize) -> Moved {
+    /// Waits until the duty cycle and `cluster.catch_up_bytes_per_second` allow `bytes`. The node's
+    /// moves share that rate.
+    fn pace(&mut self, bytes: usize) -> Moved {
         let rate = self.mover.base.config.cluster.catch_up_bytes_per_second;
-        if rate == 0 || bytes == 0 || self.is_fenced {
+        if bytes == 0 || self.is_fenced {
             return Ok(());
+        }
+        // A step travels to the target's leader and to its followers, which costs clients nothing.
+        let worked = self.resumed_at.age().saturating_sub(2 * self.round_trip());
+        let open_moves = Moves::of(&self.mover.base.topology()).open.len();
+        let rest = self.duty_cycle.rest(bytes, worked, open_moves);
+        if !rest.is_zero() {
+            leveret_host::thread::sleep(rest);
         }
         let mut next_step = self.mover.next_step.lock();
         let due = leveret_host::now().max(*next_step);
-        *next_step = due + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        if rate > 0 {
+            *next_step = due + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
         drop(next_step);
+        self.resumed_at = due;
         self.mover.poll(self.open, Duration::MAX, || {
             (leveret_host::now() >= due).then_some(())
         })
