@@ -23,17 +23,6 @@ use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
 use crate::wire::{ReadHalf, WriteHalf, tls};
 
-fn x_unsent() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_UNSENT")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(1)
-    });
-    *X
-}
-
 /// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
 /// The socket send buffer of `raft` connections, if the system cannot limit their unsent bytes. A
@@ -225,8 +214,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
         const UNSENT_BYTES_MAX: u32 = 256 << 10;
         // Other systems and some sandboxes lack the option. With it, the kernel may size the buffer
         // by rate and round trip.
-        let limited = socket
-            .configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX * x_unsent() as u32));
+        let limited = socket.configure(|socket| limit_unsent_bytes(socket, UNSENT_BYTES_MAX));
         if limited.is_err() {
             socket.configure(|socket| socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
         }

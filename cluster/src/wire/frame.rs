@@ -19,28 +19,6 @@ use super::pieces::{Joiner, PIECE_BYTES, cut};
 use super::yielding::ByteSlice;
 use crate::blocking::run_blocking;
 
-fn x_read() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_READ")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(READ_BYTES_MAX)
-    });
-    *X
-}
-
-fn x_crc() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_CRC")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(usize::MAX)
-    });
-    *X
-}
-
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;
 /// The largest body: a journal record's maximum payload plus 2 MiB of overhead.
@@ -228,7 +206,6 @@ impl OutFrame {
         let crc = body
             .parts()
             .iter()
-            .filter(|_| length < x_crc())
             .fold(crc32c::crc32c(&head[..16]), |crc, part| {
                 crc32c::crc32c_append(crc, part)
             });
@@ -307,9 +284,7 @@ struct Parsed {
 impl Parsed {
     /// Adds bytes of the body to the checksum, while they are still in the processor's cache.
     fn add(&mut self, bytes: &[u8]) {
-        if self.length < x_crc() {
-            self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
-        }
+        self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
     }
 }
 
@@ -442,7 +417,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 let left = parsed.length - body.len();
                 let room = left.min(body.len().max(RESERVE_BYTES));
                 body.reserve(room);
-                let mut limited = bytes::BufMut::limit(&mut *body, left.min(x_read()));
+                let mut limited = bytes::BufMut::limit(&mut *body, left.min(READ_BYTES_MAX));
                 let read = self.stream.read_buf(&mut limited).await?;
                 parsed.add(&body[body.len() - read..]);
                 read

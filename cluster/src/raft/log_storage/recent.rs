@@ -5,17 +5,6 @@ use std::collections::VecDeque;
 use super::RECENT_BYTES_MAX;
 use crate::raft::types::Body;
 
-fn x_recent() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_RECENT")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(RECENT_BYTES_MAX)
-    });
-    *X
-}
-
 /// Limit on the bodies that a group holds in memory.
 const RECENT_ENTRIES_MAX: usize = 4096;
 
@@ -37,7 +26,7 @@ impl Recent {
     pub(super) fn push(&mut self, body: Body) {
         self.bytes += Self::size(&body);
         self.bodies.push_back(body);
-        while self.bytes > x_recent() || self.bodies.len() > RECENT_ENTRIES_MAX {
+        while self.bytes > RECENT_BYTES_MAX || self.bodies.len() > RECENT_ENTRIES_MAX {
             self.pop_front();
         }
     }

@@ -13,28 +13,6 @@ use crate::budget::window_growth_limit;
 use crate::credit::POOL_BYTES;
 use crate::session::CONSUMER_CREDIT_BYTES;
 
-fn x_loan() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_LOAN")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(SPARE_ROUND_TRIPS as usize)
-    });
-    *X
-}
-
-fn x_ramp() -> usize {
-    #[allow(clippy::disallowed_methods)]
-    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("X_RAMP")
-            .ok()
-            .and_then(|v| v.parse().ok())
-            .unwrap_or(1)
-    });
-    *X
-}
-
 /// A connection may return its whole window at once, and then idle for one round trip. Its window
 /// therefore lasts for this many further ones.
 const SPARE_ROUND_TRIPS: u32 = 7;
@@ -81,11 +59,11 @@ impl Loan {
         self.round_trip
             .take_if(|(_, read)| now - *read >= ROUND_TRIP_LIFETIME);
         let (round_trip, _) = *self.round_trip.get_or_insert_with(|| (round_trip(), now));
-        let period = round_trip + SPARE_TIME_MAX.min(x_loan() as u32 * round_trip);
+        let period = round_trip + SPARE_TIME_MAX.min(SPARE_ROUND_TRIPS * round_trip);
         let elapsed = now - *self.period_began.get_or_insert(now);
         self.period_bytes += bytes;
         if elapsed < period {
-            self.window = self.window.max(self.period_bytes * x_ramp());
+            self.window = self.window.max(self.period_bytes);
             return;
         }
         let share = period.div_duration_f64(elapsed.max(Duration::from_nanos(1)));
