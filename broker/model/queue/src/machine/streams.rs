@@ -1,8 +1,14 @@
 //! The machine's calls for clients of the stream protocol.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use super::{Effects, Lead, Machine};
+use crate::entry::tracking::CommandKind;
+use crate::streams::groups::MemberLink;
 use crate::streams::query::{StreamAnswer, StreamQuery};
-use crate::{ConsumerSlot, QueueId, Seq, Store};
+use crate::streams::tracking::Change;
+use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
@@ -18,6 +24,27 @@ pub trait StreamMachine {
         store: &dyn Store,
         effects: &mut Effects,
     ) -> StreamAnswer;
+
+    /// Stores the offsets in an entry that a standalone node has no space for, and returns their
+    /// number. They are logged as settles are, from the journal's reserve.
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32;
+
+    /// Makes a passive consumer that has just attached a member of a consumer group.
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>);
+
+    /// The first run of a stream's readable messages that ends after `seq`.
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run>;
+
+    /// Moves a consumer past the messages that it has read from its own node's journal.
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    );
 
     /// Records that a deactivating member of a consumer group has stopped reading.
     fn end_deactivation(
@@ -50,6 +77,48 @@ impl StreamMachine for Machine {
             queue.answer(query, ctx)
         });
         answer.flatten().unwrap_or(StreamAnswer::NoStream)
+    }
+
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
+        let mut count = 0;
+        for command in refused.take_commands() {
+            if let CommandKind::StoreOffset(offset) = command.kind
+                && let Some(slot) = refused.slots.get(usize::from(command.slot))
+                && let Some(queue) = self.queues.get_mut(&slot.queue)
+            {
+                queue.track(Change::Offset(&command.reference, offset), effects);
+                count += 1;
+            }
+        }
+        count
+    }
+
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
+        if let Some(stream) = self
+            .queues
+            .get_mut(&id)
+            .and_then(|queue| queue.stream.as_mut())
+        {
+            stream.groups.join(slot.index, link);
+        }
+    }
+
+    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
+        self.queues.get(&id)?.readable_run(seq)
+    }
+
+    fn skip_replayed(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        seqs: Range<Seq>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, _| {
+            queue.skip_replayed(slot, seqs)
+        });
     }
 
     fn end_deactivation(

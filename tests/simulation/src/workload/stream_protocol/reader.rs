@@ -6,7 +6,7 @@ use leveret_stream_codec::internal::{Chunk, ClientFrame, OffsetSpec, Request, Se
 
 use super::link::{Link, Result, parse};
 use super::{STREAM, require};
-use crate::checks::{Check, Faults};
+use crate::checks::Check;
 
 /// The observations of all subscriptions.
 #[derive(Default)]
@@ -82,14 +82,9 @@ pub(super) async fn serve(mut link: Link) -> Result<()> {
                 stream: STREAM,
             })
             .await?;
-        // A standalone node with a full disk refuses the offset, and the protocol has no reply for that.
-        if until_ms > cx.world.standalone_until_ms()
-            || Faults::of(&cx.world).is_calm(until_ms, cx.now())
-        {
-            require(cx, Check::StoredOffset, stored == Some(next), || {
-                format!("'{reference}' has stored {next}, and reads {stored:?}")
-            });
-        }
+        require(cx, Check::StoredOffset, stored == Some(next), || {
+            format!("'{reference}' has stored {next}, and reads {stored:?}")
+        });
         cx.workload
             .stream_clients
             .readings
@@ -132,16 +127,11 @@ pub(super) async fn read_all(mut link: Link) -> Result<BTreeMap<u64, String>> {
 pub(super) async fn judge(mut link: Link, messages: &BTreeMap<u64, String>) -> Result<()> {
     let cx = &link.cx.clone();
     let readings = &cx.workload.stream_clients.readings;
-    // A standalone node delivers messages that a crash can still lose.
-    let may_lack = cx.world.plan().standalone && cx.world.first_exit_since(0).is_some();
     for (from, offset, body) in &readings.borrow().deliveries {
         let stored = messages.get(offset);
-        require(
-            cx,
-            Check::StreamOffset,
-            stored.map_or(may_lack, |stored| stored == body),
-            || format!("{offset} was {body}, and is {stored:?}"),
-        );
+        require(cx, Check::StreamOffset, stored == Some(body), || {
+            format!("{offset} was {body}, and is {stored:?}")
+        });
         let skipped = messages.range(from.min(offset)..offset).next();
         require(cx, Check::StreamComplete, skipped.is_none(), || {
             format!("{skipped:?} before {offset}")
