@@ -39,7 +39,6 @@ pub mod peers;
 pub mod power;
 pub mod raft;
 pub mod repair;
-pub mod shard;
 pub mod ticks;
 pub mod timeouts;
 pub mod version;

@@ -117,11 +117,7 @@ pub(crate) fn run_loaded_as(
 fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
     leveret_cluster::ticks::align_beats();
-    let runtime = std::sync::Arc::new(prepare(&config)?);
-    if leveret_cluster::exp!("CT", 0) == 1 {
-        let runtime = runtime.clone();
-        std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
-    }
+    let runtime = prepare(&config)?;
     let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
     // Check the lock first: a second process started by mistake would overwrite the running node's
     // pid file and then remove it.
@@ -151,9 +147,7 @@ fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCo
         ));
     }
     drop(process);
-    if let Some(runtime) = std::sync::Arc::into_inner(runtime) {
-        runtime.shutdown_timeout(Duration::from_secs(1));
-    }
+    runtime.shutdown_timeout(Duration::from_secs(1));
     exit.map(|_| ExitCode::SUCCESS)
 }
 
@@ -172,11 +166,7 @@ fn prepare(config: &Configuration) -> Result<tokio::runtime::Runtime, String> {
     leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
     let threads = leveret_node::internal::worker_threads(config);
     let busy_polls = config.busy_polls;
-    let mut builder = match leveret_cluster::exp!("CT", 0) {
-        0 => tokio::runtime::Builder::new_multi_thread(),
-        _ => tokio::runtime::Builder::new_current_thread(),
-    };
-    let runtime = builder
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("leveret")

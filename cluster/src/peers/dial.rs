@@ -418,7 +418,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         inner,
         entry,
         link: link.clone(),
-        writer: crate::shard::spawn(crate::shard::of_purpose(purpose), 3, writer),
+        writer: leveret_host::spawn(writer),
     };
     let handler = inner.handlers.of(purpose);
     handler.connected(&link);

@@ -74,7 +74,7 @@ impl Entry {
         };
         let boot = peer.boot;
         let earlier = place.take().filter(|earlier| earlier.boot == boot);
-        let task = crate::shard::spawn(crate::shard::of_purpose(purpose), 0, async move {
+        let task = leveret_host::spawn(async move {
             if let Some(earlier) = earlier {
                 earlier.task.abort();
                 if earlier.task.await.is_err() {
@@ -106,10 +106,8 @@ impl Entry {
             let reached = before.as_ref().and(inner.board.state(self.peer.node).1);
             let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third, reached);
             let heartbeats = inner.own.runtime.get();
-            let runtime =
-                heartbeats.filter(|_| purpose == Purpose::Stream && crate::shard::count() != 2);
-            let _in = runtime.unwrap_or(&inner.runtime).enter();
-            let task = crate::shard::spawn(crate::shard::of_purpose(purpose), 0, async move {
+            let runtime = heartbeats.filter(|_| purpose == Purpose::Stream);
+            let task = leveret_host::spawn_on(runtime.unwrap_or(&inner.runtime), async move {
                 if let Some(before) = before {
                     before.abort();
                     // Report the old connection's end before the new one starts.

@@ -169,7 +169,7 @@ fn admit(
     let serving = Arc::clone(&handler);
     let served = async move {
         let _close = CloseOnDrop(sender);
-        let writing = crate::shard::spawn(crate::shard::of_purpose(purpose), 3, writer);
+        let writing = leveret_host::spawn(writer);
         let _writing = AbortOnDrop(writing.abort_handle());
         serving.serve(inbound).await;
     };

@@ -39,9 +39,6 @@ impl Round {
 impl Driver {
     /// Records that `group` is about to append. Returns whether another group is too.
     pub(crate) fn expect(&self, group: GroupId) -> bool {
-        if crate::shard::count() > 0 {
-            return false;
-        }
         let mut round = self.0.lock();
         if !round.expected.contains(&group) {
             round.expected.push(group);
@@ -57,9 +54,6 @@ impl Driver {
     /// Returns the flush that an append of `group` must request instead of `wait`. After `None`,
     /// the group appends without one and then calls [`Driver::defer`].
     pub(crate) fn arrive(&self, group: GroupId, wait: Wait) -> Option<Wait> {
-        if crate::shard::count() > 0 {
-            return None;
-        }
         let mut round = self.0.lock();
         round.expected.retain(|other| *other != group);
         round.expected.is_empty().then(|| round.take_flush(wait))
@@ -72,15 +66,6 @@ impl Driver {
         }
         leveret_host::reached("groups share a journal write");
         let (driver, journal) = (Arc::clone(self), Arc::clone(journal));
-        if let Some(shard) = crate::shard::current() {
-            return crate::shard::detach(shard, 2, async move {
-                match driver.end_round() {
-                    Some(Wait::Durable) => journal.request_sync(),
-                    Some(_) => journal.write_soon(),
-                    None => {}
-                }
-            });
-        }
         leveret_host::spawn(async move {
             tokio::task::yield_now().await;
             match driver.end_round() {

@@ -84,11 +84,8 @@ pub async fn start_group_electing(
 ) -> Result<Arc<NodeGroup>, StartError> {
     let (group, members) = (config.group, network.clone());
     let machine = AnyMachine(machine);
-    let raft = crate::shard::within(
-        crate::shard::of(group),
-        RaftGroup::start_electing(elects, config, store, recovered, machine, network),
-    )
-    .await?;
+    let raft =
+        RaftGroup::start_electing(elects, config, store, recovered, machine, network).await?;
     raft.follow_timings(members.timing_source());
     members.share_leases(&raft);
     // Metadata changes must reach every node before they are answered, so no member is spare.

@@ -61,7 +61,7 @@ impl AsyncRuntime for NodeRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        crate::shard::spawn(crate::shard::current(), 0, future)
+        leveret_host::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

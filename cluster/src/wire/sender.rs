@@ -211,11 +211,7 @@ impl FrameSender {
     /// # Errors
     /// As [`FrameSender::try_send`].
     pub fn try_send_later(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
-        self.put(
-            lane,
-            frame,
-            Some(time::Instant::now() + LATER * crate::exp!("LATER", 1) as u32),
-        )
+        self.put(lane, frame, Some(time::Instant::now() + LATER))
     }
 
     /// Announces that other ready tasks will send too. Their frames then share one write.
@@ -371,20 +367,6 @@ impl FrameSender {
                     // Continue on either a new frame or the deadline.
                     let _ = time::timeout_at(until, called).await;
                 }
-            }
-            if crate::shard::current().is_some() {
-                continue;
-            }
-            match crate::exp!("YIELD", 0) {
-                1 => {
-                    crate::shard::requeue().await;
-                    continue;
-                }
-                2 => {
-                    tokio::task::yield_now().await;
-                    continue;
-                }
-                _ => {}
             }
             let waiting = || {
                 let state = self.0.state.lock();

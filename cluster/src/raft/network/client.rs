@@ -287,11 +287,7 @@ impl RaftNetworkV2<C> for Client {
                 tokio::time::sleep(UNREACHABLE_PAUSE).await;
             }
             let link = self
-                .link(if crate::shard::of(self.network.group.into()) == Some(1) {
-                    Purpose::Stream
-                } else {
-                    Purpose::Raft
-                })
+                .link(Purpose::Raft)
                 .map_err(|error| self.error(RPCTypes::AppendEntries, error))?;
             let number = 1 + self.network.shared.streams.fetch_add(1, Ordering::Relaxed);
             let pipeline = Pipeline::new(self, link, StreamId(number), input);

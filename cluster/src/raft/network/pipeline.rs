@@ -298,7 +298,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             self.progress = now;
         }
         self.round = None;
-        if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES * crate::exp!("GB", 1) {
+        if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
             self.gathers = now + GATHER;
             if !request.entries.is_empty() {
                 let entries = (request.entries.len() + bytes / SPARSE_BYTES) as u32;

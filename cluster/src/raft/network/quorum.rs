@@ -218,7 +218,7 @@ impl Quorum {
         if std::mem::take(&mut streamed.owes) {
             streamed.late_until = Some(Instant::now() + LATE_FOR);
         }
-        (streamed.takes * LATE_TIMES).clamp(LATE_MIN * crate::exp!("LATE", 1) as u32, GATHER)
+        (streamed.takes * LATE_TIMES).clamp(LATE_MIN, GATHER)
     }
 
     /// Completes when the spare members may have changed after this call.

@@ -293,7 +293,6 @@ impl Handler for RaftService {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         match inbound.purpose() {
             Purpose::Raft => Box::pin(self.serve_raft(inbound)),
-            Purpose::Stream if crate::shard::count() == 2 => Box::pin(self.serve_raft(inbound)),
             Purpose::Stream => Box::pin(self.serve_stream(inbound)),
             _ => Box::pin(std::future::ready(())),
         }
@@ -320,7 +319,7 @@ impl Streaming {
             },
         );
         let mut results = group.append(requests.boxed());
-        crate::shard::spawn(crate::shard::current(), 0, async move {
+        leveret_host::spawn(async move {
             while let Some(result) = results.next().await {
                 let Some(header) = asked.lock().pop_front() else {
                     return;

@@ -23,7 +23,6 @@ use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
 use crate::base::resources::allocator::release_thread_pages;
 use crate::base::resources::incoming::IncomingBodies;
-use crate::base::rest::{REST_INTERVAL, RestWatch};
 use crate::queues::KeySweeper;
 use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::{Base, ResourceMonitor, Storage};
@@ -42,9 +41,6 @@ struct Shared {
     wakeup: Condvar,
     /// Wakes the eviction thread while it waits for the memory budget to be exceeded.
     over_budget: Condvar,
-    /// Whether the node rested at the memory thread's last sample.
-    is_resting: AtomicBool,
-    rest_ended: Condvar,
 }
 
 impl Shared {
@@ -53,32 +49,8 @@ impl Shared {
         self.wait(&self.wakeup, time);
     }
 
-    /// Sleeps between two polls: for `interval`, or longer while the node rests.
-    fn await_poll(&self, interval: Duration) {
-        match self.is_resting.load(Ordering::Relaxed) {
-            true => self.wait(&self.rest_ended, REST_INTERVAL),
-            false => self.sleep(interval),
-        }
-    }
-
-    /// Every sample of an active node notifies, so a thread that misses one gets the next.
-    fn set_resting(&self, is_resting: bool) {
-        self.is_resting.store(is_resting, Ordering::Relaxed);
-        if !is_resting {
-            self.rest_ended.notify_all();
-        }
-    }
-
     fn wait(&self, wakeup: &Condvar, time: Duration) {
         release_thread_pages();
-        let time = match leveret_cluster::exp!("REST", 0) >= 2
-            && self.is_resting.load(Ordering::Relaxed)
-        {
-            true => leveret_cluster::ticks::beat_within(time)
-                .into_std()
-                .saturating_duration_since(leveret_host::now()),
-            false => time,
-        };
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
             wakeup.wait_for(&mut guard, time);
@@ -92,7 +64,6 @@ impl Shared {
         drop(guard);
         self.wakeup.notify_all();
         self.over_budget.notify_all();
-        self.rest_ended.notify_all();
     }
 }
 
@@ -136,13 +107,11 @@ impl Maintenance {
         let (base, memory) = (Arc::clone(&storage.base), Arc::clone(monitor));
         let (mut sampler, incoming) = (Sampler::new(interval), Arc::clone(incoming));
         let shared = Arc::clone(&started.shared);
-        let mut rest = RestWatch::default();
         started.repeat("memory", move |_| {
             let pause = sampler.run(&base, &memory, &incoming);
             if base.bodies().memory_tight() {
                 shared.over_budget.notify_all();
             }
-            shared.set_resting(rest.is_resting(&base));
             pause
         })?;
         let disk = Arc::clone(monitor);
@@ -165,12 +134,8 @@ impl Maintenance {
         started.repeat("locator", move |is_stopped| writer.run(is_stopped))?;
         let scrubber = Arc::clone(scrubber);
         started.spawn("scrub", move |shared| {
-            let sleep = |time| {
+            scrubber.run(&|time| {
                 shared.sleep(time);
-                !shared.stop.load(Ordering::Acquire)
-            };
-            scrubber.run(&sleep, &|interval| {
-                shared.await_poll(interval);
                 !shared.stop.load(Ordering::Acquire)
             })
         })?;
@@ -241,7 +206,7 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
         base.tracing().tick(base.now_ms());
         sweeper.run_if_due(queues);
         reclaimer.run_if_due();
-        shared.await_poll(POLL_INTERVAL);
+        shared.sleep(POLL_INTERVAL);
     }
     base.queue_time.poll(true);
 }

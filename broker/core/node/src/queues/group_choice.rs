@@ -10,9 +10,6 @@ use rustc_hash::{FxBuildHasher, FxHasher};
 
 use crate::Queues;
 
-/// A smaller cluster is expected to grow to this size.
-const NODES_MIN: usize = 3;
-
 impl Queues {
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
     /// metadata machine has the last word. See [`Self::reply_queue_group`] for `is_for_replies`.
@@ -65,37 +62,12 @@ impl Queues {
         let locator = self.base.config.queues.leader_locator;
         let client_local = by_client && locator == LeaderLocator::ClientLocal;
         match self.cluster() {
-            Some(cluster) => {
-                let hash = self
-                    .groups_in_use(durable)
-                    .map_or(hash, |count| hash % count);
-                cluster.groups.choose_group(hash, durable, client_local)
-            }
+            Some(cluster) => cluster.groups.choose_group(hash, durable, client_local),
             None => {
                 1 + (hash % u64::from(crate::base::scaling::local_groups(&self.base.config)))
                     as GroupId
             }
         }
-    }
-
-    /// The number of base groups that get new queues, if the cluster has fewer workers than groups.
-    /// Further groups would add entries and no parallelism.
-    ///
-    /// Durable queues use all groups, because they outlast the cluster's present size. So do all
-    /// queues if the operator has set the locator or the number of groups.
-    fn groups_in_use(&self, durable: bool) -> Option<u64> {
-        let durable = match leveret_cluster::exp!("FEW", 0) {
-            4 => durable,
-            5 => false,
-            _ => true,
-        };
-        let (config, groups) = (&self.base.config, &self.cluster()?.groups);
-        if durable || config.explicit.leader_locator || config.explicit.queue_groups {
-            return None;
-        }
-        let workers = self.cluster()?.rpc.runtime()?.metrics().num_workers();
-        let count = groups.voters().len().max(NODES_MIN) * workers;
-        (count < groups.base_groups().len() / 2).then_some(count as u64)
     }
 
     /// The group for a new reply queue of one of this node's clients, if it is not durable.

@@ -301,12 +301,7 @@ impl ClientSession {
         // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
         let is_for_replies = (is_temporary || server_named) && !(durable && is_of_session)
             || name.starts_with("reply_");
-        let is_local = match leveret_cluster::exp!("LOCAL", 0) {
-            0 => false,
-            1 => !durable,
-            _ => !is_of_session,
-        };
-        let group = (is_for_replies || is_local).then(|| queues.own_group(name, durable));
+        let group = is_for_replies.then(|| queues.own_group(name, durable));
         let group = group
             .flatten()
             .unwrap_or_else(|| queues.choose_group(vhost, name, durable, true));

@@ -14,16 +14,7 @@ impl Groups {
         let own = client_local.then(|| self.choose_own_group(hash, durable, usize::MAX));
         own.flatten().unwrap_or_else(|| {
             let groups = self.groups_of_class(durable);
-            let hashed = groups.start + (hash % groups.len() as u64) as GroupId;
-            let leader = |g| self.session(g).and_then(|s| s.leader()).map(|l| l.node);
-            match leveret_cluster::exp!("FEW", 0) {
-                1 => groups
-                    .clone()
-                    .find(|g| leader(*g) == leader(hashed))
-                    .unwrap_or(hashed),
-                2 | 3 => groups.start,
-                _ => hashed,
-            }
+            groups.start + (hash % groups.len() as u64) as GroupId
         })
     }
 
@@ -46,11 +37,6 @@ impl Groups {
         count: usize,
     ) -> Option<GroupId> {
         let groups = self.groups_of_class(durable);
-        let count = match leveret_cluster::exp!("FEW", 0) {
-            0 => count,
-            2 => return None,
-            _ => 1,
-        };
         let groups = groups.filter_map(|group| self.mirrored(group));
         let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
         let mut led: BTreeMap<u64, usize> = BTreeMap::new();

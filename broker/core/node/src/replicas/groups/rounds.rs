@@ -46,11 +46,6 @@ struct State {
 impl State {
     /// Whether an entry of `flow` should wait for a round.
     fn needs_round(&self, flow: Flow) -> bool {
-        match leveret_cluster::exp!("ROUNDS", 1) {
-            0 => return false,
-            2 | 3 => return true,
-            _ => {}
-        }
         let others = self.in_flight.iter().filter(|(_, of)| *of != Some(flow));
         self.recent_commit / CONTENDED_FACTOR > self.fastest_commit
             && (self.busy_rounds > 0 || others.count() + 1 >= CONCURRENT_FLOWS)
@@ -127,17 +122,10 @@ impl Rounds {
         while !self.is_holding() {
             self.wakeup.notified().await;
         }
-        let deadline =
-            self.state.lock().proposed_at + ROUND_TIMEOUT * leveret_cluster::exp!("RT", 1) as u32;
-        while leveret_cluster::exp!("ROUNDS", 1) != 2 && !self.state.lock().in_flight.is_empty() {
+        let deadline = self.state.lock().proposed_at + ROUND_TIMEOUT;
+        while !self.state.lock().in_flight.is_empty() {
             if timeout_at(deadline, self.wakeup.notified()).await.is_err() {
                 break;
-            }
-        }
-        if leveret_cluster::exp!("PACE", 0) > 0 {
-            let pace = Duration::from_micros(leveret_cluster::exp!("PACE", 0) as u64);
-            if Instant::now() < deadline - ROUND_TIMEOUT + pace {
-                tokio::time::sleep_until(deadline - ROUND_TIMEOUT + pace).await;
             }
         }
         drain().await;
@@ -166,7 +154,7 @@ impl Rounds {
 /// Lets the ready connections add their publishes. Each pass also polls the sockets.
 async fn drain() {
     let deadline = Instant::now() + DRAIN_TIME_MAX;
-    for _ in 0..leveret_cluster::exp!("DRAIN", DRAIN_PASSES as usize) {
+    for _ in 0..DRAIN_PASSES {
         tokio::task::yield_now().await;
         if Instant::now() >= deadline {
             return;
@@ -184,7 +172,7 @@ impl Groups {
     pub(crate) fn spawn_rounds(self: &Arc<Self>, base: &Arc<Base>) {
         for rounds in self.rounds.clone() {
             let (groups, base) = (Arc::clone(self), Arc::clone(base));
-            leveret_cluster::shard::spawn(leveret_cluster::shard::of(0), 1, async move {
+            leveret_host::spawn(async move {
                 let propose = |group| groups.mirrored(group)?.group.propose_held(base.now_ms());
                 loop {
                     rounds.run_next(propose).await;

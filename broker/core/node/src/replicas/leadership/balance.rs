@@ -118,22 +118,6 @@ impl TransferHistory {
     }
 }
 
-/// The sort key of the base groups that `from` could transfer to `to`.
-///
-/// The first groups of a class are the busiest, so they should have different leaders. Dealing the
-/// groups to `nodes` in turn gives each a *home*. A node first returns the busiest group whose home
-/// is `to`, and gives away its own groups last.
-fn transfer_order(group: GroupId, nodes: &BTreeSet<u64>, from: u64, to: u64) -> (u8, i64) {
-    if leveret_cluster::exp!("FEW", 0) < 4 {
-        return (0, -i64::from(group));
-    }
-    match nodes.iter().nth(group as usize % nodes.len().max(1)) {
-        Some(home) if *home == to => (0, i64::from(group)),
-        Some(home) if *home == from => (2, -i64::from(group)),
-        _ => (1, -i64::from(group)),
-    }
-}
-
 impl Leadership {
     /// Transfers at most one leadership to a node that has fewer. The base groups and the placed
     /// groups are balanced separately. `by_operator` marks an operator's request, which ignores the
@@ -315,10 +299,8 @@ impl Leadership {
             if !uneven || of(kind, self.groups.id()) <= of(kind, fewest) {
                 continue;
             }
-            let own = kind.get(&self.groups.id()).into_iter().flatten();
-            let own = own.filter(|raft| !self.chosen.contains(raft.group()));
-            let order = |group| transfer_order(group, eligible, self.groups.id(), fewest);
-            let Some(raft) = own.min_by_key(|raft| order(raft.group())) else {
+            let mut own = kind.get(&self.groups.id()).into_iter().flatten();
+            let Some(raft) = own.rfind(|raft| !self.chosen.contains(raft.group())) else {
                 continue;
             };
             return self.start_transfer(raft, fewest).await;

@@ -81,10 +81,8 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
     let mut history = AppliedHistory::default();
     let mut lagging = LagWatch::default();
     let mut seen = (BTreeSet::new(), leveret_host::now());
-    let mut rest = crate::base::rest::RestWatch::default();
     loop {
         let awaited = is_calm(parts, &mut seen).then_some(&mut events);
-        let was_calm = awaited.is_some();
         wait(parts, awaited, beat).await;
         let is_beat = tokio::time::Instant::now() >= beat;
         if is_beat {
@@ -95,14 +93,6 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
         }
         history.advance(&*parts.leases);
         parts.groups.proposals().flush();
-        if leveret_cluster::exp!("REST", 0) >= 3
-            && is_beat
-            && was_calm
-            && balanced_at.age() < BALANCE_INTERVAL
-            && rest.is_resting(&parts.base)
-        {
-            continue;
-        }
         if parts.detector.review_majority() {
             parts.failover.release_unreachable(&peers, &mut lost);
         } else if parts.base.serving_state.is_listening() {
