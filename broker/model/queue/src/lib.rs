@@ -91,10 +91,3 @@ pub type Seq = u64;
 
 /// The maximum number of body bytes that one peek reads.
 pub const PEEK_BYTES_MAX: u64 = 16 << 20;
-
-#[allow(clippy::disallowed_methods)]
-fn x(bit: u32) -> bool {
-    static X: std::sync::LazyLock<u32> =
-        std::sync::LazyLock::new(|| std::env::var("X_KEYS").map_or(0, |v| v.parse().unwrap_or(0)));
-    *X & bit != 0
-}

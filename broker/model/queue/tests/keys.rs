@@ -190,6 +190,46 @@ fn fair_drain_reads_each_record_about_once() {
     assert!(walked < 2 * RECORDS, "{walked} records were read");
 }
 
+/// With this many keys, the turns fill several blocks and are prefetched.
+#[test]
+fn thousand_keys_drain_in_the_order_of_their_rule() {
+    for is_fair in [false, true] {
+        let mut keyed = Keyed::new(durable(), by_routing_key(|rules| rules.is_fair = is_fair));
+        let (mut rng, mut entry) = (Rng(1), EntryBuilder::default());
+        let (mut keys, mut expected) = (BTreeMap::new(), Vec::new());
+        for seq in 1..=4000 {
+            let key = rng.below(1000).to_string();
+            entry.enqueue(
+                &[Q],
+                &NewMessage {
+                    routing_key: key.as_bytes(),
+                    ..message(&[])
+                },
+                true,
+            );
+            let (round, first) = keys.entry(key).or_insert((0, seq));
+            *round += 1;
+            expected.push((is_fair.then_some((*round, *first)), seq));
+        }
+        assert_eq!(keyed.node.submit(entry).1.failure, None);
+        keyed.restart();
+        keyed
+            .node
+            .call(|machine, now, store, effects| machine.run(Q, now, store, effects));
+        keyed.after(100);
+        assert_eq!(keyed.queue().key_summary().unwrap().unindexed, 0);
+        keyed.consume(0);
+        expected.sort_unstable();
+        assert_eq!(
+            keyed.after(100),
+            Vec::from_iter(expected.iter().map(|(_, seq)| *seq))
+        );
+        keyed.held.get_mut(&1).unwrap().count = 4000;
+        keyed.settle(1, Settle::Ack);
+        assert_eq!(keyed.queue().key_summary().unwrap().keys, 0);
+    }
+}
+
 #[test]
 fn full_index_stops_growing_and_still_serves_every_message() {
     let mut it = Keyed::new(durable(), by_routing_key(|it| it.concurrency = Some(2000)));

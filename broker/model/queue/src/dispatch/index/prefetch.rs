@@ -15,7 +15,7 @@ impl KeyIndex {
     #[inline]
     pub fn needs_prefetch(&mut self) -> bool {
         self.prefetched = self.prefetched.saturating_sub(1);
-        self.prefetched == 0 && self.eligible.len() >= KEYS_MIN && !crate::x(1)
+        self.prefetched == 0 && self.eligible.len() >= KEYS_MIN
     }
 
     /// Prefetches the keys that go next. Returns their next messages of priority 0 if those are
@@ -35,7 +35,7 @@ impl KeyIndex {
 
     /// Prefetches what the settles of a batch of messages change.
     pub fn prefetch_settled(&self, settled: &[Hot]) {
-        if settled.len() > 1 && self.keys.len() >= KEYS_MIN && !crate::x(2) {
+        if settled.len() > 1 && self.keys.len() >= KEYS_MIN {
             let slots = self.prefetch_slots(settled.iter().map(|hot| hot.seq));
             self.prefetch_keys(slots.into_iter().flatten().map(|slot| slot.key));
         }
