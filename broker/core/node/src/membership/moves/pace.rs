@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The cluster's copies together work for one part in this many of the time.
-const TIME_PARTS: u32 = 4;
+const TIME_PARTS: u32 = 3;
 /// Bounds the rest after a step that has mostly waited, for example for an election.
 const REST_MAX: Duration = Duration::from_millis(250);
 /// A smaller step costs about as much as a client's publish.
@@ -30,11 +30,7 @@ impl DutyCycle {
         if self.is_urgent || bytes < RESTED_BYTES_MIN {
             return Duration::ZERO;
         }
-        let parts = std::env::var("X_PARTS")
-            .ok()
-            .and_then(|x| x.parse().ok())
-            .unwrap_or(TIME_PARTS);
-        REST_MAX.min(worked.saturating_mul(parts * open_moves.max(1) as u32 - 1))
+        REST_MAX.min(worked.saturating_mul(TIME_PARTS * open_moves.max(1) as u32 - 1))
     }
 }
 
