@@ -4,10 +4,10 @@ from stored_data import Nodes
 
 VHOST = "bounds"
 BACKLOG = 1500
-# Each kind's arguments, and its first two deliveries. The last message has a key and a priority of its own.
-KINDS: dict[str, tuple[dict[str, object], list[int]]] = {
-    "urgent": ({"x-max-priority": 1}, [BACKLOG, 0]),
-    "keyed": ({"x-message-key": "correlation-id", "x-key-order": "fair"}, [0, BACKLOG]),
+# Each kind's arguments. The last message has a key and a priority of its own.
+KINDS: dict[str, dict[str, object]] = {
+    "urgent": {"x-max-priority": 1},
+    "keyed": {"x-message-key": "correlation-id", "x-key-order": "fair"},
 }
 
 
@@ -16,13 +16,16 @@ def write(nodes: Nodes, name: str) -> None:
     assert nodes.apis[0].put(f"/vhosts/{VHOST}").status in (201, 204)
     channel = nodes.connect(0, vhost=VHOST).channel()
     channel.call("tx.select")
-    for kind, (arguments, delivered) in KINDS.items():
+    for kind, arguments in KINDS.items():
         queue = f"{name}-{kind}"
         channel.declare(queue, durable=True, arguments=arguments)
-        for number in range(BACKLOG + 1):
-            channel.publish("", queue, b"%d" % number, delivery_mode=2, priority=number // BACKLOG, correlation_id=str(number // BACKLOG))
-        channel.call("tx.commit")
-        assert [int(channel.get(queue, no_ack=False).body) for _ in delivered] == delivered
+        # The first delivery completes the key index, which then takes each message as it arrives.
+        for numbers in (range(1), range(1, BACKLOG + 1)):
+            for number in numbers:
+                channel.publish("", queue, b"%d" % number, delivery_mode=2, priority=number // BACKLOG, correlation_id=str(number // BACKLOG))
+            channel.call("tx.commit")
+            ends = {numbers[0], numbers[-1]}
+            assert {int(channel.get(queue, no_ack=False).body) for _ in ends} == ends, queue
     channel.wire.close()
 
 
