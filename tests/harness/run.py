@@ -225,7 +225,9 @@ class Run:
         """The protocol through the nodes of a cluster: the tests of `spec` again."""
         if self.options.broker or self.options.server != "leveret":
             return Count()
-        cluster = Cluster(self.binary(), self.folder / "mirrored-nodes", **{"cluster.alarm_scope": "cluster", "leveret.worker_threads": 1})
+        # An explicit number of groups spreads the queues, so that the tests meet local and remote leaders.
+        settings = {"cluster.alarm_scope": "cluster", "leveret.worker_threads": 1, "cluster.queue_groups": 8}
+        cluster = Cluster(self.binary(), self.folder / "mirrored-nodes", **settings)
         try:
             cluster.start()
             # A change of leader also restarts the round robin of a queue's consumers.

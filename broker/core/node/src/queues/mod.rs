@@ -27,6 +27,7 @@ mod requests;
 pub(crate) mod route_entries;
 pub(crate) mod search;
 mod settle_slices;
+mod shared_group;
 pub(crate) mod streams;
 pub(crate) mod subscription;
 mod timers;

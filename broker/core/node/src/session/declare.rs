@@ -301,9 +301,10 @@ impl ClientSession {
         // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
         let is_for_replies = (is_temporary || server_named) && !(durable && is_of_session)
             || name.starts_with("reply_");
-        let group = is_for_replies.then(|| queues.own_group(name, durable));
-        let group = group
+        let shared = (!durable).then(|| queues.shared_group());
+        let group = shared
             .flatten()
+            .or_else(|| is_for_replies.then(|| queues.own_group(name, durable))?)
             .unwrap_or_else(|| queues.choose_group(vhost, name, durable, true));
         let mut declare = DeclareQueue {
             server_named,

@@ -16,6 +16,7 @@ mod placed;
 pub(crate) mod raft_slot;
 mod rounds;
 mod switches;
+mod worker_load;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -44,6 +45,7 @@ use crate::replicas::groups::generations::Generations;
 use crate::replicas::groups::member_ids::member;
 use crate::replicas::groups::placed::PlacedHandles;
 use crate::replicas::groups::rounds::Rounds;
+use crate::replicas::groups::worker_load::WorkerLoad;
 
 pub use holders::Holders;
 pub use mirrored::Mirrored;
@@ -64,6 +66,7 @@ pub struct Groups {
     placed: PlacedHandles,
     /// The rounds of proposals of the non-durable and of the durable groups.
     rounds: [Arc<Rounds>; 2],
+    pub(crate) worker_load: WorkerLoad,
     /// Notified when a leader finds its lease expired, so that the periodic task retries soon.
     pub(crate) lease_expired: tokio::sync::Notify,
     /// Notifies all waiters when a queue group discards its leader state.
@@ -106,6 +109,7 @@ impl Groups {
             groups: groups.collect(),
             placed: PlacedHandles::new(bodies, &transport),
             rounds: Default::default(),
+            worker_load: WorkerLoad::default(),
             lease_expired: Default::default(),
             stepped_down: Default::default(),
             moves_changed: Default::default(),

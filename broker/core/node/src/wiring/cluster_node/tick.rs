@@ -118,6 +118,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
         parts.roles.recover_refused_commands();
         if balanced_at.age() >= BALANCE_INTERVAL {
             balanced_at = leveret_host::now();
+            parts.groups.worker_load.sample();
             parts.leadership.balance_step(false).await;
         }
     }
