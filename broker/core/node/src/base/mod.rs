@@ -15,6 +15,7 @@ pub mod panic_scope;
 pub(crate) mod random;
 pub(crate) mod readiness;
 pub(crate) mod resources;
+pub(crate) mod rest;
 pub(crate) mod scaling;
 pub mod scheduler;
 pub(crate) mod serving_state;

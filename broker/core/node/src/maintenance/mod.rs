@@ -23,6 +23,7 @@ use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
 use crate::base::resources::allocator::release_thread_pages;
 use crate::base::resources::incoming::IncomingBodies;
+use crate::base::rest::{REST_INTERVAL, RestWatch};
 use crate::queues::KeySweeper;
 use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::{Base, ResourceMonitor, Storage};
@@ -41,12 +42,31 @@ struct Shared {
     wakeup: Condvar,
     /// Wakes the eviction thread while it waits for the memory budget to be exceeded.
     over_budget: Condvar,
+    /// Whether the node rested at the memory thread's last sample.
+    is_resting: AtomicBool,
+    rest_ended: Condvar,
 }
 
 impl Shared {
     /// Sleeps for `time`, or until the threads are stopped.
     fn sleep(&self, time: Duration) {
         self.wait(&self.wakeup, time);
+    }
+
+    /// Sleeps between two polls: for `interval`, or longer while the node rests.
+    fn await_poll(&self, interval: Duration) {
+        match self.is_resting.load(Ordering::Relaxed) {
+            true => self.wait(&self.rest_ended, REST_INTERVAL),
+            false => self.sleep(interval),
+        }
+    }
+
+    /// Every sample of an active node notifies, so a thread that misses one gets the next.
+    fn set_resting(&self, is_resting: bool) {
+        self.is_resting.store(is_resting, Ordering::Relaxed);
+        if !is_resting {
+            self.rest_ended.notify_all();
+        }
     }
 
     fn wait(&self, wakeup: &Condvar, time: Duration) {
@@ -64,6 +84,7 @@ impl Shared {
         drop(guard);
         self.wakeup.notify_all();
         self.over_budget.notify_all();
+        self.rest_ended.notify_all();
     }
 }
 
@@ -107,11 +128,13 @@ impl Maintenance {
         let (base, memory) = (Arc::clone(&storage.base), Arc::clone(monitor));
         let (mut sampler, incoming) = (Sampler::new(interval), Arc::clone(incoming));
         let shared = Arc::clone(&started.shared);
+        let mut rest = RestWatch::default();
         started.repeat("memory", move |_| {
             let pause = sampler.run(&base, &memory, &incoming);
             if base.bodies().memory_tight() {
                 shared.over_budget.notify_all();
             }
+            shared.set_resting(rest.is_resting(&base));
             pause
         })?;
         let disk = Arc::clone(monitor);
@@ -134,8 +157,12 @@ impl Maintenance {
         started.repeat("locator", move |is_stopped| writer.run(is_stopped))?;
         let scrubber = Arc::clone(scrubber);
         started.spawn("scrub", move |shared| {
-            scrubber.run(&|time| {
+            let sleep = |time| {
                 shared.sleep(time);
+                !shared.stop.load(Ordering::Acquire)
+            };
+            scrubber.run(&sleep, &|interval| {
+                shared.await_poll(interval);
                 !shared.stop.load(Ordering::Acquire)
             })
         })?;
@@ -206,7 +233,7 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
         base.tracing().tick(base.now_ms());
         sweeper.run_if_due(queues);
         reclaimer.run_if_due();
-        shared.sleep(POLL_INTERVAL);
+        shared.await_poll(POLL_INTERVAL);
     }
     base.queue_time.poll(true);
 }

@@ -22,6 +22,7 @@ use leveret_topology::Topology;
 use leveret_topology::internal::Command;
 use parking_lot::Mutex;
 
+use crate::base::rest::{REST_INTERVAL, RestWatch};
 use crate::membership::members::Membership;
 use crate::membership::members::plan::{
     completing_command, keeps_metadata, next_learner, returned_leaver,
@@ -62,9 +63,14 @@ impl Membership {
         let mut written: Option<Vec<Peer>> = None;
         let mut failed: Option<Instant> = None;
         let (mut polled_at, mut transferred_at) = (leveret_host::now(), leveret_host::now());
+        let (mut rest, mut checked_at) = (RestWatch::default(), leveret_host::now());
         while !self.groups.is_stopping() {
             let waited = tokio::time::timeout_at(next_beat(), self.directory.next_change());
-            let _ = waited.await;
+            let is_routine = waited.await.is_err() && self.detector.without_majority().is_zero();
+            if rest.is_resting(&self.base) && is_routine && checked_at.age() < REST_INTERVAL {
+                continue;
+            }
+            checked_at = leveret_host::now();
             let (peers, forgotten) = {
                 let topology = self.base.topology();
                 let forgotten: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();

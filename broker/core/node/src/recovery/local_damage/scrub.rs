@@ -201,15 +201,20 @@ impl Scrubber {
         self.damage.request_checkpoint();
     }
 
-    /// The thread `scrub`: resolves reported damage, and scrubs when that is due.
-    pub(crate) fn run(&self, sleep: Sleep<'_>) {
+    /// The thread `scrub`: resolves reported damage, and scrubs when that is due. `sleep` paces a
+    /// scrub. `await_poll` waits between scrubs, and may take longer while nothing is damaged.
+    pub(crate) fn run(&self, sleep: Sleep<'_>, await_poll: Sleep<'_>) {
         let settings = self.base.config.scrub;
         let (started_ms, mut retry_ms) = (self.base.now_ms(), 0);
         let sleep = |time| {
             self.resolve_damage();
             sleep(time)
         };
-        while sleep(POLL_INTERVAL) {
+        loop {
+            self.resolve_damage();
+            if !await_poll(POLL_INTERVAL) {
+                return;
+            }
             self.damage.ledger.save_deferred();
             let (now_ms, last_ms) = (self.base.now_ms(), self.damage.ledger.last_scrub_ms());
             let due_ms = due_ms(settings.interval_ms, started_ms, last_ms, now_ms).max(retry_ms);
