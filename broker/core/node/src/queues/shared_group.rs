@@ -16,8 +16,8 @@ use crate::Queues;
 const QUEUES_MAX: u64 = 1024;
 /// One leader would not keep up with the clients of more nodes.
 const NODES_MAX: usize = 3;
-/// Between more distant nodes, the hop to the leader costs a reply more than sharing saves.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
+/// A remote leader adds a hop to each reply. Close nodes can measure over 2 ms just after a start.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(3);
 
 /// Whether the nodes are few and close, and none has a worker that runs late.
 fn suits_one_leader(timings: &Timings) -> bool {
@@ -73,7 +73,7 @@ mod tests {
         };
         assert!(suits(3, 300, false));
         assert!(!suits(5, 300, false));
-        assert!(!suits(3, 2000, false));
+        assert!(!suits(3, 10_000, false));
         assert!(!suits(3, 300, true));
     }
 }
