@@ -18,6 +18,11 @@ def by_group(metrics, name):
     return {int(group): int(value) for group, value in found if group != "0"}
 
 
+def entries(three):
+    nodes = [by_group(metrics, "commit_index") for metrics in three.metrics]
+    return sum(max(node[group] for node in nodes) for group in nodes[0])
+
+
 @pytest.fixture(scope="module")
 def three(pytestconfig, tmp_path_factory):
     cluster = Three(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("sparse"))
@@ -40,23 +45,33 @@ def three(pytestconfig, tmp_path_factory):
 def test_acks_of_sparse_messages_share_the_entries_of_later_ones(three, at):
     messages = 30
 
-    def entries():
-        nodes = [by_group(metrics, "commit_index") for metrics in three.metrics]
-        return sum(max(node[group] for node in nodes) for group in nodes[0])
-
     with three.managed(at).connect() as connection:
         channel = connection.channel()
         channel.queue_declare("requests", durable=True)
         channel.confirm_delivery()
         deliveries = channel.consume("requests", inactivity_timeout=60)
-        before, began = entries(), time.monotonic()
+        before, began = entries(three), time.monotonic()
         for _ in range(messages):
             channel.basic_publish("", "requests", b"request")
             channel.basic_ack(next(deliveries)[0].delivery_tag)
             time.sleep(0.015)
-        used = entries() - before
+        used = entries(three) - before
         # On a slow machine some acks reach their deadline. A new consumer needs a few entries too.
         assert used <= messages + (time.monotonic() - began) / ACKS_HELD_S + 10
+
+
+def test_sparse_deliveries_are_reserved_without_entries_of_their_own(three):
+    messages = 60
+    with three.managed(0).connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare("unacked", exclusive=True)
+        deliveries = channel.consume("unacked", inactivity_timeout=60)
+        before = entries(three)
+        for _ in range(messages):
+            channel.basic_publish("", "unacked", b"request")
+            assert next(deliveries)[2] == b"request"
+            time.sleep(0.04)
+        assert entries(three) - before <= messages + 8
 
 
 @pytest.mark.parametrize(
