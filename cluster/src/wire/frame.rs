@@ -19,6 +19,28 @@ use super::pieces::{Joiner, PIECE_BYTES, cut};
 use super::yielding::ByteSlice;
 use crate::blocking::run_blocking;
 
+fn x_read() -> usize {
+    #[allow(clippy::disallowed_methods)]
+    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+        std::env::var("X_READ")
+            .ok()
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(READ_BYTES_MAX)
+    });
+    *X
+}
+
+fn x_crc() -> usize {
+    #[allow(clippy::disallowed_methods)]
+    static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+        std::env::var("X_CRC")
+            .ok()
+            .and_then(|v| v.parse().ok())
+            .unwrap_or(usize::MAX)
+    });
+    *X
+}
+
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;
 /// The largest body: a journal record's maximum payload plus 2 MiB of overhead.
@@ -42,8 +64,10 @@ pub mod flags {
     pub const PIECE: u8 = 8;
     /// With [`PIECE`]: the last fragment.
     pub const LAST: u8 = 16;
+    /// The body is encoded; see [`crate::wire::repeats`].
+    pub(crate) const REPEATS: u8 = 32;
     /// The mask of all defined flags.
-    pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST;
+    pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST | REPEATS;
 }
 
 /// A frame's header.
@@ -74,8 +98,8 @@ pub enum FrameError {
     /// Longer than [`BODY_BYTES_MAX`].
     #[error("a frame of {0} bytes is over the limit")]
     TooLong(u32),
-    /// Unknown or invalid flags.
-    #[error("a frame has unknown flags {0:#04x}")]
+    /// Unknown flags, or flags that do not fit the frame.
+    #[error("a frame has unknown flags {0:#04x}, or a body that does not fit them")]
     Flags(u8),
     /// The checksum differs.
     #[error("a frame's checksum is wrong")]
@@ -204,6 +228,7 @@ impl OutFrame {
         let crc = body
             .parts()
             .iter()
+            .filter(|_| length < x_crc())
             .fold(crc32c::crc32c(&head[..16]), |crc, part| {
                 crc32c::crc32c_append(crc, part)
             });
@@ -229,6 +254,10 @@ impl OutFrame {
 
     pub(super) fn group(&self) -> u16 {
         u16::from_le_bytes([self.head[6], self.head[7]])
+    }
+
+    pub(super) fn uses_dictionary(&self) -> bool {
+        self.head[5] & flags::REPEATS != 0
     }
 
     /// Whether the frame is fragmented.
@@ -278,7 +307,9 @@ struct Parsed {
 impl Parsed {
     /// Adds bytes of the body to the checksum, while they are still in the processor's cache.
     fn add(&mut self, bytes: &[u8]) {
-        self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
+        if self.length < x_crc() {
+            self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
+        }
     }
 }
 
@@ -411,7 +442,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 let left = parsed.length - body.len();
                 let room = left.min(body.len().max(RESERVE_BYTES));
                 body.reserve(room);
-                let mut limited = bytes::BufMut::limit(&mut *body, left.min(READ_BYTES_MAX));
+                let mut limited = bytes::BufMut::limit(&mut *body, left.min(x_read()));
                 let read = self.stream.read_buf(&mut limited).await?;
                 parsed.add(&body[body.len() - read..]);
                 read

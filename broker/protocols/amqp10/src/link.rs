@@ -37,6 +37,15 @@ pub enum Target {
     Management(Box<[u8]>),
 }
 
+impl Target {
+    pub fn address(&self) -> Option<&Address<'static>> {
+        match self {
+            Target::Fixed(address) => Some(address),
+            Target::Anonymous | Target::Management(_) => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Incoming {
     pub target: Target,
@@ -48,6 +57,14 @@ pub struct Incoming {
     pub partial: Option<Partial>,
     /// The link has had a complete delivery.
     pub has_published: bool,
+    /// The route of the last message, unless the target names the exchange and the routing key.
+    pub last_route: Option<Box<Route>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Route {
+    pub exchange: Vec<u8>,
+    pub key: Vec<u8>,
 }
 
 /// A delivery whose last frame has not arrived.
@@ -147,6 +164,8 @@ pub struct Progress {
     pub is_reply: bool,
     /// The bytes of the message that are in the output.
     pub sent: usize,
+    /// The offset of an unsent `first-acquirer` that is true only while the delivery lease holds.
+    pub leased_at: Option<usize>,
 }
 
 /// An outgoing delivery, whose message is `head`, `body` and `footer`.
@@ -157,8 +176,6 @@ pub struct Transfer<'a> {
     /// The message whose whole body follows.
     pub body: Option<&'a Message>,
     pub footer: &'a [u8],
-    /// The offset in `head` of a `first-acquirer` that is true only while the delivery lease holds.
-    pub leased_at: Option<usize>,
 }
 
 /// A [`Transfer`] that waits for credit or for the session's window.
@@ -177,14 +194,9 @@ impl Transfer<'_> {
     }
 
     pub fn hold(&self) -> HeldTransfer {
-        let mut head = self.head.to_vec();
-        // The lease is watched only for deliveries in the output.
-        if let Some(flag) = self.leased_at.and_then(|at| head.get_mut(at)) {
-            *flag = leveret_amqp10_codec::message::outbound::FALSE;
-        }
         HeldTransfer {
             progress: self.progress,
-            head,
+            head: self.head.to_vec(),
             body: self.body.cloned(),
             footer: self.footer.to_vec(),
         }
@@ -198,7 +210,18 @@ impl HeldTransfer {
             head: &self.head,
             body: self.body.as_ref(),
             footer: &self.footer,
-            leased_at: None,
+        }
+    }
+
+    /// Clears a `first-acquirer` that depends on the delivery lease.
+    pub fn mark_redelivered(&mut self) {
+        if let Some(flag) = self
+            .progress
+            .leased_at
+            .take()
+            .and_then(|at| self.head.get_mut(at))
+        {
+            *flag = leveret_amqp10_codec::message::outbound::FALSE;
         }
     }
 

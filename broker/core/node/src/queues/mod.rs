@@ -19,6 +19,7 @@ mod handle;
 mod key_sweep;
 pub(crate) mod local;
 mod packed_sender;
+pub(crate) mod partitions;
 pub(crate) mod replay_blocks;
 mod replicated;
 pub(crate) mod reports;

@@ -33,7 +33,7 @@ pub(super) struct Spread {
 impl ClientSession {
     /// Like [`ClientSession::enqueue`], but a large message for several groups is left to
     /// [`ClientSession::continue_spread`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn enqueue_or_spread(
         &mut self,
         queues: &[Arc<QueueInfo>],
@@ -88,7 +88,7 @@ impl ClientSession {
             run_blocking(bytes, || {
                 spread.message.with_new(|message| {
                     let checks = spread.checks.as_deref();
-                    self.enqueue_checked(&owned, checks, message, spread.mark);
+                    self.enqueue_part(&owned, checks, message, spread.mark);
                 });
                 self.submit_full_entry(group);
             });

@@ -65,7 +65,7 @@ pub(crate) struct Slot {
 /// queues or 4 GiB. Callers check [`EntryBuilder::has_slots`] and bound the size.
 #[derive(Debug)]
 pub struct EntryBuilder {
-    buf: Vec<u8>,
+    pub(super) buf: Vec<u8>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) keys: Vec<KeyRecord>,
     index: FxHashMap<QueueId, u16>,
@@ -205,12 +205,12 @@ impl EntryBuilder {
         at
     }
 
+    #[inline(always)]
     fn begin(&mut self, kind: u8, flags: u8, slots: usize) -> usize {
         let at = self.buf.len();
-        self.buf.extend_from_slice(&[kind, flags]);
+        let [low, high] = queue_count(slots).to_le_bytes();
         self.buf
-            .extend_from_slice(&queue_count(slots).to_le_bytes());
-        self.buf.extend_from_slice(&[0; 4]);
+            .extend_from_slice(&[kind, flags, low, high, 0, 0, 0, 0]);
         self.ops += 1;
         self.open_settle = None;
         at

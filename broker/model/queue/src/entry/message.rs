@@ -205,8 +205,9 @@ impl Message {
         }
     }
 
+    /// The entry from the message's op on.
     #[inline]
-    fn op(&self) -> &[u8] {
+    pub(crate) fn op(&self) -> &[u8] {
         self.entry.get(self.at as usize..).unwrap_or_default()
     }
 
@@ -344,6 +345,7 @@ impl Message {
     }
 
     /// The encoded op, from which [`Message::in_buffer`] can rebuild the message.
+    #[inline]
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()
     }
@@ -352,12 +354,18 @@ impl Message {
     /// every copy of the message.
     pub fn split_op(&self) -> [&[u8]; 3] {
         let op = self.op_bytes();
-        let (start, end) = Self::parts(op).map_or((0, 0), |it| (it.exchange, it.end));
+        let std::ops::Range { start, end } = Self::content_range(op).unwrap_or_default();
         [&op[..start], &op[start..end], &op[end..]]
+    }
+
+    /// Where the content lies in an op; `None` if the op is malformed.
+    pub(super) fn content_range(op: &[u8]) -> Option<std::ops::Range<usize>> {
+        Self::parts(op).map(|parts| parts.exchange..parts.end)
     }
 
     /// The message whose op occupies this byte range; `None` if the range holds no valid message
     /// op.
+    #[inline]
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
         let op = entry.get(place.clone())?;
         let kind = *op.first()?;

@@ -1,10 +1,14 @@
 //! The machine's calls for clients of the stream protocol.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::{Effects, Lead, Machine};
+use crate::entry::tracking::CommandKind;
+use crate::streams::groups::MemberLink;
 use crate::streams::query::{StreamAnswer, StreamQuery};
-use crate::{ConsumerSlot, QueueId, Run, Seq, Store};
+use crate::streams::tracking::Change;
+use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
 
 /// The requests to the streams of a [`Machine`].
 pub trait StreamMachine {
@@ -20,6 +24,13 @@ pub trait StreamMachine {
         store: &dyn Store,
         effects: &mut Effects,
     ) -> StreamAnswer;
+
+    /// Stores the offsets in an entry that a standalone node has no space for, and returns their
+    /// number. They are logged as settles are, from the journal's reserve.
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32;
+
+    /// Makes a passive consumer that has just attached a member of a consumer group.
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>);
 
     /// The first run of a stream's readable messages that ends after `seq`.
     fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run>;
@@ -66,6 +77,30 @@ impl StreamMachine for Machine {
             queue.answer(query, ctx)
         });
         answer.flatten().unwrap_or(StreamAnswer::NoStream)
+    }
+
+    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
+        let mut count = 0;
+        for command in refused.take_commands() {
+            if let CommandKind::StoreOffset(offset) = command.kind
+                && let Some(slot) = refused.slots.get(usize::from(command.slot))
+                && let Some(queue) = self.queues.get_mut(&slot.queue)
+            {
+                queue.track(Change::Offset(&command.reference, offset), effects);
+                count += 1;
+            }
+        }
+        count
+    }
+
+    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
+        if let Some(stream) = self
+            .queues
+            .get_mut(&id)
+            .and_then(|queue| queue.stream.as_mut())
+        {
+            stream.groups.join(slot.index, link);
+        }
     }
 
     fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
