@@ -17,7 +17,7 @@ pub use crate::protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
     RefusedPublishes, SettleMode, Settlement, ToLeader,
 };
-pub use crate::reader::records::{cached_records, spawn_cached_read};
+pub use crate::reader::records::cached_records;
 pub use crate::reply::StreamReply;
 pub use crate::session::ext::SessionExt;
 pub use crate::session::forwarding::{Forwarding, MovedQueue, SwitchedSession};

@@ -1,24 +1,22 @@
-//! Blocks: stretches of a stream that a reader thread has encoded for clients, from this node's
-//! journal. The replays of a stream share its recent blocks.
+//! Blocks: stretches of a stream that are encoded for clients, from this node's journal.
+//! The replays of a stream share its recent blocks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use leveret_cluster::GroupId;
 use leveret_queue::internal::{shared_body, visit_messages};
 use leveret_queue::{Location, Message, QueueId, Run, Seq};
-use leveret_replication::BodyStore;
-use leveret_replication::internal::{cached_records, spawn_cached_read};
+use leveret_replication::internal::cached_records;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::clients::outbox::Outbox;
 
 /// The bytes of the journal from which one block is made. Its last record may exceed them.
-const BLOCK_BYTES: usize = 384 << 10;
+const BLOCK_BYTES: u64 = 384 << 10;
 /// How far the journal is searched for a block's first message.
 pub(crate) const SEARCH_BYTES_MAX: u64 = 4 << 20;
 /// While a node's blocks have this many bytes, it keeps none for later replays.
@@ -27,15 +25,6 @@ const KEPT_BYTES_MAX: usize = 16 << 20;
 const KEPT_BLOCKS_MAX: usize = 128;
 /// While a node's blocks have this many bytes, it makes no further one.
 const BYTES_MAX: usize = 32 << 20;
-
-pub(crate) static X: std::sync::LazyLock<[usize; 3]> = std::sync::LazyLock::new(|| {
-    ["X_BLOCK", "X_INLINE", "X_NOSHARE"].map(|name| {
-        std::env::var(name)
-            .ok()
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(0)
-    })
-});
 
 /// A message of a stream.
 #[derive(Clone, Copy, Debug)]
@@ -106,6 +95,21 @@ pub(crate) struct Block {
     pub message_bytes: usize,
     /// The size of its records, which can also have messages of other queues.
     pub record_bytes: usize,
+    start: BlockStart,
+    /// The memory of all of the node's blocks.
+    node_bytes: Arc<AtomicUsize>,
+}
+
+impl Block {
+    fn bytes(&self) -> usize {
+        self.record_bytes.max(self.encoded.encoded_len()) + size_of_val(&self.chunks[..])
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
+    }
 }
 
 /// The place at which a block begins.
@@ -125,17 +129,17 @@ impl BlockStart {
         (self.stream, self.seq, self.run.location)
     }
 
-    fn read(&self, store: &BodyStore, wall_offset_ms: i64, encode: BlockEncoder) -> Option<Block> {
+    fn read(
+        &self,
+        base: &Base,
+        encode: BlockEncoder,
+        node_bytes: &Arc<AtomicUsize>,
+    ) -> Option<Block> {
+        let (store, wall_offset_ms) = (base.bodies(), base.queue_time().wall_offset_ms());
         let (mut position, owner) = (self.position, (self.group, self.stream));
         loop {
             let before = position;
-            let payloads = cached_records(
-                store,
-                owner,
-                self.run,
-                &mut position,
-                if X[0] > 0 { X[0] << 10 } else { BLOCK_BYTES } as u64,
-            );
+            let payloads = cached_records(store, owner, self.run, &mut position, BLOCK_BYTES);
             let record_bytes = payloads.iter().map(Bytes::len).sum();
             let mut messages = BlockMessages {
                 payloads,
@@ -149,66 +153,22 @@ impl BlockStart {
                 chunks = encode(&mut messages, out)
             });
             if !chunks.is_empty() {
-                return Some(Block {
+                let block = Block {
                     encoded,
                     chunks,
                     next: (messages.wanted.start, position),
                     message_bytes: messages.visited_bytes,
                     record_bytes,
-                });
+                    start: *self,
+                    node_bytes: Arc::clone(node_bytes),
+                };
+                node_bytes.fetch_add(block.bytes(), Ordering::Relaxed);
+                return Some(block);
             }
             if position == before || position.0 - self.position.0 > SEARCH_BYTES_MAX {
                 return None;
             }
         }
-    }
-}
-
-/// The read of one block.
-#[derive(Debug)]
-pub(crate) struct BlockRead {
-    start: BlockStart,
-    /// It has `None` if the block's first message could not be read.
-    pub result: OnceLock<Option<Block>>,
-    /// The connections that the result wakes.
-    waiting: Mutex<Vec<Arc<Outbox>>>,
-    node_bytes: Arc<AtomicUsize>,
-}
-
-impl BlockRead {
-    /// Its part of `node_bytes`.
-    fn bytes(&self) -> usize {
-        self.block().map_or(BLOCK_BYTES, |block| {
-            block.record_bytes.max(block.encoded.encoded_len()) + size_of_val(&block.chunks[..])
-        })
-    }
-
-    pub fn block(&self) -> Option<&Block> {
-        self.result.get()?.as_ref()
-    }
-
-    fn complete(&self, block: Option<Block>) {
-        self.result.get_or_init(|| block);
-        self.node_bytes.fetch_add(self.bytes(), Ordering::Relaxed);
-        self.node_bytes.fetch_sub(BLOCK_BYTES, Ordering::Relaxed);
-        let waiting = std::mem::take(&mut *self.waiting.lock());
-        waiting.iter().for_each(|outbox| outbox.wake());
-    }
-
-    /// Whether the read is in flight. Its end then wakes the connection of `outbox`.
-    pub fn is_pending(&self, outbox: &Arc<Outbox>) -> bool {
-        let mut waiting = self.waiting.lock();
-        let is_pending = self.result.get().is_none();
-        if is_pending && !waiting.iter().any(|known| Arc::ptr_eq(known, outbox)) {
-            waiting.push(Arc::clone(outbox));
-        }
-        is_pending
-    }
-}
-
-impl Drop for BlockRead {
-    fn drop(&mut self) {
-        self.node_bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
     }
 }
 
@@ -224,7 +184,7 @@ struct State {
     /// The number of each stream's replays.
     replays: BTreeMap<QueueId, usize>,
     /// The recent blocks of the streams that have several replays, oldest first.
-    kept: VecDeque<Arc<BlockRead>>,
+    kept: VecDeque<Arc<Block>>,
 }
 
 impl ReplayBlocks {
@@ -236,67 +196,41 @@ impl ReplayBlocks {
         let mut state = self.state.lock();
         match state.replays.remove(&stream) {
             Some(count @ 2..) => _ = state.replays.insert(stream, count - 1),
-            _ => state.kept.retain(|read| read.start.stream != stream),
+            _ => state.kept.retain(|block| block.start.stream != stream),
         }
     }
 
-    /// Finds or starts the read of a block. Returns `None` if the node has no memory for it.
-    pub fn read(
-        &self,
-        base: &Base,
-        start: BlockStart,
-        encode: BlockEncoder,
-    ) -> Option<Arc<BlockRead>> {
+    /// Finds or reads a block. Returns `None` if the node has no memory for it, or if the page cache
+    /// lacks its first message.
+    pub fn read(&self, base: &Base, start: BlockStart, encode: BlockEncoder) -> Option<Arc<Block>> {
         let mut state = self.state.lock();
         if base.bodies().memory_budget().is_exceeded() {
             state.kept.clear();
             return None;
         }
-        state
-            .kept
-            .retain(|read| !matches!(read.result.get(), Some(None)));
-        if let Some(read) = state
+        if let Some(block) = state
             .kept
             .iter()
-            .rfind(|read| read.start.key() == start.key())
+            .rfind(|block| block.start.key() == start.key())
         {
-            return Some(Arc::clone(read));
+            return Some(Arc::clone(block));
         }
         let bytes = || self.bytes.load(Ordering::Relaxed);
         while (bytes() >= KEPT_BYTES_MAX || state.kept.len() >= KEPT_BLOCKS_MAX)
             && state.kept.pop_front().is_some()
         {}
+        let is_shared = state
+            .replays
+            .get(&start.stream)
+            .is_some_and(|count| *count > 1);
+        drop(state);
         if bytes() >= BYTES_MAX {
             return None;
         }
-        self.bytes.fetch_add(BLOCK_BYTES, Ordering::Relaxed);
-        let read = Arc::new(BlockRead {
-            start,
-            result: OnceLock::new(),
-            waiting: Mutex::default(),
-            node_bytes: Arc::clone(&self.bytes),
-        });
-        if X[2] == 0
-            && state
-                .replays
-                .get(&start.stream)
-                .is_some_and(|count| *count > 1)
-        {
-            state.kept.push_back(Arc::clone(&read));
+        let block = Arc::new(start.read(base, encode, &self.bytes)?);
+        if is_shared {
+            self.state.lock().kept.push_back(Arc::clone(&block));
         }
-        drop(state);
-        let (store, pending) = (Arc::downgrade(base.bodies()), Arc::downgrade(&read));
-        let wall_offset_ms = base.queue_time().wall_offset_ms();
-        let job = move || {
-            if let (Some(store), Some(read)) = (store.upgrade(), pending.upgrade()) {
-                read.complete(start.read(&store, wall_offset_ms, encode));
-            }
-        };
-        if X[1] > 0 {
-            job();
-            return Some(read);
-        }
-        spawn_cached_read(base.bodies(), Box::new(job));
-        Some(read)
+        Some(block)
     }
 }

@@ -8,11 +8,6 @@ use leveret_storage::RecordHeader;
 use super::piece::{SHORT_RECORD_BYTES, Wanted};
 use crate::BodyStore;
 
-/// Runs `read` on a reader thread, or at once if there is none. It must not wait for the disk.
-pub fn spawn_cached_read(store: &BodyStore, read: Box<dyn FnOnce() + Send>) {
-    store.reader.spawn_cached_read(read);
-}
-
 /// Returns the verified payloads that may have messages of `run`, from `position` on, and advances
 /// `position`. The read ends at a multiple of `step_bytes` from the run's start, so that callers
 /// that began at different messages continue with the same reads. It also ends before a record that

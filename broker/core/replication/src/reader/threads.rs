@@ -55,8 +55,6 @@ pub(super) struct Work {
     ahead: FxHashMap<QueueId, (GroupId, std::vec::IntoIter<Run>)>,
     /// The keys of `ahead`. The queues take turns, one run each.
     turns: VecDeque<QueueId>,
-    /// The reads of replays, which use only the page cache.
-    cached_reads: VecDeque<Job>,
     /// Other work. It takes one thread at most.
     jobs: VecDeque<Job>,
     is_in_job: bool,
@@ -126,15 +124,6 @@ impl Reader {
             return job();
         }
         self.shared.work.lock().jobs.push_back(job);
-        self.shared.work_added.notify_one();
-    }
-
-    /// Like [`Reader::spawn`], for a short job that need not wait for other jobs.
-    pub(super) fn spawn_cached_read(&self, read: Job) {
-        if !self.is_started() {
-            return read();
-        }
-        self.shared.work.lock().cached_reads.push_back(read);
         self.shared.work_added.notify_one();
     }
 
@@ -211,8 +200,6 @@ impl Shared {
                 work.next_ahead(|queue| self.cache.lock().has_room_ahead(queue))
             {
                 MutexGuard::unlocked(&mut work, || self.load_ahead(&wanted, run));
-            } else if let Some(read) = work.cached_reads.pop_front() {
-                MutexGuard::unlocked(&mut work, read);
             } else if work.answers.is_empty() && self.cache.lock().is_empty() {
                 let notified = self.work_added.wait_for(&mut work, IDLE_INTERVAL);
                 if !notified {

@@ -114,18 +114,18 @@ impl StreamReader {
             return false;
         };
         let mut count = 0;
-        let progress = replay.poll(client, |encoded, chunk| {
+        let continues = replay.offer(client, |encoded, chunk| {
             let is_taken = take(encoded, chunk);
             count += u64::from(is_taken) * (chunk.offsets.end - chunk.offsets.start);
             is_taken
         });
-        if progress.is_ready() {
+        if !continues {
             self.replayed = replay.seqs.clone();
             self.replay = None;
             self.next_attempt_bytes = self.delivered_bytes + BACKOFF_BYTES;
         }
         self.count(channel, client, count);
-        progress.is_pending()
+        continues
     }
 
     /// Offers waiting messages in order, until `take` declines one. Returns how many it has taken.

@@ -5,18 +5,17 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::task::Poll;
 
 use leveret_queue::{Location, Message, Seq};
 
 use crate::Subscription;
 use crate::queues::replay_blocks::{
-    BlockChunk, BlockEncoder, BlockRead, BlockStart, ReplayBlocks, SEARCH_BYTES_MAX,
+    Block, BlockChunk, BlockEncoder, BlockStart, ReplayBlocks, SEARCH_BYTES_MAX,
 };
 use crate::queues::streams::{local_run, skip_replayed};
 use crate::session::ClientSession;
 
-/// A block pays for its thread's wakeup with this many bytes of messages.
+/// A block pays for its system calls and its report with this many bytes of messages.
 const BLOCK_COST_BYTES: usize = 32 << 10;
 /// One byte of messages pays for reading this many bytes of records.
 const RECORD_BYTES_PER_BYTE: usize = 8;
@@ -33,8 +32,7 @@ pub(super) struct Replay {
     /// The record after the current block.
     position: Location,
     /// The block that is being sent, and the index of its next chunk.
-    current: Option<(Arc<BlockRead>, usize)>,
-    following: Option<Arc<BlockRead>>,
+    current: Option<(Arc<Block>, usize)>,
     /// The bytes by which recent blocks exceeded their cost. The replay ends at 0, because
     /// deliveries are cheaper for a sparse stream and at a stream's end.
     balance: usize,
@@ -57,14 +55,15 @@ impl Replay {
             seqs: seq..seq,
             position: Location::NONE,
             current: None,
-            following: None,
             balance: BALANCE_MAX,
         };
-        replay.following = Some(replay.read_following(client)?);
+        replay.advance(client)?;
         Some(replay)
     }
 
-    fn read_following(&self, client: &ClientSession) -> Option<Arc<BlockRead>> {
+    /// Makes the next block the current one. Returns `None` if the replay has to end.
+    fn advance(&mut self, client: &ClientSession) -> Option<()> {
+        self.current = None;
         // A trace needs each message by itself.
         if self.balance == 0 || client.tap.is_some() {
             return None;
@@ -84,51 +83,37 @@ impl Replay {
             run,
             position,
         };
-        self.blocks.read(&client.base, start, self.encode)
+        let block = self.blocks.read(&client.base, start, self.encode)?;
+        let cost = BLOCK_COST_BYTES + block.record_bytes / RECORD_BYTES_PER_BYTE;
+        self.balance = (self.balance + block.message_bytes)
+            .saturating_sub(cost)
+            .min(BALANCE_MAX);
+        (self.seqs.end, self.position) = block.next;
+        self.current = Some((block, 0));
+        skip_replayed(
+            &client.parts.queues,
+            &self.consumer,
+            self.seqs.clone(),
+            client.now_ms,
+        );
+        Some(())
     }
 
-    /// Offers chunks until `take` declines one or a read is in flight. It is ready once the replay
-    /// has ended, and `take` then has had all of [`Replay::seqs`].
-    pub fn poll(
+    /// Offers chunks until `take` declines one. Returns `false` if the replay has ended instead, and
+    /// `take` then has had all of [`Replay::seqs`].
+    pub fn offer(
         &mut self,
         client: &ClientSession,
         mut take: impl FnMut(&Message, &BlockChunk) -> bool,
-    ) -> Poll<()> {
-        loop {
-            while let Some((read, index)) = &mut self.current
-                && let Some(block) = read.block()
-                && let Some(chunk) = block.chunks.get(*index)
-            {
-                if !take(&block.encoded, chunk) {
-                    return Poll::Pending;
-                }
-                *index += 1;
+    ) -> bool {
+        while let Some((block, index)) = &mut self.current {
+            match block.chunks.get(*index) {
+                Some(chunk) if take(&block.encoded, chunk) => *index += 1,
+                Some(_) => return true,
+                None => _ = self.advance(client),
             }
-            self.current = None;
-            let Some(read) = self.following.take() else {
-                return Poll::Ready(());
-            };
-            if read.is_pending(&client.outbox) {
-                self.following = Some(read);
-                return Poll::Pending;
-            }
-            let Some(block) = read.block().filter(|_| client.tap.is_none()) else {
-                return Poll::Ready(());
-            };
-            let cost = BLOCK_COST_BYTES + block.record_bytes / RECORD_BYTES_PER_BYTE;
-            self.balance = (self.balance + block.message_bytes)
-                .saturating_sub(cost)
-                .min(BALANCE_MAX);
-            (self.seqs.end, self.position) = block.next;
-            self.following = self.read_following(client);
-            self.current = Some((read, 0));
-            skip_replayed(
-                &client.parts.queues,
-                &self.consumer,
-                self.seqs.clone(),
-                client.now_ms,
-            );
         }
+        false
     }
 }
 
