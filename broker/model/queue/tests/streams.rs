@@ -548,3 +548,24 @@ fn read_at_random(seed: u64) -> Result<(), String> {
 fn readers_miss_nothing_under_random_events() {
     seeds(40, read_at_random);
 }
+
+#[test]
+fn retention_spares_messages_whose_consumers_wait_for_the_fsync() {
+    for (max_length_bytes, message_ttl_ms, kept) in [(Some(160), None, 10), (None, Some(0), 0)] {
+        let mut node = node_with(Settings {
+            max_length_bytes,
+            message_ttl_ms,
+            ..stream()
+        });
+        let link = FakeLink::new(1 << 20);
+        reader(&mut node, &link, Start::Next, 1000);
+        node.durable_end = Some(leveret_queue::Location::START);
+        node.publish_ids(S, 1..101, true);
+        assert_eq!((ready(&node), got(&link)), (100, vec![]));
+        // The messages leave the cache, and become durable.
+        node.machine.unpin(&mut vec![S]);
+        run(&mut node);
+        assert!(got(&link).into_iter().eq(1..101));
+        assert_eq!(ready(&node), kept);
+    }
+}

@@ -187,6 +187,7 @@ impl Queue {
         let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let late_ms = if ctx.is_mirrored { LATE_MS } else { u64::MAX };
         let waiting = self.waiting.readiness();
+        let awaited_from = self.awaited_from();
         while !quota.is_over() {
             if stays && self.holds_back(ctx) {
                 return Ok(true);
@@ -203,7 +204,8 @@ impl Queue {
                                 at < now && (hot.seq < fresh_from || now - at > late_ms)
                             }
                         };
-                        let is_due = is_over && !waiting.spares(hot, at, now);
+                        let is_due =
+                            is_over && hot.seq < awaited_from && !waiting.spares(hot, at, now);
                         has_waited = is_due && waiting.was_ready_for(hot, at);
                         is_due
                     })
@@ -235,6 +237,7 @@ impl Queue {
             Seq::MAX => Quota::backlog(),
             _ => Quota::surplus(),
         };
+        let awaited_from = self.awaited_from();
         while self.is_over_limit() {
             if quota.is_over() {
                 return Ok(false);
@@ -243,7 +246,10 @@ impl Queue {
                 return Ok(true);
             }
             let (ready, refill, _) = self.refill(ctx.store);
-            if ready.first(&refill)?.is_none() {
+            if ready
+                .first(&refill)?
+                .is_none_or(|hot| hot.seq >= awaited_from)
+            {
                 break;
             }
             let Some(hot) = ready.pop_first() else { break };

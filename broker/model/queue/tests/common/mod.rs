@@ -540,6 +540,8 @@ pub fn naive_live(log: &[(Location, Arc<EntryBuf>)]) -> Live {
 
 /// A group's driver: logs what must be logged, in order, and applies it.
 pub struct Node {
+    /// The end of the durable records that streams see during a publish.
+    pub durable_end: Option<Location>,
     pub machine: Machine,
     pub store: Arc<FakeStore>,
     pub gauge: Arc<MemoryGauge>,
@@ -557,6 +559,7 @@ pub struct Node {
 impl Default for Node {
     fn default() -> Self {
         Node {
+            durable_end: None,
             machine: Machine::new(7),
             store: Arc::default(),
             gauge: Arc::default(),
@@ -599,6 +602,9 @@ impl Node {
     /// Admits, logs and applies.
     pub fn submit(&mut self, mut builder: EntryBuilder) -> (Outcome, Effects, Arc<EntryBuf>) {
         let mut effects = Effects::default();
+        leveret_queue::internal::BoundLog::of(&mut effects)
+            .streams
+            .durable_end = self.durable_end;
         let outcome = self
             .machine
             .admit(&mut builder, self.now, &*self.store, &mut effects);

@@ -2,11 +2,26 @@
 //! publisher would resend them, and a consumer would then get them at two offsets.
 
 use super::Stream;
-use crate::queue::Ctx;
+use crate::queue::{Ctx, Queue};
 use crate::{Location, QueueId, Seq};
 
 /// The most records that a stream tells apart. Further ones join the last.
 const RECORDS_MAX: usize = 256;
+
+impl Queue {
+    /// The number from which retention spares messages, because consumers wait for their fsync.
+    #[inline]
+    pub(in crate::queue) fn awaited_from(&self) -> Seq {
+        match self
+            .stream
+            .as_ref()
+            .and_then(|stream| stream.unsynced.front())
+        {
+            Some((end, _)) if self.consumers.attached > 0 && !self.is_paused => *end,
+            _ => Seq::MAX,
+        }
+    }
+}
 
 impl Stream {
     /// One past the number of the last message that consumers may get.
