@@ -65,7 +65,7 @@ fn the_room_is_reserved_once() {
                 + HEADER_FRAME_OVERHEAD
                 + PROPERTIES.len()
                 + size
-                + (size / body_part_max(frame_max) + 1) * FRAME_OVERHEAD;
+                + size.div_ceil(body_part_max(frame_max)).max(1) * FRAME_OVERHEAD;
             // A buffer that had to grow again would be larger than this.
             assert_eq!(out.capacity(), reserved);
         }
