@@ -32,7 +32,7 @@ def stalling_node(launch, folder, settings=None):
         node.server.kill()
 
 
-def test_message_is_delivered_only_after_its_fsync(launch, tmp_path):
+def test_message_is_confirmed_and_delivered_only_after_its_fsync(launch, tmp_path):
     with stalling_node(launch, tmp_path) as (node, stall), stream_client(node.server) as writer, stream_client(node.server) as reader:
         writer.create("orders")
         writer.declare_publisher("orders")
@@ -44,8 +44,9 @@ def test_message_is_delivered_only_after_its_fsync(launch, tmp_path):
         node.api.eventually("/queues/%2F/orders", lambda stream: stream["messages"] == 2)
         reader.subscribe("orders", subscription=1)
         assert reader.receive(1) == [(0, b"synced")]
-        reader.metadata("orders")
-        assert not reader.kept
+        for client in reader, writer:
+            client.metadata("orders")
+            assert not client.kept
 
 
 def test_frame_keeps_its_reservation_until_its_last_batch(launch, tmp_path):

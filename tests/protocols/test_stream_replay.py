@@ -1,11 +1,12 @@
 """Readers that are behind read from their own node's replica, and then continue with the leader's deliveries."""
 
+import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
 from harness.cluster import balance_leaders, ctl, equal_mirrors, name_of
 from harness.federation import until
-from harness.management import Three
+from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
 from harness.stream_wire import Key, StreamWire, data_section, string
 
@@ -100,6 +101,22 @@ def test_deletion_ends_a_replay(wire, connect, name):
     wire.call(Key.DELETE, string(name))
     update = reader.expect(Key.METADATA_UPDATE)
     assert (update.number("H"), update.string()) == (6, name)
+
+
+def test_pause_stops_a_replay(nodes, wire, connect, name):
+    def messages(verb):
+        subprocess.run([nodes[0].server.binary, "messages", verb, name, "--data-dir", nodes[0].server.data_dir], check=True, timeout=DEADLINE_S)
+
+    (reader := connect(1)).subscribe(name, credit=1)
+    position = len(reader.chunk().messages)
+    messages("pause")
+    reader.credit(10_000)
+    # Each reply follows the chunks that the connection could send at that time.
+    for _ in range(100):
+        reader.stats(name)
+    assert sum(len(frame.rest) for frame in reader.kept) < sum(len(message(offset)) for offset in range(COUNT)) / 2
+    messages("resume")
+    read(reader, position, COUNT)
 
 
 @pytest.mark.parametrize("nodes", ["cluster"], indirect=True)

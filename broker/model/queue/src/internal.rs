@@ -24,6 +24,7 @@ pub use crate::queue::amend::uncounted_requeues;
 pub use crate::queue::usage::ready_by_priority;
 pub use crate::queue::with_budgets;
 pub use crate::replica::whole::{WholeQueue, install_piece};
+pub use crate::runs::cached_run_after;
 pub use crate::settings::as_rabbitmq_43;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::streams::groups::{GroupRole, MemberLink, Membership};

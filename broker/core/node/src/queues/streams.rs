@@ -86,7 +86,11 @@ pub(crate) fn attach_member(
 }
 
 /// A stream's group, and the run in this node's journal that has its committed message `seq`.
+/// A paused stream has none.
 pub(crate) fn local_run(queues: &Queues, stream: &QueueInfo, seq: Seq) -> Option<(GroupId, Run)> {
+    if queues.base.topology().queue_by_id(stream.id)?.is_paused() {
+        return None;
+    }
     let (id, group_id) = (stream.id.0, queues.group_of(stream.id.0, stream.group));
     let run = match queues.group_handle(group_id)? {
         GroupHandle::Replicated(group) => group.replica().run_after(id, seq),

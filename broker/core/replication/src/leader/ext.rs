@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
+use leveret_queue::internal::cached_run_after;
 use leveret_queue::{QueueId, Replica, Run, Seq};
 
 use super::host::LeaderHost;
@@ -28,7 +29,8 @@ pub trait GroupExt {
     /// Like [`ReplicatedGroup::prepare_delete`], but keeps a pinned queue that is merely unused.
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep;
 
-    /// The first run of a stream that ends after `seq`, in this node's replica.
+    /// The first run of a stream that ends after `seq`, in this node's replica. It never waits
+    /// for the disk.
     fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run>;
 
     /// The number of a stream's newest message in this node's replica.
@@ -57,13 +59,7 @@ impl GroupExt for ReplicatedGroup {
 
     fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run> {
         let state = self.state.lock();
-        state
-            .replica
-            .queue(stream)?
-            .levels
-            .first()?
-            .iter_from(seq)
-            .next()
+        cached_run_after(state.replica.queue(stream)?.levels.first()?, seq)
     }
 
     fn last_seq(&self, stream: QueueId) -> Option<Seq> {

@@ -1,6 +1,7 @@
 //! Non-destructive reads of a stream.
 
 use super::{Hot, Ready, Refill};
+use crate::runs::cached_run_after;
 use crate::{Location, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// The result of a timestamp seek.
@@ -105,14 +106,14 @@ impl Ready {
         })
     }
 
-    /// The first run that ends after `seq`.
+    /// The first run that ends after `seq`, if it can be found without waiting for the disk.
     pub fn run_after(&self, seq: Seq) -> Option<Run> {
         let level = self.levels.first()?;
         let mut head = level
             .head
             .range(level.head.partition_point(|hot| hot.seq < seq)..);
         let Some(first) = head.next() else {
-            return level.tail.iter_from(seq).next();
+            return cached_run_after(&level.tail, seq);
         };
         let mut run = Run::single(first.seq, first.location);
         head.all(|hot| hot.location == first.location && run.extend(hot.seq, hot.location));

@@ -351,3 +351,20 @@ fn cold_index_blocks_are_not_waited_for() {
     let order = (1..4000).step_by(2).chain((0..4000).step_by(2));
     assert_eq!(ids(&link), Vec::from_iter(order));
 }
+
+#[test]
+fn replay_does_not_wait_for_a_cold_index_block() {
+    let mut runs = leveret_queue::RunSet::default();
+    for seq in (0..8000).step_by(2) {
+        runs.insert(seq, leveret_queue::Location((1 << 32) + seq));
+    }
+    let blocks = runs.blocks().map(|block| (block.bytes(), false.into()));
+    let file = std::sync::Arc::new(ColdFile(blocks.collect()));
+    for (slot, block) in (0..).zip(runs.blocks()) {
+        block.page_out(file.clone(), slot);
+    }
+    let first_after =
+        |seq| leveret_queue::internal::cached_run_after(&runs, seq).map(|run| run.first);
+    assert_eq!(first_after(4001), None);
+    assert_eq!(first_after(4001), Some(4002));
+}
