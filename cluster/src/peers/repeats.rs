@@ -6,10 +6,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leveret_bytes::internal::DataFeature;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Inner, Peers, RequestError};
-use crate::blocking::run_blocking;
+use crate::blocking::{LONG_BYTES, run_blocking};
 use crate::wire::frame::{Body, Header, OutFrame, flags};
 use crate::wire::lane::BACKLOG_BYTES;
 use crate::wire::repeats::{CLEAR, Encoder, RANGE_BYTES_MIN};
@@ -19,6 +19,8 @@ use crate::wire::sender::{BARRIER_GROUP, FrameSender, Lane, SendError};
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
 /// An encoded frame cannot overtake a backlog, so a smaller one is then sent as it is.
 const WAITING_BYTES_MIN: usize = 16 << 10;
+/// The longest time for which a worker waits for the dictionary with its tasks.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// Reports the ranges of a part of a body that other frames may have too. They must ascend and not
 /// overlap. A range that is not repeated costs time, and never changes what the peer gets.
@@ -75,7 +77,7 @@ impl Repeats {
             return Ok(queue(OutFrame::new(header, body)?)?);
         };
         header.flags |= flags::REPEATS;
-        let mut state = self.state.lock();
+        let mut state = lock(&self.state);
         state.is_used = true;
         if !std::mem::replace(&mut state.has_timer, true) {
             leveret_host::spawn_on(
@@ -89,6 +91,12 @@ impl Repeats {
             .and_then(|frame| Ok(queue(frame)?))
             .inspect_err(|_| state.encoder.clear())
     }
+}
+
+/// The holder may be encoding a large body, so a worker that has to wait hands over its other tasks.
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    let wait = || run_blocking(LONG_BYTES, || state.lock());
+    state.try_lock_for(LOCK_WAIT_MAX).unwrap_or_else(wait)
 }
 
 fn ranges_of(peers: &Inner, body: &Body) -> Vec<(usize, Range<usize>)> {
@@ -115,7 +123,7 @@ async fn clear_when_idle(state: Arc<Mutex<State>>, sender: FrameSender) {
     };
     loop {
         tokio::time::sleep(IDLE_PERIOD).await;
-        let mut state = state.lock();
+        let mut state = lock(&state);
         if std::mem::take(&mut state.is_used) {
             continue;
         }
@@ -125,5 +133,26 @@ async fn clear_when_idle(state: Arc<Mutex<State>>, sender: FrameSender) {
             state.has_timer = false;
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_worker_runs_other_tasks_while_one_waits_for_the_dictionary() {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).build().unwrap();
+        let state = Arc::new(Mutex::new(State::default()));
+        let (held, shared) = (state.lock(), Arc::clone(&state));
+        let (sender, has_run) = std::sync::mpsc::channel();
+        leveret_host::spawn_on(runtime.handle(), async move {
+            leveret_host::spawn(async move { sender.send(()) });
+            drop(lock(&shared));
+        });
+        let result = has_run.recv_timeout(Duration::from_secs(60));
+        drop(held);
+        assert_eq!(result, Ok(()));
     }
 }
