@@ -381,6 +381,56 @@ def test_a_purge_makes_room_on_a_full_disk(launch, small_disk):
     server.close()
 
 
+def test_message_whose_ack_a_full_disk_has_dropped_returns_with_the_flag(launch, small_disk):
+    """The acked messages have overtaken a backlog, which the delivery bounds spare the flag once there is room again."""
+    settings = {**SMALL, "disk_free_limit.absolute": 0, "journal.checkpoint_interval_ms": 600_000}
+    server, count = launch("dropped", data_dir=small_disk / "data", **settings).start(), 8000
+    declare(server, "other")
+    channel = Wire.opened(address(server)).channel()
+    channel.declare("q", durable=True, arguments={"x-message-key": "correlation-id", "x-key-concurrency": 1})
+    channel.call("tx.select")
+    for number in range(count):
+        channel.publish("", "q", b"%d" % number, delivery_mode=2, correlation_id=str(number % 2))
+    channel.call("tx.commit")
+    with open(small_disk / "filler", "wb", buffering=0) as file, pytest.raises(OSError):
+        while True:
+            file.write(bytes(4096))
+    publisher = Wire.opened(address(server)).channel()
+    publisher.confirm()
+
+    def is_confirmed(size):
+        publisher.publish("", "other", bytes(size), delivery_mode=2)
+        return publisher.next(30).name == "basic.ack"
+
+    while is_confirmed(20_000):
+        pass
+    consumer = Wire.opened(address(server)).channel()
+    consumer.consume("q")
+    acked = set()
+    while len(acked) < count // 2 - 1:
+        (delivery,) = consumer.deliveries(1)
+        if int(delivery.body) % 2:
+            consumer.ack(delivery.delivery_tag)
+            acked.add(delivery.body)
+    consumer.deliveries(1)
+    (small_disk / "filler").unlink()
+    wait(lambda: is_confirmed(20_000), "room for a message")
+    # A change of the queue makes it review its bounds, and the confirm follows their fsync.
+    channel.publish("", "q", b"0", delivery_mode=2, correlation_id="0")
+    channel.call("tx.commit")
+    assert is_confirmed(1)
+    server.kill()
+    server.start()
+    channel = Wire.opened(address(server)).channel()
+    left = channel.declare("q", passive=True).message_count
+    channel.consume("q")
+    for _ in range(left):
+        (delivery,) = channel.deliveries(1)
+        assert delivery.redelivered or delivery.body not in acked
+        channel.ack(delivery.delivery_tag)
+    server.close()
+
+
 def test_a_stop_on_a_full_disk_does_not_forget_what_was_delivered(launch, small_disk):
     """The last checkpoint fails; what a client held comes again as redelivered."""
     settings = {**SMALL, "disk_free_limit.absolute": 0}

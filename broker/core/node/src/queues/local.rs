@@ -41,6 +41,7 @@ struct State {
     unsynced_bounds: VecDeque<(leveret_storage::Location, u64)>,
     /// The journal has refused such a record.
     has_lost_bounds: bool,
+    dropped_settles: bounds::DroppedSettles,
     /// A task runs the group's timers.
     has_timers: bool,
     /// Wakes the task that runs streams after their fsyncs.
@@ -91,6 +92,7 @@ impl QueueGroup {
                     effects,
                     unsynced_bounds: VecDeque::new(),
                     has_lost_bounds: false,
+                    dropped_settles: bounds::DroppedSettles::None,
                     has_timers: false,
                     sync_wakeup: None,
                 },
@@ -116,18 +118,22 @@ impl QueueGroup {
 
     /// Appends the pending settlements to the log and returns the last record's location.
     fn log_settles(state: &mut State) -> Option<leveret_storage::Location> {
-        let mut last = None;
+        let (mut last, mut has_dropped) = (None, false);
         for entry in state.effects.take_journal() {
             let entry = entry.finish(None).to_bytes();
             if !state.log.journal().has_last_room(entry.len() as u64) {
                 // The disk is full. The next checkpoint records the settlement; a crash before then
                 // brings the messages back.
+                has_dropped = true;
                 continue;
             }
             let logged = state.log.append(entry, false);
             last = logged
                 .inspect_err(|error| tracing::debug!(%error, "settles were not logged"))
                 .ok();
+        }
+        if has_dropped {
+            state.note_dropped_settles();
         }
         last
     }

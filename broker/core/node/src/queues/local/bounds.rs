@@ -6,7 +6,25 @@ use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
 
+/// Whether a full disk has kept settles from the journal. A crash would bring their messages back.
+/// New bounds could spare those the redelivered flag, so the queues log none meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DroppedSettles {
+    None,
+    InMemory,
+    /// The checkpoint that is being written has them all.
+    InSnapshot,
+}
+
 impl State {
+    #[cold]
+    pub(super) fn note_dropped_settles(&mut self) {
+        let before = std::mem::replace(&mut self.dropped_settles, DroppedSettles::InMemory);
+        if before == DroppedSettles::None {
+            withdraw_bounds(&mut self.machine, &mut self.effects);
+        }
+    }
+
     /// Lets the queues use the bounds that have become durable.
     #[inline]
     pub(super) fn follow_durable_bounds(&mut self) {
@@ -60,7 +78,10 @@ impl QueueGroup {
         state.follow_durable_bounds();
         let (bounds, journal) = (BoundLog::of(&mut state.effects), self.store.journal());
         bounds.is_enabled = bounds.is_enabled
-            || state.has_timers && keeps_notes(&self.store) && journal.has_room(0);
+            || state.has_timers
+                && state.dropped_settles == DroppedSettles::None
+                && keeps_notes(&self.store)
+                && journal.has_room(0);
         let wants_sync = std::mem::take(&mut bounds.wants_sync);
         if !bounds.entries.is_empty()
             && let Err(error) = state.append_bounds()

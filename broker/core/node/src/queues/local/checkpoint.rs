@@ -12,6 +12,7 @@ use leveret_replication::relocate_segments;
 use leveret_storage::Record;
 
 use super::QueueGroup;
+use super::bounds::DroppedSettles;
 
 impl Reclaim for QueueGroup {
     fn group(&self) -> GroupId {
@@ -20,7 +21,10 @@ impl Reclaim for QueueGroup {
 
     fn snapshot(&self) -> Snapshot {
         let no_commit = self.sliced_commit.lock();
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        if state.dropped_settles == DroppedSettles::InMemory {
+            state.dropped_settles = DroppedSettles::InSnapshot;
+        }
         // The journal still has a message that has vanished from its queue, until this checkpoint.
         let durable = state
             .machine
@@ -65,6 +69,10 @@ impl Reclaim for QueueGroup {
 
     fn checkpointed(&self, state: &[u8]) {
         self.store.index().written(self.id, state);
+        let dropped = &mut self.state.lock().dropped_settles;
+        if *dropped == DroppedSettles::InSnapshot {
+            *dropped = DroppedSettles::None;
+        }
     }
 
     fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError> {

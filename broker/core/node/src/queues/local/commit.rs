@@ -101,6 +101,9 @@ impl QueueGroup {
                 let settled = settled.finish(None).to_bytes();
                 records.push((group.id, state.log.take_index(), settled));
             }
+            if !is_logged {
+                state.note_dropped_settles();
+            }
             let record = entry.is_durable().then_some(records.len());
             let entry = entry.finish(Some(group.gauge.clone()));
             if record.is_some() {
