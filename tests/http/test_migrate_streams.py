@@ -212,6 +212,14 @@ def test_bridge_copies_streams_with_their_offsets(old, new, name, tmp_path):
     check_bridge(old, new, name, tmp_path)
 
 
+def test_bridge_says_when_a_binding_ends_a_copy(old, new, name, tmp_path):
+    with closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge, open_orders(old, name):
+        bridge.start("--vhost", name)
+        bridge.expect(f"{name}/orders is up to date")
+        new.api.post(f"/bindings/{name}/e/amq.direct/q/orders", {})
+        bridge.expect(f"the copy of stream {name}/orders has ended")
+
+
 @pytest.mark.timeout(900)
 def test_bridge_follows_the_streams_of_rabbitmq(new, name, tmp_path):
     with rabbitmq_with_streams(tmp_path / "rabbitmq") as rabbitmq:

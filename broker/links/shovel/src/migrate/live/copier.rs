@@ -11,17 +11,21 @@ use std::time::Duration;
 use leveret_topology::internal::PARTITION_ORDER;
 use serde_json::Value;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;
 use super::listing::{Listing, Object};
 use super::report::{Report, line};
 use super::{NEW, OLD, PAUSE};
+use crate::migrate::progress::Progress;
 use crate::migrate::queues;
-use crate::migrate::streams::Streams;
+use crate::migrate::streams::{Step, Streams};
 
 /// The pause between two passes over the streams.
 const PASS_PAUSE: Duration = Duration::from_secs(2);
+/// After this time, a pass copies one piece of each stream. A long copy would otherwise leave the
+/// other streams behind, although their last lines say that they are up to date.
+const PASS_TIME: Duration = Duration::from_secs(2);
 
 /// The copier of one virtual host.
 pub struct Copier {
@@ -45,6 +49,8 @@ struct Followed {
     /// The source's stored offsets and publisher sequences that the destination has got.
     tracking: Value,
     is_current: bool,
+    /// The progress of a copy that the last pass has not finished.
+    unfinished: Option<Progress>,
 }
 
 impl Copier {
@@ -92,13 +98,23 @@ impl Copier {
             }
         }
         chosen.retain(|_| self.is_possible != Some(false));
-        wanted.replace(
+        let before = wanted.replace(
             chosen
                 .iter()
                 .filter(|name| new.queues.contains_key(*name))
                 .cloned()
                 .collect(),
         );
+        for name in before
+            .difference(&chosen)
+            .filter(|name| old.queues.get(*name).is_some_and(Object::is_stream))
+        {
+            line(&format!(
+                "Warning: the copy of stream {vhost}/{name} has ended, because the stream has got a \
+                 binding. The bridge now carries only its routed messages, and neither stored \
+                 offsets nor the messages of stream clients."
+            ));
+        }
         Ok(chosen)
     }
 
@@ -127,28 +143,43 @@ impl Shared {
                 sleep(PAUSE[0]).await;
                 continue;
             }
-            self.report.ok(self.pass(&mut followed).await);
-            sleep(PASS_PAUSE).await;
+            if self.report.ok(self.pass(&mut followed).await) != Some(true) {
+                sleep(PASS_PAUSE).await;
+            }
         }
     }
 
-    async fn pass(&self, followed: &mut BTreeMap<String, Followed>) -> Result<(), String> {
+    /// Returns whether a copy is unfinished.
+    async fn pass(&self, followed: &mut BTreeMap<String, Followed>) -> Result<bool, String> {
         let (source, destination) = (self.brokers[OLD].http(), self.brokers[NEW].http());
         let mut listed = queues::list(&source, Some(&self.vhost)).await?;
         listed.retain(|queue| self.wanted.borrow().contains(&queue.name));
         let Some(streams) = Streams::take(&source, &destination, &mut listed).await? else {
-            return Ok(());
+            return Ok(false);
         };
+        let (deadline, mut is_unfinished) = (Instant::now() + PASS_TIME, false);
         for stream in &streams.list {
             let state = followed.entry(stream.name.clone()).or_default();
-            let has_changed = streams.follow(stream, &mut state.tracking).await;
-            let has_changed = has_changed.map_err(|why| format!("stream {stream}: {why}"));
-            let is_current = self.report.ok(has_changed) == Some(false);
+            let progress = state
+                .unfinished
+                .get_or_insert_with(|| Progress::new(stream.messages));
+            let step = streams
+                .follow(stream, &mut state.tracking, progress, deadline)
+                .await;
+            if !self.wanted.borrow().contains(&stream.name) {
+                continue;
+            }
+            let step = self
+                .report
+                .ok(step.map_err(|why| format!("stream {stream}: {why}")));
+            state.unfinished.take_if(|_| step != Some(Step::Unfinished));
+            is_unfinished |= state.unfinished.is_some();
+            let is_current = step == Some(Step::NothingNew);
             if std::mem::replace(&mut state.is_current, is_current) != is_current {
                 let status = if is_current { "up to date" } else { "behind" };
                 line(&format!("The copy of stream {stream} is {status}."));
             }
         }
-        Ok(())
+        Ok(is_unfinished)
     }
 }

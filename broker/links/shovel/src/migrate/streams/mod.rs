@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use self::destination::Destination;
 use self::reader::Reader;
@@ -40,6 +41,15 @@ struct Copied {
     messages: u64,
     tracking: Value,
     remarks: Vec<String>,
+}
+
+/// What one step of a continuous copy has found at the source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    NothingNew,
+    CopiedAll,
+    /// The time was over before the stream's end.
+    Unfinished,
 }
 
 fn tracking_path(stream: &Queue) -> String {
@@ -140,28 +150,32 @@ impl<'a> Streams<'a> {
         }
     }
 
-    /// Copies all that is new. `known` is the tracking that the last call has stored. Returns whether
-    /// the source has changed since.
-    pub async fn follow(&self, stream: &Queue, known: &mut Value) -> Result<bool, String> {
+    /// Copies what is new until the `deadline`, and at least one piece. `known` is the tracking that
+    /// the last call has stored.
+    pub async fn follow(
+        &self,
+        stream: &Queue,
+        known: &mut Value,
+        progress: &mut Progress,
+        deadline: Instant,
+    ) -> Result<Step, String> {
         let tracking = self.tracking(stream).await?;
-        let messages = self
-            .copy_messages(stream, &mut Progress::new(stream.messages))
-            .await?;
-        if tracking == *known {
-            return Ok(messages > 0);
+        let (_, step) = self.copy_messages(stream, progress, Some(deadline)).await?;
+        if step == Step::Unfinished || tracking == *known {
+            return Ok(step);
         }
         match known.is_null() {
             true => self.destination(stream).finish(&tracking).await?,
             false => self.destination(stream).update(&tracking).await?,
         };
         *known = tracking;
-        Ok(true)
+        Ok(Step::CopiedAll)
     }
 
     async fn copy(&self, stream: &Queue, progress: &mut Progress) -> Result<Copied, String> {
         // The sequences are read first and stored last, so none covers a message that is missing.
         let tracking = self.tracking(stream).await?;
-        let messages = self.copy_messages(stream, progress).await?;
+        let (messages, _) = self.copy_messages(stream, progress, None).await?;
         if messages > 0 {
             progress.line(&format!("{stream}: {messages} messages copied"));
         }
@@ -173,14 +187,25 @@ impl<'a> Streams<'a> {
         })
     }
 
-    async fn copy_messages(&self, stream: &Queue, progress: &mut Progress) -> Result<u64, String> {
+    /// Returns the number of copied messages too.
+    async fn copy_messages(
+        &self,
+        stream: &Queue,
+        progress: &mut Progress,
+        deadline: Option<Instant>,
+    ) -> Result<(u64, Step), String> {
         progress.at(&stream.to_string());
         let destination = self.destination(stream);
         let mut reader = self
             .read(stream, destination.position().await?.next)
             .await?;
-        let mut messages = 0;
+        let (mut messages, mut step) = (0, Step::NothingNew);
         while let Some(piece) = reader.next_piece().await.map_err(at_source)? {
+            if messages > 0 && deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                step = Step::Unfinished;
+                break;
+            }
+            step = Step::CopiedAll;
             let mut is_reported = false;
             while let Some(reason) = destination.write(&piece.data).await? {
                 if !std::mem::replace(&mut is_reported, true) {
@@ -192,7 +217,7 @@ impl<'a> Streams<'a> {
             progress.add(piece.messages);
         }
         reader.close().await;
-        Ok(messages)
+        Ok((messages, step))
     }
 
     fn destination<'s>(&'s self, stream: &'s Queue) -> Destination<'s> {
