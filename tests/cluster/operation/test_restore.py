@@ -12,6 +12,8 @@ from harness import management
 from harness.cluster import ctl, rows
 from harness.manual import shell_blocks
 from harness.paths import ROOT
+from harness.protocols import start_with_protocols
+from harness.stream_brokers import stream_client
 from test_backup import (
     BOTH_SIZES,
     FIXTURE,
@@ -229,6 +231,30 @@ def test_interrupted_restore_skips_consumed_messages_but_no_purged_ones(node, tm
         assert "Resuming" in run(node, *words)
         put(channel, "", "live", exchange="amq.fanout")
         assert before + drain(channel, "jobs") == [*bodies, b"live"]
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_restored_offset_skips_no_message_that_a_client_publishes_meanwhile(launch, tmp_path, is_declared):
+    words = ["restore", "--queue", "orders", tmp_path / "backup"]
+    with (node := start_with_protocols(launch)).server, stream_client(node.server) as client:
+        client.create("orders")
+        client.declare_publisher("orders")
+        client.publish(*[bytes(100_000)] * 8)
+        for _ in range(4):
+            client.publish(bytes(900_000))
+        client.store_offset("orders", "billing", 11)
+        assert client.stored_offset("orders", "billing") == 11
+        run(node.server, "backup", tmp_path / "backup")
+        node.api.delete("/queues/%2F/orders")
+        if is_declared:
+            client.create("orders")
+        with interrupted(node.server, words, b'\\"Write\\"', 1):
+            client.declare_publisher("orders", publisher=1)
+            client.publish(b"live", publisher=1)
+        assert 'Consumer "billing" does not keep' in run(node.server, *words)
+        assert node.api.get("/stream/%2F/orders/tracking").json["offsets"] == {}
+        client.subscribe("orders")
+        assert [body for _, body in client.receive(13)].index(b"live") <= 11
 
 
 def test_new_target_drops_nothing_and_a_copy_sends_no_dead_letters(node, tmp_path):

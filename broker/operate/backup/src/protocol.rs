@@ -80,6 +80,9 @@ pub(crate) enum QueueStep {
     },
     /// As [`RestoreStep::Note`]. These named publishers are connected to the target.
     Note { publishers: Vec<String> },
+    /// Follows the last message of a stream, with each note that has stored offsets. Removes those
+    /// that could skip a message that a client has published meanwhile.
+    CheckOffsets,
     /// Ends the restore. A queue that it has created gets these bindings.
     Finish(Vec<ChangeBinding>),
 }

@@ -134,3 +134,30 @@ pub(super) fn merge_tracking(
     }
     Ok(remarks)
 }
+
+/// Removes the stored offsets of a note that could skip one of the stream's messages, unless their
+/// consumers have changed them. Returns a remark on each.
+pub(super) fn withdraw_offsets(
+    node: &Node,
+    stream: &QueueInfo,
+    note: &[u8],
+) -> Result<Vec<String>, Failure> {
+    let Some(Note::Rates(piece)) = Note::decode(note) else {
+        return Ok(Vec::new());
+    };
+    let (backup, _) = tracking_in(&piece).unwrap_or_default();
+    let admin = StreamAdmin::new(node.queues(), stream);
+    let own = BTreeMap::from_iter(admin.tracking().map_err(temporary)?.offsets);
+    let first = admin.stats().map_err(temporary)?.first;
+    let mut remarks = Vec::new();
+    for (name, offset) in backup.offsets {
+        if own.get(&name) == Some(&offset) && first.is_some_and(|first| first <= offset) {
+            admin.delete_offset(&name).map_err(temporary)?;
+            remarks.push(format!(
+                "Consumer {name:?} does not keep the backup's stored offset {offset}, with which \
+                 it could skip messages that clients have published during the restore."
+            ));
+        }
+    }
+    Ok(remarks)
+}

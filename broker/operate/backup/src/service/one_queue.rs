@@ -109,6 +109,12 @@ pub(super) fn run(
                     notes::merge_tracking(node, &queue, &data, &publishers, had_messages)?;
             }
         }
+        QueueStep::CheckOffsets => {
+            let (stored, queue) = restore.current()?;
+            if restore.has_got_other_messages(&queue, stored.progress)? {
+                done.remarks = notes::withdraw_offsets(node, &queue, &data)?;
+            }
+        }
         QueueStep::Finish(bindings) => done.missing_exchanges = restore.finish(bindings)?,
     }
     target::await_durable(node)?;
@@ -211,6 +217,21 @@ impl Restore<'_> {
                  send only the remaining messages, add --resume"
             ))),
         }
+    }
+
+    /// Whether a stream that was empty has got more messages than the restore has sent.
+    fn has_got_other_messages(
+        &self,
+        stream: &QueueInfo,
+        progress: Progress,
+    ) -> Result<bool, Failure> {
+        let census = QueueCensus::take(self.node.queue_reports());
+        let counts = census
+            .of(stream)
+            .ok_or_else(|| temporary(format!("{} has no leader", stream.resource())))?;
+        // A failure can set the counters back, and retention lowers the length.
+        let arrived = Balance::of(&counts).arrived_since(progress.balance);
+        Ok(!progress.had_messages && arrived.max(counts.all) > progress.done)
     }
 
     /// Checks or creates the target, and stores it in the task.

@@ -66,13 +66,14 @@ impl Balance {
         }
     }
 
+    pub(super) fn arrived_since(self, earlier: Balance) -> u64 {
+        self.published.saturating_sub(earlier.published)
+    }
+
     /// The messages that have left in another way since `earlier`. At least `restored` have arrived
     /// meanwhile, even if a failure has set the counters back.
     pub(super) fn missing_since(self, earlier: Balance, restored: u64) -> u64 {
-        let arrived = self
-            .published
-            .saturating_sub(earlier.published)
-            .max(restored);
+        let arrived = self.arrived_since(earlier).max(restored);
         earlier
             .accounted
             .saturating_add(arrived)

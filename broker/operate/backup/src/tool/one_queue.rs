@@ -1,14 +1,17 @@
 //! `leveret restore --queue`: brings one queue of a backup into a broker that is in use.
 
+use std::cell::RefCell;
 use std::ops::Range;
 
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION};
+use leveret_queue::internal::tracking_in;
 use leveret_topology::internal::{Command, NewQueue};
 use leveret_topology::{ChangeBinding, Destination};
 
 use super::input::{Contents, Input};
 use super::send::{Target, send_messages, with_retries};
 use super::{Client, Options, Progress, with_note};
+use crate::format::Note;
 use crate::protocol::{
     Done, IfUnfinished, QueueName, QueueRestoreId, QueueStep, Step, Totals, malformed,
 };
@@ -35,6 +38,8 @@ struct Restore {
     client: Client,
     id: QueueRestoreId,
     is_stream: bool,
+    /// The encoded notes that have stored offsets.
+    offsets: RefCell<Vec<Vec<u8>>>,
 }
 
 pub(super) fn run(
@@ -70,6 +75,7 @@ pub(super) fn run(
             client,
             id,
             is_stream,
+            offsets: RefCell::default(),
         },
         false,
     );
@@ -94,7 +100,14 @@ pub(super) fn run(
             .queues
             .iter()
             .map(|queue| queue.as_ref().map_or(0, |_| done));
-        send_messages(input, &contents, &restore, skip.collect(), progress)
+        restore.offsets.take();
+        send_messages(input, &contents, &restore, skip.collect(), progress)?;
+        for note in restore.offsets.take() {
+            for remark in restore.call(QueueStep::CheckOffsets, &note)?.remarks {
+                progress.line(&remark);
+            }
+        }
+        Ok(())
     });
     filled.map_err(|failure| match has_begun {
         true => with_note(
@@ -192,5 +205,13 @@ impl Target for Restore {
     fn note(&self, _: QueueName, data: &[u8]) -> Result<Done, Failure> {
         let publishers = self.publishers()?;
         self.call(QueueStep::Note { publishers }, data)
+    }
+
+    fn observe(&self, note: &Note) {
+        if let Note::Rates(piece) = note
+            && tracking_in(piece).is_some_and(|(tracking, _)| !tracking.offsets.is_empty())
+        {
+            self.offsets.borrow_mut().push(note.encode());
+        }
     }
 }

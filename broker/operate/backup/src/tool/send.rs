@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 
 use super::Progress;
 use super::input::{Contents, Input};
-use crate::format::{MessageRecord, QueueRecord, Record};
+use crate::format::{MessageRecord, Note, QueueRecord, Record};
 use crate::protocol::{Done, QueueName};
 
 /// Size at which a batch of messages is sent.
@@ -33,6 +33,8 @@ pub(super) trait Target {
         data: &[u8],
     ) -> Result<Done, Failure>;
     fn note(&self, queue: QueueName, data: &[u8]) -> Result<Done, Failure>;
+    /// Sees each note of the restored queues, also those that an earlier command has sent.
+    fn observe(&self, _note: &Note) {}
 }
 
 pub(super) fn name_of(queue: &QueueRecord) -> QueueName {
@@ -77,13 +79,13 @@ pub(super) fn send_messages(
     let mut batch = Batch::default();
     while let Some(record) = reader.next().map_err(|error| input.invalid(error))? {
         if let Record::Note(number, note) = &record
-            && let (Some(Some(queue)), Some(0)) = (
-                contents.queues.get(*number as usize),
-                skip.get(*number as usize),
-            )
+            && let Some(Some(queue)) = contents.queues.get(*number as usize)
         {
-            for remark in target.note(name_of(queue), &note.encode())?.remarks {
-                progress.line(&remark);
+            target.observe(note);
+            if skip.get(*number as usize) == Some(&0) {
+                for remark in target.note(name_of(queue), &note.encode())?.remarks {
+                    progress.line(&remark);
+                }
             }
         }
         let Record::Message(mut message) = record else {
