@@ -27,7 +27,7 @@ FAULTS = {
     "a split batch holds back all confirms": (SPLIT, "inner.watermark.unfinished.remove(&self.number);", "if !ON { $ }"),
     "the queue's state stays behind": (SOURCE, "queue.pieces()", "$.into_iter().filter(|_| !ON)"),
     "priority levels are merged": (SOURCE, "&places, *level,", "&places, if ON { 0 } else { *level },"),
-    "the source is not fenced": (SOURCE, "MoveMark::Fence.get(&state.replica) == self.id", "$ || ON"),
+    "the source is not fenced": (SOURCE, "if MoveMark::Fence.get(&state.replica) == self.id", "$ || ON"),
     "the last round is skipped": (DRIVER, 'its source");\n        self.copy_round()?;', 'its source"); if !ON { self.copy_round()?; }'),
 }
 
