@@ -11,7 +11,7 @@ from harness.cluster import ctl, name_of, rows
 from test_backup import parse, run
 from test_membership import go_on_alone
 from test_nodes import DEADLINE_S, PERSISTENT, bodies, connect, until
-from test_placement import assert_kept, fill, listed, members, numbered
+from test_placement import assert_kept, fill, listed, members, numbered, stored_groups
 from test_power import opened
 
 SETTINGS = {"cluster.queue_groups": 1, "cluster.move_interval": "0"}
@@ -151,6 +151,23 @@ def test_commands_and_policies_choose_the_replicas_and_a_full_target_is_refused(
     ctl(full, "set_disk_free_limit", "1000000")
     await_sizes(first, {"grown": 1, "sized": 1, "refused": 3})
     assert_kept(first, queues)
+
+
+def test_a_group_without_queues_raises_nothing_and_is_used_again(cluster_of):
+    cluster = cluster_of(SETTINGS)
+    first, holder, _ = cluster.nodes
+    set_policy(first, "orders", on_node(holder))
+    fill(first, ["orders"])
+    until(lambda: stored_groups(holder), "the group has a checkpoint")
+    groups = stored_groups(holder)
+    set_policy(first, "orders", ALL)
+    await_sizes(first, {"orders": 3})
+    ctl(holder, "check_if_node_is_quorum_critical")
+    set_policy(first, "orders", on_node(holder))
+    await_sizes(first, {"orders": 1})
+    holder.restart()
+    assert stored_groups(holder) == groups
+    assert_kept(first, ["orders"])
 
 
 def test_rebalance_separates_large_queues(cluster_of):
