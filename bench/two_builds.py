@@ -23,11 +23,12 @@ from bench.figures.sections import ACKED, CPU, DURABLE, Figure, rate  # noqa: E4
 
 RATE, CALLS = rate("rate_per_s"), rate("rate_per_s", "calls/s")
 LOADS: dict[str, tuple[Probe, Figure]] = {
+    # This is first, because a node slows its background checks only some time after a load.
+    "idle": (lambda trial: {"cores": trial.broker.busy_cores(3)}, Figure("% of a core", "cores", 100)),
     "1 caller": (timed("rpc", 1.25), CALLS),
     "32 callers": (timed("rpc --callers 32 --servers 4", 1.25), CALLS),
     "200 callers": (timed("rpc --callers 200 --servers 4", 1.25), CALLS),
     "sparse calls": (timed("rpc --handler-ms 20", 3), CPU),
-    "idle": (lambda trial: {"cores": trial.broker.busy_cores(1)}, Figure("% of a core", "cores", 100)),
     "non-durable, 16 B": (timed(f"run --size 16 --under-way 20000 {ACKED}", 1.25), RATE),
     "durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), RATE),
     "durable, 1 MiB": (timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 1.25), RATE),
