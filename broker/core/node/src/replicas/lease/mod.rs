@@ -216,7 +216,7 @@ impl MetadataLease {
         up.retain(|node| view.hears(*node));
         let may_restore = self.is_waited_for(&up, asked_ms);
         if let Some(age_ms) = view.led_since().filter(|_| may_restore) {
-            let since_ms = asked_ms.saturating_sub(age_ms);
+            let since_ms = self.limit_to_answers(view, asked_ms.saturating_sub(age_ms));
             self.record_leader_index(since_ms, 0, view.index());
         }
         (
@@ -253,13 +253,18 @@ impl MetadataLease {
         let applied = view.index().load(Ordering::Acquire);
         self.record_progress((view.id(), &voters), progress, applied, view.now_ms());
         if leads && may_restore {
-            // A leader that is cut off together with this node keeps its own lease for a moment,
-            // but the majority's failure-detection timeout is running already.
-            let answered_ms =
-                majority_time(&self.inner.lock().answered, (view.id(), &voters), asked_ms);
-            let since_ms = answered_ms.map_or(asked_ms, |ms| ms.min(asked_ms));
-            self.record_leader_index(since_ms, index, view.index());
+            self.record_leader_index(self.limit_to_answers(view, asked_ms), index, view.index());
         }
+    }
+
+    /// Limits the start of a lease to the last poll that a majority has answered. Peers wait for
+    /// this node because of its polls. A leader's Raft lease says nothing about that: the leader
+    /// may be cut off, and peers whose connections it refuses elect another one at once.
+    fn limit_to_answers(&self, view: &impl ClusterView, since_ms: u64) -> u64 {
+        let voters = view.voters();
+        let answered_ms =
+            majority_time(&self.inner.lock().answered, (view.id(), &voters), since_ms);
+        answered_ms.map_or(since_ms, |ms| ms.min(since_ms))
     }
 
     /// Records that the local metadata is applied up to `index`.

@@ -110,6 +110,7 @@ struct Seen {
     /// The state of the nodes from 4 on, which report no other node as reachable.
     rest: PeerState,
     polled_ms: Option<u64>,
+    led_since: Option<u64>,
     index: AtomicU64,
     proposals: Proposals,
 }
@@ -123,6 +124,7 @@ impl Seen {
             second,
             rest: PeerState::Up,
             polled_ms: None,
+            led_since: None,
             index: AtomicU64::new(7),
             proposals: Proposals::new(SessionId { node, incarnation }, Arc::new(Nowhere)),
         }
@@ -176,7 +178,7 @@ impl ClusterView for Seen {
     }
 
     fn led_since(&self) -> Option<u64> {
-        None
+        self.led_since
     }
 
     fn index(&self) -> &AtomicU64 {
@@ -261,6 +263,23 @@ fn leader_in_a_minority_does_not_extend_lease() {
             let (index, leads) = (7, node == 2);
             lease.record_response(&seen, round, node, PollResponse { index, leads });
         }
+    }
+    assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
+}
+
+/// A peer can acknowledge Raft's heartbeats, and still elect itself because its own connections
+/// are refused.
+#[test]
+fn leader_does_not_extend_its_own_lease_without_answers_to_its_polls() {
+    let mut seen = Seen::new(3, PeerState::Up);
+    seen.led_since = Some(0);
+    let lease = MetadataLease::default();
+    let (round, _) = lease.start_poll(&seen);
+    let (index, leads) = (7, false);
+    lease.record_response(&seen, round, 2, PollResponse { index, leads });
+    for now_ms in [10_010, 10_400, 10_700] {
+        seen.now_ms = now_ms;
+        lease.start_poll(&seen);
     }
     assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
 }
