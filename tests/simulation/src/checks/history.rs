@@ -253,8 +253,9 @@ pub(crate) struct History {
     pub(crate) absences: Vec<Period>,
     /// The connections with automatic acks that broke, from their start until the node dropped them.
     pub(crate) broken_automatic_acks: Vec<Period>,
-    /// The queues with a move that did not finish, and so may have left messages in both queues.
-    pub(crate) failed_moves: BTreeSet<QueueId>,
+    /// The move jobs that did not finish. Such a job may leave messages in both queues, and returns
+    /// its last batch after consumers have got later messages.
+    pub(crate) failed_moves: Vec<Period>,
     /// The queues in which a job may have reserved messages. After a fault, those return late.
     pub(crate) reserved: BTreeSet<QueueId>,
 }
@@ -287,6 +288,11 @@ pub(crate) const OUTCOMES: [(&str, Occurred); 9] = [
 ];
 
 impl History {
+    pub(crate) fn failed_moves_of(&self, queue: QueueId) -> impl Iterator<Item = &Period> {
+        let moves = self.failed_moves.iter();
+        moves.filter(move |period| period.stage == Stage::Queue(queue))
+    }
+
     /// Records a delivery, and returns its index.
     pub(crate) fn deliver(&mut self, delivery: Delivery) -> usize {
         let index = self.deliveries.len();

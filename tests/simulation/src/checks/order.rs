@@ -80,7 +80,9 @@ impl Checker<'_> {
                     Outlet::Federation { .. } | Outlet::Worker | Outlet::Job => false,
                 }
             });
-            let stays = is_calm || !self.history.reserved.contains(&id);
+            let mut failed_moves = self.history.failed_moves_of(id);
+            let stays = (is_calm || !self.history.reserved.contains(&id))
+                && !failed_moves.any(|it| it.overlaps(message.published_ms(), delivery.at_ms));
             enters
                 && arrives
                 && stays

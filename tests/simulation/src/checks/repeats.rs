@@ -77,7 +77,7 @@ impl Checker<'_> {
                 }
                 Some(Outlet::Job) => {
                     // A consumer can get a message of the current batch, and requeue it.
-                    let is_exact = !self.history.failed_moves.contains(&(at - 1))
+                    let is_exact = self.history.failed_moves_of(at - 1).next().is_none()
                         && self
                             .history
                             .deliveries_of(id)
@@ -184,7 +184,7 @@ impl Checker<'_> {
             || !self.history.connections[deliveries[0].connection].is_amqp10;
         if self.faults.starts_with_notes
             && shows_flag
-            && level == Duplicates::Never
+            && level <= Duplicates::Flagged
             && stored.map(|copy| copy.deliveries.len()).sum::<usize>() == 1
             && self.faults.is_planned(from_ms, until_ms)
         {

@@ -36,9 +36,15 @@ pub(super) async fn move_messages(cx: Context, id: QueueId) {
         let (limit, rate) = (cx.skewed(1, 200), cx.skewed(50, 100_000));
         let order =
             json!({"action": "move", "destination": destination, "limit": limit, "rate": rate});
+        let from_ms = cx.now();
         let job = run_job(&cx, &queue_name(id), order).await;
-        if job.is_none_or(|job| job["state"] != "done") {
-            cx.history().failed_moves.insert(id);
+        if job.as_ref().is_none_or(|job| job["state"] != "done") {
+            let until_ms = job.map_or(u64::MAX, |_| cx.now());
+            cx.history().failed_moves.push(Period {
+                stage: Stage::Queue(id),
+                from_ms,
+                until_ms,
+            });
         }
     }
 }
