@@ -188,6 +188,14 @@ impl Dead {
         self.letters.values().map(|letter| &letter.hot)
     }
 
+    /// The letters that a target may have got from this leader. `done` also records an attempt whose
+    /// outcome is unknown.
+    pub fn possibly_arrived(&self) -> impl Iterator<Item = &Hot> {
+        let letters = self.letters.values();
+        let arrived = letters.filter(|letter| letter.attempt.is_some() || !letter.done.is_empty());
+        arrived.map(|letter| &letter.hot)
+    }
+
     /// The letters that have to be read before they can be sent.
     pub fn unread(&self) -> impl Iterator<Item = &Hot> {
         let unsent = self

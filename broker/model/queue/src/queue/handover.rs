@@ -95,7 +95,7 @@ impl Queue {
                 consumers: round.filter_map(|slot| names(*id, slot)).collect(),
             }
         };
-        let letters = dead.iter().flat_map(|dead| dead.hot());
+        let letters = dead.iter().flat_map(|dead| dead.possibly_arrived());
         let exact = Planned {
             delivered_below: delivered.below,
             doubted_below: letters.fold(inherited.doubt().below, |end, hot| {

@@ -7,7 +7,7 @@ mod streams;
 
 use leveret_queue::dispatch::{Rate, Rules};
 use leveret_queue::internal::{Handover, install_piece};
-use leveret_queue::{EntryBuilder, Overflow, Retry, Settings, Settle};
+use leveret_queue::{EntryBuilder, Obstacle, Overflow, Retry, Settings, Settle, TargetFilter};
 
 use self::broker::{Broker, Kind, Q};
 use crate::common::rng::{Rng, seeds};
@@ -287,6 +287,40 @@ fn failure_flags_only_the_expired_letters_that_may_have_been_sent() {
         broker.observed,
         ["letter 2: Expired, true", "letter 3: Expired, true"]
     );
+}
+
+#[test]
+fn planned_handover_flags_a_stuck_letter_only_if_a_target_may_have_it() {
+    let settings = Settings {
+        dead_letter: true,
+        sure_dead_letters: true,
+        ..durable()
+    };
+    let planned = [Kind::Restart, Kind::NewLeader, Kind::Move];
+    for (kind, done) in planned
+        .into_iter()
+        .flat_map(|kind| [(kind, vec![]), (kind, vec![2])])
+    {
+        let mut broker = Broker::new(kind, settings, Rules::default());
+        let expected = format!("letter 1: Rejected, {}", !done.is_empty());
+        broker.consume(0, 1);
+        broker.publish(0, 0, None);
+        broker.run(0);
+        broker.settle(0, 0, Settle::Drop);
+        assert_eq!(std::mem::take(&mut broker.effects.dead).len(), 1);
+        broker.machine.dead_stuck(
+            (Q, 1),
+            (done, TargetFilter::default()),
+            vec![Obstacle::Refused(3)],
+            broker.now_ms,
+            &broker.store,
+            &mut broker.effects,
+        );
+        broker.disconnect(0);
+        broker.hand_over(kind);
+        broker.run(0);
+        assert_eq!(broker.observed.last(), Some(&expected), "{kind:?}");
+    }
 }
 
 fn hourly(kind: Kind) -> Broker {
