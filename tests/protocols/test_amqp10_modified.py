@@ -7,7 +7,9 @@ import pytest
 from harness.amqp10 import Client
 from harness.cluster import Cluster, name_of
 from harness.federation import take, until
+from harness.options import address
 from proton import Delivery, Message, symbol
+from wire import Wire
 
 
 def modify(client, queue, failed=True, undeliverable=False, **annotations):
@@ -55,6 +57,20 @@ def test_message_is_kept_without_annotations_that_exceed_the_limit(node):
         modify(client, queue, x_why="w" * 40_000)
         assert added(modify(client, queue)) == (2, {"x-try": 1})
         until(lambda: "dropped the annotations of a modified outcome" in node.log(), "the node has warned")
+
+
+@pytest.mark.leveret_only
+def test_small_frame_omits_an_annotation_and_no_header_of_the_publisher(node):
+    channel = Wire.opened(address(node), frame_max=4096).channel()
+    with Client(node) as client, pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
+        queue = client.queue(queue_type="quorum")
+        name = queue.removeprefix("/queues/")
+        connection.channel().basic_publish("", name, b"job", pika.BasicProperties(headers={"own": "o" * 3000}))
+        modify(client, queue, x_why="w" * 2000)
+        channel.consume(name)
+        (got,) = channel.deliveries(1)
+    channel.wire.close()
+    assert ({"own", "x-why"} & got.headers.keys(), got.headers["x-leveret-omitted-headers"]) == ({"own"}, 1)
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])

@@ -1,7 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::message::foreign::{is_converted, mark_converted, with_checked_original};
+pub use crate::message::foreign::{converted_headers, mark_converted, with_checked_original};
 pub use crate::message::verbatim::{
     StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_verbatim,
 };

@@ -114,14 +114,20 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
         got.headers.unwrap_or_default(),
         sent.headers.unwrap_or_default(),
     );
-    let is_kept = |name| headers.get(name) == sent_headers.get(name);
     // With RabbitMQ 4's behaviour, a transient message from STOMP has no delivery mode.
-    if (got.delivery_mode.or(Some(1)), got.priority) != (sent.delivery_mode, sent.priority)
-        || !is_kept(PADDING)
-        || !is_kept("x-deduplication-header")
-        || !KEY_HEADERS.into_iter().all(is_kept)
-    {
-        return Err(format!("message {id} has other properties"));
+    let (mode, priority) = (got.delivery_mode, got.priority);
+    if (mode.or(Some(1)), priority) != (sent.delivery_mode, sent.priority) {
+        return Err(format!(
+            "message {id} has the delivery mode {mode:?} and the priority {priority:?}"
+        ));
+    }
+    let mut checked = [PADDING, "x-deduplication-header"]
+        .into_iter()
+        .chain(KEY_HEADERS);
+    if let Some(name) = checked.find(|name| headers.get(name) != sent_headers.get(name)) {
+        return Err(format!(
+            "message {id} has lost or changed the header {name}"
+        ));
     }
     let deaths = headers
         .get("x-death")

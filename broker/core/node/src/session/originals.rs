@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use leveret_amqp10_codec::internal::{is_converted, mark_converted};
+use leveret_amqp10_codec::internal::{converted_headers, mark_converted};
 use leveret_bytes::internal::ClusterFeature;
 use leveret_config::internal::Service;
 use leveret_protocol::PropertiesRef;
@@ -40,30 +40,30 @@ pub(super) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8
 }
 
 /// Leaves the largest headers out of a delivery's `properties`, until they take at most `bytes_max`.
-/// Returns `None` for the message of a 0-9-1 publisher, which is sent whole, as RabbitMQ does.
+/// The headers of a 0-9-1 publisher stay. If they do not fit, this returns `None`, and the message
+/// is sent whole, as RabbitMQ does.
 #[cold]
 pub fn fit_properties(message: &Message, properties: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let amended = message.amendment().map(|_| amended_properties(message));
-    if !is_converted(amended.as_deref().unwrap_or(message.content().2)) {
-        return None;
-    }
+    let may_omit = converted_headers(amended.as_deref().unwrap_or(message.content().2));
     let table = PropertiesRef::new(properties).headers()?;
     // A field also has the length of its name and its type. Most have a length of their value.
     let size = |name: &[u8], value: usize| name.len() + value + 2;
-    let mut sizes = Vec::from_iter(
-        table
-            .iter()
-            .map(|field| size(field.name, field.raw.len()))
-            .enumerate(),
-    );
+    let fields = table.iter().enumerate();
+    let optional = fields.filter(|(_, field)| may_omit(field.name));
+    let mut sizes =
+        Vec::from_iter(optional.map(|(at, field)| (at, size(field.name, field.raw.len()))));
     sizes.sort_unstable_by_key(|(at, size)| Reverse((*size, *at)));
     let mut total = properties.len() + size(OMITTED.as_bytes(), size_of::<i64>());
-    let (mut is_kept, mut omitted) = (vec![true; sizes.len()], 0_i64);
+    let (mut is_kept, mut omitted) = (vec![true; table.iter().count()], 0_i64);
     for (at, size) in sizes {
         if total <= bytes_max {
             break;
         }
         (is_kept[at], omitted, total) = (false, omitted + 1, total.saturating_sub(size));
+    }
+    if total > bytes_max {
+        return None;
     }
     let all = table.decode().ok()?;
     let kept = all.iter().zip(is_kept).filter(|(_, is_kept)| *is_kept);

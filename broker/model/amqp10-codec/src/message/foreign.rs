@@ -1,5 +1,7 @@
 //! Originals that come from another broker, and the mark of a message from MQTT or STOMP.
 
+use std::collections::BTreeSet;
+
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::append_original;
 
@@ -20,10 +22,13 @@ pub fn mark_converted(stored: &mut Vec<u8>) {
     }
 }
 
-/// Whether stored properties are known to have headers that no 0-9-1 client has written.
-pub fn is_converted(stored: &[u8]) -> bool {
+/// Returns a test for the names of the headers that no 0-9-1 client has written: all headers of a
+/// converted message, and the annotations that consumers have added to any other.
+pub fn converted_headers(stored: &[u8]) -> impl Fn(&[u8]) -> bool {
     let added = Added::of(stored);
-    !added.original.is_empty() || added.annotations.pairs().next().is_some()
+    let annotations = added.annotations.pairs().filter_map(|(key, _)| key.bytes());
+    let annotations = BTreeSet::from_iter(annotations);
+    move |name| !added.original.is_empty() || annotations.contains(name)
 }
 
 /// Makes the properties of another broker's message safe to store. Their original gets the user id
@@ -89,7 +94,8 @@ mod tests {
                     put(out, value);
                 }
             });
-            assert_eq!(is_converted(&with_checked_original(stored, &body)), is_kept);
+            let checked = with_checked_original(stored, &body);
+            assert_eq!(converted_headers(&checked)(b"any"), is_kept);
         }
     }
 }
