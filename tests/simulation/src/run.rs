@@ -25,7 +25,7 @@ const PROGRESS_TIMEOUT_MS: u64 = 120_000;
 const CPU_CHECK_MS: u64 = 100;
 /// Real time after which a single poll counts as an endless loop or a deadlock.
 const POLL_TIMEOUT_S: u64 = 120;
-/// The memory of a run, without the allowance for the second copy of its disks.
+/// The memory of a run, without its disks.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
 /// Runs `seed`, prints its outcome and exits.
@@ -138,7 +138,7 @@ fn watch_progress() {
         // because the allocator keeps the memory of removed files.
         let disks = disk::PEAK_BYTES.load(Ordering::Relaxed);
         let memory = kernel::os::resident_bytes();
-        if memory > MEMORY_BYTES_MAX + disks.min(MEMORY_BYTES_MAX) {
+        if memory > MEMORY_BYTES_MAX + 2 * disks.min(MEMORY_BYTES_MAX) {
             trace::fail(
                 "the run uses too much memory",
                 format_args!("{memory} bytes at poll {steps}; the disks had up to {disks}"),
