@@ -257,6 +257,24 @@ def test_restored_offset_skips_no_message_that_a_client_publishes_meanwhile(laun
         assert [body for _, body in client.receive(13)].index(b"live") <= 11
 
 
+def test_stream_with_offsets_is_restored_into_a_classic_queue_beside_a_publisher(launch, tmp_path):
+    words = ["restore", "--queue", "orders", "--as", "jobs", tmp_path / "backup"]
+    with (node := start_with_protocols(launch)).server, stream_client(node.server) as client, connect(node.server) as connection:
+        client.create("orders")
+        client.declare_publisher("orders")
+        for _ in range(4):
+            client.publish(bytes(900_000))
+        client.store_offset("orders", "billing", 3)
+        assert client.stored_offset("orders", "billing") == 3
+        run(node.server, "backup", tmp_path / "backup")
+        channel = confirming(connection)
+        channel.queue_declare("jobs", durable=True)
+        with interrupted(node.server, words, b'\\"Write\\"', 1):
+            put(channel, "jobs", "live")
+        run(node.server, *words)
+        assert depth(channel, "jobs") == 5
+
+
 def test_new_target_drops_nothing_and_a_copy_sends_no_dead_letters(node, tmp_path):
     file = tmp_path / "backup"
     with connect(node) as connection:

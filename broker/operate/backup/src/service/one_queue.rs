@@ -111,7 +111,9 @@ pub(super) fn run(
         }
         QueueStep::CheckOffsets => {
             let (stored, queue) = restore.current()?;
-            if restore.has_got_other_messages(&queue, stored.progress)? {
+            if queue.kind == QueueType::Stream
+                && restore.has_got_other_messages(&queue, stored.progress)?
+            {
                 done.remarks = notes::withdraw_offsets(node, &queue, &data)?;
             }
         }
