@@ -423,6 +423,7 @@ def test_message_whose_ack_a_full_disk_has_dropped_returns_with_the_flag(launch,
     server.start()
     channel = Wire.opened(address(server)).channel()
     left = channel.declare("q", passive=True).message_count
+    assert left > count + 1 - len(acked), "some acks were dropped"
     channel.consume("q")
     for _ in range(left):
         (delivery,) = channel.deliveries(1)
