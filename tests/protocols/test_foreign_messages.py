@@ -65,3 +65,14 @@ def test_headers_are_cut_to_the_frame_size_of_each_consumer(broker, protocol):
     large.consume(protocol)
     assert large.deliveries(1)[0].headers.keys() >= headers.keys()
     large.wire.close()
+
+
+def test_many_short_headers_are_cut_to_the_frame_size(broker):
+    channel = Wire.opened(address(broker.server), frame_max=4096).channel()
+    channel.declare("many")
+    with Client(broker.server) as client:
+        client.fill("/queues/many", proton.Message(properties={f"p{number}": "v" for number in range(1200)}, body=b"body", inferred=True))
+    channel.consume("many")
+    (got,) = channel.deliveries(1)
+    channel.wire.close()
+    assert len(got.raw_properties) + 20 <= 4096 and got.headers["x-leveret-omitted-headers"] > 0

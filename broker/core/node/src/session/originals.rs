@@ -62,12 +62,13 @@ pub fn fit_properties(message: &Message, properties: &[u8], bytes_max: usize) ->
         }
         (is_kept[at], omitted, total) = (false, omitted + 1, total.saturating_sub(size));
     }
-    if total > bytes_max {
-        return None;
-    }
     let all = table.decode().ok()?;
     let kept = all.iter().zip(is_kept).filter(|(_, is_kept)| *is_kept);
     let mut headers = leveret_protocol::FieldTable::from_iter(kept.map(|(field, _)| field.clone()));
+    let uncounted = PropertiesEdit::new(properties).headers(&headers).to_bytes();
     headers.insert(OMITTED, omitted);
-    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
+    let counted = PropertiesEdit::new(properties).headers(&headers).to_bytes();
+    [counted, uncounted]
+        .into_iter()
+        .find(|fitted| fitted.len() <= bytes_max)
 }
