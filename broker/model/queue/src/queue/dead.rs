@@ -140,7 +140,7 @@ struct Letter {
     attempt: Option<u64>,
     /// Its line and the memory that it counts for, once it has met an obstacle.
     stuck: Option<(LineKey, u64)>,
-    /// Targets that have it.
+    /// The targets that have it, and a marker if the outcome of an attempt is unknown.
     done: Vec<QueueId>,
     /// The targets that lacked it under an earlier leader.
     inherited: TargetFilter,
@@ -188,8 +188,7 @@ impl Dead {
         self.letters.values().map(|letter| &letter.hot)
     }
 
-    /// The letters that a target may have got from this leader. `done` also records an attempt whose
-    /// outcome is unknown.
+    /// The letters that a target may have got from this leader.
     pub fn possibly_arrived(&self) -> impl Iterator<Item = &Hot> {
         let letters = self.letters.values();
         let arrived = letters.filter(|letter| letter.attempt.is_some() || !letter.done.is_empty());

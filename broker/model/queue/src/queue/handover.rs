@@ -129,15 +129,6 @@ impl Queue {
     pub fn checkpoint_notes(&self) -> Notes {
         let mut notes = self.notes(&|_, _| None, 0);
         notes.bounds = self.stored_bounds();
-        if let Some(planned) = notes
-            .planned
-            .as_mut()
-            .filter(|_| !self.settings.sure_dead_letters)
-        {
-            // A clean shutdown settles every dead letter that this process has sent.
-            let own = planned.doubted_below.min(self.delivered_end);
-            planned.doubted_below = own.max(self.inherited.doubt().below);
-        }
         notes
     }
 
