@@ -40,7 +40,8 @@ impl Groups {
         }
     }
 
-    /// Whether this node's leader lease for the group is valid, so that no other node can lead it.
+    /// Whether this node's leader lease for the group is valid. No other node can then lead it,
+    /// unless the followers' connections to this node are refused.
     pub(crate) fn has_leader_lease(&self, mirrored: &Mirrored) -> bool {
         let now_ms = self.started.age().as_millis() as u64;
         if now_ms < mirrored.lease_until_ms.load(Ordering::Relaxed) {

@@ -259,7 +259,7 @@ impl MetadataLease {
 
     /// Limits the start of a lease to the last poll that a majority has answered. Peers wait for
     /// this node because of its polls. A leader's Raft lease says nothing about that: the leader
-    /// may be cut off, and peers whose connections it refuses elect another one at once.
+    /// may be cut off, and peers start an election at once if their connections to it are refused.
     fn limit_to_answers(&self, view: &impl ClusterView, since_ms: u64) -> u64 {
         let voters = view.voters();
         let answered_ms =
