@@ -379,12 +379,17 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Whether this node may have been replaced as leader without knowing it, because it is in a
+    /// minority. It then reports no figures.
+    pub(crate) fn is_cut_off(self) -> bool {
+        matches!(self, Self::Replicated(group) if group.is_cut_off())
+    }
+
     /// Stats snapshots of the group's queues, if this node serves them.
     pub(crate) fn views(self) -> Vec<QueueView> {
         match self {
             Self::Local(_, group) => group.views(),
-            // A node in a minority may have been replaced as leader without knowing it.
-            Self::Replicated(group) if group.is_cut_off() => Vec::new(),
+            Self::Replicated(_) if self.is_cut_off() => Vec::new(),
             Self::Replicated(group) => group.replica().views(),
         }
     }

@@ -8,6 +8,7 @@ use leveret_queue::{Machine, QueueId, QueueView};
 use leveret_stats::QueueDetails;
 
 use crate::QueueReports;
+use crate::queues::GroupHandle;
 use crate::queues::changes::changed_queues;
 
 /// The queues that are read under one hold of their group's lock.
@@ -23,6 +24,11 @@ pub(super) fn ids_in(machine: &Machine, only: Option<&[QueueId]>) -> Vec<QueueId
             .collect(),
         None => machine.queues().map(|queue| queue.id()).collect(),
     }
+}
+
+fn reporting_groups(reports: &QueueReports) -> impl Iterator<Item = GroupHandle<'_>> {
+    let groups = reports.queues.group_handles();
+    groups.filter(|group| !group.is_cut_off())
 }
 
 /// The changed queues of one group.
@@ -41,7 +47,7 @@ pub fn changed_views(
     reports: &QueueReports,
     cursor_of: &dyn Fn(GroupId) -> Cursor,
 ) -> BTreeMap<GroupId, ChangedViews> {
-    let groups = reports.queues.group_handles().filter_map(|group| {
+    let groups = reporting_groups(reports).filter_map(|group| {
         let (mut cursor, mut views) = (cursor_of(group.id()), Vec::new());
         let changed = changed_queues(group, &mut cursor)?;
         for ids in changed.ids.chunks(SLICE_QUEUES) {
@@ -75,7 +81,7 @@ pub fn queue_rows(
         reports.oldest_ages_among(Some(ids)),
     );
     let mut rows = Vec::new();
-    for group in reports.queues.group_handles() {
+    for group in reporting_groups(reports) {
         group.with_machine(|machine| {
             let row = |id: &QueueId| {
                 Some((

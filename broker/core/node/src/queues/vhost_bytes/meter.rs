@@ -44,8 +44,7 @@ impl Group {
     /// Returns the number of visited queues, or `None` if this node does not serve the group.
     fn measure(&mut self, handle: GroupHandle<'_>) -> Option<usize> {
         let added = std::mem::take(&mut self.added);
-        // A node in a minority may have been replaced as leader without knowing it.
-        if matches!(handle, GroupHandle::Replicated(member) if member.is_cut_off()) {
+        if handle.is_cut_off() {
             return None;
         }
         let mut changed = changed_queues(handle, &mut self.cursor)?;
