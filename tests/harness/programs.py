@@ -152,7 +152,9 @@ def build_rabbitmqadmin_2() -> None:
     """Builds `rabbitmqadmin` 2 from crates.io, unless `RABBITMQADMIN_V2` names it. It stays off the PATH, which may have version 1."""
     prefix = TOOLS / "rabbitmqadmin"
     if "RABBITMQADMIN_V2" not in os.environ:
-        subprocess.run(["cargo", "install", "--quiet", "--locked", "--debug", "--root", prefix, "rabbitmqadmin@2.35.0"], check=True)
+        # An unoptimised build is quicker. Its `import definitions` would fail a debug assertion of clap.
+        profile = ["--debug", "--config=profile.dev.debug-assertions=false", "--config=profile.dev.debug=false"]
+        subprocess.run(["cargo", "install", "--quiet", "--locked", *profile, "--root", prefix, "rabbitmqadmin@2.35.0"], check=True)
         os.environ["RABBITMQADMIN_V2"] = str(prefix / "bin/rabbitmqadmin")
 
 
