@@ -187,13 +187,16 @@ impl Checker<'_> {
         let first = copies.find(|it| it.stored_ms.is_none() && it.admitted_ms < copy.admitted_ms);
         let copy = first.unwrap_or(copy);
         let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms)
-            && !self.follows_large_message(copy)
-            && !self.follows_takeover(copy);
+            && !self.follows_large_message(copy);
         let handovers = self.handovers(id, copy.stage).into_iter();
         let sent = handovers.filter(|it| it.is_publish || !is_calm);
         let first_ms = sent.map(|it| it.from_ms).min();
         let published_ms = (!is_calm).then(|| self.history.messages[id].published_ms());
-        (first_ms.or(published_ms)).map_or(copy.admitted_ms, |ms| ms.min(copy.admitted_ms))
+        let sent_ms = match self.follows_takeover(copy) {
+            true => copy.admitted_ms.saturating_sub(TRANSIT_MS),
+            false => copy.admitted_ms,
+        };
+        (first_ms.or(published_ms)).map_or(sent_ms, |ms| ms.min(sent_ms))
     }
 
     /// Whether the copy may have waited for a new leader or group of its queue.
