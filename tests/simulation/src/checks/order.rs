@@ -82,7 +82,7 @@ impl Checker<'_> {
             });
             let mut failed_moves = self.history.failed_moves_of(id);
             let stays = (is_calm || !self.history.reserved.contains(&id))
-                && !failed_moves.any(|it| it.overlaps(message.published_ms(), delivery.at_ms));
+                && !failed_moves.any(|job| job.overlaps(message.published_ms(), delivery.at_ms));
             enters
                 && arrives
                 && stays
