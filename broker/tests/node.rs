@@ -515,6 +515,14 @@ fn stalled_disk_delays_no_alarm() {
 }
 
 #[test]
+fn new_watermark_applies_to_the_budgets_before_the_next_sample() {
+    let config = leveret_config::Config::default();
+    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(Hanging::default())).unwrap();
+    node.set_memory_high_watermark(Limit::Absolute(123 << 20));
+    assert_eq!(node.bodies().memory_budget().watermark(), 123 << 20);
+}
+
+#[test]
 fn failed_checkpoint_is_retried_on_an_idle_node() {
     let disk = Hanging::default();
     let mut config = leveret_config::Config::default();

@@ -20,7 +20,7 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// The memory watermark in bytes, as of the last sample.
+    /// The memory watermark in bytes.
     pub fn watermark(&self) -> u64 {
         self.watermark_bytes.load(Ordering::Relaxed)
     }

@@ -74,12 +74,7 @@ impl Sampler {
         }
         let before = std::mem::replace(&mut self.used, anonymous_bytes());
         base.bodies().set_process_bytes(self.used);
-        let watermark = monitor.limits().memory_bytes();
-        if base.bodies().memory_budget().compare(self.used, watermark) {
-            for connection in base.connections().list() {
-                connection.outbox.wake();
-            }
-        }
+        monitor.update_memory_budget(self.used);
         incoming.wake_waiters();
         let is_raised = base.alarms().memory();
         let interval = match is_raised {
@@ -87,7 +82,7 @@ impl Sampler {
             false => self.alarm_interval,
         };
         // Far above the watermark, the process may be killed before the next regular check.
-        let is_urgent = !is_raised && self.used / 5 * 4 > watermark;
+        let is_urgent = !is_raised && self.used / 5 * 4 > monitor.limits().memory_bytes();
         if is_urgent || self.checked.is_none_or(|at| at.age() >= interval) {
             monitor.check_memory();
             self.checked = Some(leveret_host::now());

@@ -35,7 +35,22 @@ impl ResourceMonitor {
                 Limit::Relative(resources.memory_paging_ratio).bytes(self.limits().memory_bytes());
             self.base.bodies.set_budget(bytes);
         }
+        self.update_memory_budget(anonymous_bytes());
         self.check_memory();
+    }
+
+    /// Passes the watermark and a sample of the process's memory to the limits that depend on them.
+    pub(crate) fn update_memory_budget(&self, used_bytes: u64) {
+        // The lock keeps a sample from restoring a watermark that an operator has just replaced.
+        let limits = self.base.alarms.limits();
+        let budget = self.base.bodies().memory_budget();
+        let is_relieved = budget.compare(used_bytes, limits.memory_bytes());
+        drop(limits);
+        if is_relieved {
+            for connection in self.base.connections().list() {
+                connection.outbox.wake();
+            }
+        }
     }
 
     /// Changes the disk alarm threshold until the node stops.
