@@ -37,7 +37,7 @@ CHECKS = {
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
 BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "growth", "cargo")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
-# The gate builds the Rust tests, and runs these checks and test binaries, at idle priority beside the other parts, which mostly wait.
+# The gate and `--full` build the Rust tests, and run these checks and test binaries, at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
 BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "queue", "seeds")
@@ -130,13 +130,14 @@ def simulation_command(long: bool) -> list[str]:
 
 
 def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:
-    """The commands that run beside the other parts. There are none outside the gate, where they would distort the benchmarks."""
-    if full or "cargo" not in parts:
+    """The commands that run beside the other parts."""
+    if "cargo" not in parts:
         return {}
     tests = ["env", f"LEVERET_SIM_SEEDS={GATE_SEEDS}", "cargo", "test", *WORKSPACE, "--no-fail-fast"]
     tests += [f"--test={name}" for name in BACKGROUND_TESTS]
-    # The tests are last, because cargo does not lock the build folder while they run, and the part `cargo` needs that lock.
-    return {"test-build": [BUILD_TESTS], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}, "cargo": [tests]}
+    # The tests follow the builds, because cargo does not lock the build folder while they run, and the part `cargo` needs that lock.
+    checks = {"test-build": [BUILD_TESTS], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}, "cargo": [tests]}
+    return checks | ({"simulation": [simulation_command(long=False)]} if full else {})
 
 
 def foreground_targets(metadata: Mapping[str, Any]) -> list[str]:

@@ -145,12 +145,13 @@ class Run:
         # rustdoc takes a second for each crate, although few have a doctest.
         count = self.cargo_test([*command, "--doc"], {}) if self.options.full else Count()
         targets = ["--tests"]
-        if not self.options.full:
+        if self.options.has_background:
             metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
             targets = plan.foreground_targets(json.loads(metadata))
         count.add(self.cargo_test([*command, *targets], environment))
         if self.options.full:
             count.add(self.cargo_test([*command, *plan.IGNORED_TESTS], environment))
+        if not self.options.has_background:
             code, _ = self.command(plan.simulation_command(self.options.long))
             count.add(self.at_least_one_failure(Count(passed=int(code == 0)), code, "simulation"))
         return count
@@ -332,6 +333,9 @@ class Run:
         needs_binary = bool(parts) and not (options.binary or options.broker or options.server == "rabbitmq")
         return plan.builds(parts, options.full, needs_binary, options.tests)
 
+    def background_checks(self, parts):
+        return plan.background_checks(parts, self.options.full) if self.options.has_background else {}
+
     def start_early_build(self, parts):
         """Builds while packages are installed and the sources are checked."""
         self.early_build = Background({"build": self.builds(parts)}, niceness=0)
@@ -424,6 +428,8 @@ def parse(arguments):
     parser.add_argument("--quiet", action="store_true", help="cargo prints failures only")
     options = parser.parse_args(arguments)
     options.full |= options.long or options.timing
+    # Work in the background would distort the figures that --timing judges. --long prints the progress of its seeds.
+    options.has_background = not (options.long or options.timing)
     if options.quick:
         if options.full or options.only or options.tests:
             parser.error("--quick chooses its own tests")
@@ -477,13 +483,13 @@ def main():
             elif outcome.part == "oslo":
                 count = run.pytest_count("oslo", outcome.code)
             else:
-                count = run.at_least_one_failure(Count(passed=int(outcome.code == 0 and outcome.part in CHECKS)), outcome.code, outcome.part)
+                count = run.at_least_one_failure(Count(passed=int(outcome.code == 0 and outcome.part != "test-build")), outcome.code, outcome.part)
             total.add(count)
             note(outcome.part, time.monotonic() - outcome.seconds, outcome.processor_seconds, f"{count} (in the background)")
 
     try:
         with_broker = [part for part in parts if part in BROKER_PARTS]
-        in_background = plan.background_checks(parts, options.full)
+        in_background = run.background_checks(parts)
         run.background = Background(in_background)
         run.start_early_build(with_broker)
         install_python_packages()

@@ -53,6 +53,14 @@ def test_rust_job_has_the_doctests_and_the_ignored_tests(tmp_path):
     assert {"--doc", "--tests", "--ignored"} <= {word for command in commands_of("cargo", tmp_path) for word in command}
 
 
+@pytest.mark.parametrize(("arguments", "in_background", "in_foreground"), [([], 0, 0), (["--full"], 1, 0), (["--timing"], 0, 1)])
+def test_seeds_in_release_run_once_outside_the_gate(arguments, in_background, in_foreground, tmp_path):
+    options, seeds = run.parse(arguments), plan.simulation_command(long=False)
+    (dry_run := DryRun(options, tmp_path)).cargo()
+    background = [command for commands in dry_run.background_checks(plan.PARTS).values() for command in commands]
+    assert (background.count(seeds), dry_run.commands.count(seeds)) == (in_background, in_foreground)
+
+
 @pytest.mark.parametrize("part", PYTHON_PARTS)
 def test_jobs_collect_every_test_once(part, tmp_path, monkeypatch):
     monkeypatch.setenv("LEVERET_SEED", "1")
