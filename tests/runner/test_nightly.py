@@ -1,5 +1,6 @@
 """Every test is in a job of the nightly workflow."""
 
+import json
 import shlex
 import subprocess
 import sys
@@ -49,8 +50,13 @@ def test_expectations_of_rabbitmq_are_in_a_job():
     assert any(job.server == "rabbitmq" and "spec" in job.only for job in ALL_JOBS)
 
 
-def test_rust_job_has_the_doctests_and_the_ignored_tests(tmp_path):
-    assert {"--doc", "--tests", "--ignored"} <= {word for command in commands_of("cargo", tmp_path) for word in command}
+def test_rust_job_has_every_test_target_the_doctests_and_the_ignored_tests(tmp_path):
+    (job,) = (job for job in JOBS if "cargo" in job.only)
+    commands = [*commands_of("cargo", tmp_path), *DryRun(job, tmp_path).background_checks(job.only)["cargo"]]
+    metadata = json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT))
+    targets = {f"--test={target['name']}" for package in metadata["packages"] for target in package["targets"] if target["kind"] == ["test"]}
+    assert {"--doc", "--lib", "--bins", *targets} <= {word for command in commands if "--ignored" not in command for word in command}
+    assert any("--ignored" in command for command in commands)
 
 
 @pytest.mark.parametrize(("arguments", "in_background", "in_foreground"), [([], 0, 0), (["--full"], 1, 0), (["--timing"], 0, 1)])
