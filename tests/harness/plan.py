@@ -7,7 +7,7 @@ dev-dependencies, so cargo resolves the same features each time and reuses what 
 import os
 import random
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -43,6 +43,9 @@ BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "queue", "seeds")
 # The gate runs oslo.messaging's suite beside these parts. They start no cluster, and both sides mostly wait.
 BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
+# `--full` runs the long parts that have one process, in this order, beside the parts of the next line.
+SIDE_PARTS = ("growth", "judge")
+BESIDE_SIDE_PARTS = (*BESIDE_OSLO_SUITE, "protocols", "compat")
 # The files of `spec` that the gate runs again through three nodes: those of confirms and settlement.
 MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
 
@@ -138,6 +141,23 @@ def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list
     # The tests follow the builds, because cargo does not lock the build folder while they run, and the part `cargo` needs that lock.
     checks = {"test-build": [BUILD_TESTS], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}, "cargo": [tests]}
     return checks | ({"simulation": [simulation_command(long=False)]} if full else {})
+
+
+class Side(NamedTuple):
+    """Python suites that run one after another, at normal priority, while the parts `beside` run."""
+
+    suites: Sequence[str] = ()
+    beside: Sequence[str] = ()
+
+
+def side(parts: Collection[str], full: bool) -> Side:
+    """The suites of a run that do not wait for their turn."""
+    if full:
+        suites, companions = [part for part in SIDE_PARTS if part in parts], list(BESIDE_SIDE_PARTS)
+    else:
+        suites, companions = ["oslo"] if "cluster" in parts else [], list(BESIDE_OSLO_SUITE)
+    beside = [part for part in companions if part in parts]
+    return Side(suites, beside) if suites and beside else Side()
 
 
 def foreground_targets(metadata: Mapping[str, Any]) -> list[str]:

@@ -26,7 +26,7 @@ from harness.cluster import Cluster, balance_leaders
 from harness.paths import ROOT, TARGET, TESTS
 from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
 from harness.programs import install_python_packages, provide
-from harness.servers import Leveret, RabbitMQ, StartFailed
+from harness.servers import WORKERS, Leveret, RabbitMQ, StartFailed
 
 # Parts that start nothing of their own, and so can use a cluster that is shared.
 SHARED_PARTS = ("spec",)
@@ -64,7 +64,8 @@ class Run:
         self.server = None
         self.background = Background({})
         self.early_build = Background({})
-        self.early_oslo_suite = None
+        self.side = plan.Side()
+        self.side_suites = Background({})
         self.figures_file = self.folder / "figures.tsv"
         self.processor_s = 0
         self.seconds_by_file = Counter()
@@ -110,8 +111,7 @@ class Run:
         self.end_child()
         self.background.cancel()
         self.early_build.cancel()
-        if self.early_oslo_suite is not None:
-            self.early_oslo_suite.cancel()
+        self.side_suites.cancel()
         if self.server is not None:
             self.server.close()
         mark = str(self.folder).encode()
@@ -202,15 +202,9 @@ class Run:
         options = self.server_options()
         count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"])
         # Beside no other cluster: it has twelve processes of its own.
-        if self.early_oslo_suite is None:
+        if "oslo" not in self.side.suites:
             count.add(self.pytest("oslo", TESTS / "cluster", [*options, "-k", "test_oslo_suite"], workers=1))
         return count
-
-    def start_oslo_suite(self):
-        """Starts the suite of the part `cluster` now, beside the next parts."""
-        command = self.pytest_command("oslo", TESTS / "cluster", self.server_options(), workers=1, only=["deployment/test_oslo_suite.py"])
-        self.early_oslo_suite = Background({"oslo": [["env", "-C", str(TESTS / "cluster"), *map(str, command)]]}, niceness=0)
-        self.early_oslo_suite.start()
 
     def http(self):
         options = self.server_options()
@@ -335,6 +329,18 @@ class Run:
 
     def background_checks(self, parts):
         return plan.background_checks(parts, self.options.full) if self.options.has_background else {}
+
+    def plan_side(self, parts):
+        """Chooses the suites that run beside other parts."""
+        if self.options.has_background and not self.options.tests:
+            self.side = plan.side(parts, self.options.full)
+        self.side_suites = Background({suite: [self.side_command(suite)] for suite in self.side.suites}, niceness=0)
+
+    def side_command(self, suite):
+        tests, only = (TESTS / "cluster", ["deployment/test_oslo_suite.py"]) if suite == "oslo" else (TESTS / suite, [])
+        command = self.pytest_command(suite, tests, self.server_options(), workers=1, only=only)
+        # The last worker's ports are not used by the parts that run at the same time.
+        return ["env", "-C", str(tests), f"PYTEST_XDIST_WORKER=gw{WORKERS - 1}", *map(str, command)]
 
     def start_early_build(self, parts):
         """Builds while packages are installed and the sources are checked."""
@@ -480,8 +486,8 @@ def main():
             print(outcome.output, end="", flush=True)
             if outcome.part == "cargo":
                 count = run.cargo_count(outcome.code, outcome.output)
-            elif outcome.part == "oslo":
-                count = run.pytest_count("oslo", outcome.code)
+            elif outcome.part in run.side.suites:
+                count = run.pytest_count(outcome.part, outcome.code)
             else:
                 count = run.at_least_one_failure(Count(passed=int(outcome.code == 0 and outcome.part != "test-build")), outcome.code, outcome.part)
             total.add(count)
@@ -507,13 +513,14 @@ def main():
             programs.result()
         note("build", started, run.processor_s)
         run.background.start()
-        overlaps_oslo_suite = "cluster" in with_broker and not options.full and not options.tests
+        run.plan_side(with_broker)
         for part in with_broker:
-            if part in plan.BESIDE_OSLO_SUITE and overlaps_oslo_suite and run.early_oslo_suite is None:
-                run.start_oslo_suite()
-            elif part not in plan.BESIDE_OSLO_SUITE and run.early_oslo_suite is not None:
-                finish(run.early_oslo_suite)
-            run_part(part)
+            if part in run.side.beside:
+                run.side_suites.start()
+            if part not in run.side.suites:
+                run_part(part)
+            if part in run.side.beside[-1:]:
+                finish(run.side_suites)
         finish(run.background)
         total.add(run.list_figures())
         for file, seconds in run.seconds_by_file.most_common(15):

@@ -22,6 +22,21 @@ def test_only_the_part_with_the_course_builds_its_programs(full):
     assert "--example=course" not in plan.builds(["spec"], full, needs_binary=True)[-1]
 
 
+@pytest.mark.parametrize(
+    ("parts", "full", "suites", "beside"),
+    [
+        (plan.PARTS, False, ["oslo"], ["spec", "settings", "interop"]),
+        (plan.PARTS, True, ["growth", "judge"], ["spec", "settings", "interop", "protocols", "compat"]),
+        (["spec", "judge", "cluster"], True, ["judge"], ["spec"]),
+        (["judge", "growth"], True, (), ()),
+        (["cluster"], False, (), ()),
+        (["spec"], False, (), ()),
+    ],
+)
+def test_suite_leaves_its_turn_only_if_a_part_runs_beside_it(parts, full, suites, beside):
+    assert plan.side(parts, full) == (suites, beside)
+
+
 def test_test_is_named_from_the_root_or_from_the_tests_folder(monkeypatch):
     monkeypatch.chdir(TESTS.parent)
     for name in ("tests/spec/test_ack.py::test_a[b::c]", "spec/test_ack.py::test_a[b::c]"):
