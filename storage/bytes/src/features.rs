@@ -170,6 +170,8 @@ features! {
         /// Streams may keep stored offsets, publisher sequences and consumer groups, so clients of
         /// the stream protocol may connect.
         StreamProtocol = 8,
+        /// A stored message may keep the routing keys of its `BCC` header.
+        HiddenRoutingKeys = 9,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that
