@@ -57,7 +57,7 @@ def test_each_new_binding_gets_the_last_messages(channel, api, vhost):
     assert subscribe(channel, "b", "news") == b""
 
 
-def bind_under_load(servers, vhost):
+def bind_under_load(servers, vhost, way="direct"):
     """Two clients bind while each server has a publisher. Each queue must get a publisher's numbers in order, once and without a gap."""
     stop = threading.Event()
 
@@ -68,8 +68,9 @@ def bind_under_load(servers, vhost):
         publisher, numbers = connect(at), itertools.count()
         while not stop.is_set():
             for number in itertools.islice(numbers, 30):
-                publisher.publish("busy", str(at), b"%d" % number)
-            publisher.declare("amq.history.busy", passive=True)
+                publisher.publish(exchange, str(at), b"%d" % number, **properties)
+            while publisher.declare(waiting, passive=True).message_count > 100:
+                pass
         publisher.wire.close()
 
     def bind(at):
@@ -87,6 +88,15 @@ def bind_under_load(servers, vhost):
 
     owner = connect(0)
     owner.exchange("busy", "x-recent-history")
+    exchange, waiting, properties = "busy", "amq.history.busy", {}
+    if way == "dead letters":
+        exchange, waiting = "amq.fanout", "expiring"
+        owner.declare(waiting, durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "busy"})
+        owner.bind(waiting, exchange)
+    elif way == "delayed":
+        exchange, waiting, properties = "later", "amq.delayed.later", {"headers": {"x-delay": 1}}
+        owner.exchange(exchange, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        owner.call("exchange.bind", source=exchange, destination="busy")
     owner.wire.close()
     with ThreadPoolExecutor(5) as pool:
         publishers = pool.map(publish, range(len(servers)))
@@ -97,15 +107,68 @@ def bind_under_load(servers, vhost):
             list(publishers)
 
 
-def test_bind_under_load_keeps_the_order(managed, vhost):
-    bind_under_load([managed.server] * 2, vhost)
+@pytest.mark.parametrize("way", ["direct", "dead letters", "delayed"])
+def test_bind_under_load_keeps_the_order(managed, vhost, way):
+    bind_under_load([managed.server] * 2, vhost, way)
 
 
-def test_bind_under_load_keeps_the_order_in_a_cluster(three):
+@pytest.mark.parametrize("way", ["direct", "dead letters"])
+def test_bind_under_load_keeps_the_order_in_a_cluster(three, way):
     balance_leaders(three.nodes)
-    bind_under_load(three.nodes, "/")
+    assert three.apis[0].put("/vhosts/load", {}).status == 201
+    assert three.apis[0].put("/permissions/load/guest", dict.fromkeys(["configure", "write", "read"], ".*")).status in (201, 204)
+    bind_under_load(three.nodes, "load", way)
     # A later test exports and backs up this cluster.
-    three.apis[1].eventually("/queues", lambda queues: not any(queue.get("exclusive") for queue in queues))
+    assert three.apis[0].delete("/vhosts/load").status == 204
+
+
+def fill_history(channel, count):
+    """Declares the exchange `long` with `count` numbers in its history, and the unbound queue `reader`."""
+    channel.exchange("long", "x-recent-history", durable=True, arguments={LENGTH: count})
+    channel.declare("reader", durable=True)
+    for number in range(count):
+        channel.publish("long", "", b"%d" % number, delivery_mode=2)
+    # On one node, the reply to a durable declare follows the fsync of the earlier publishes.
+    channel.declare("synced", durable=True)
+    assert channel.declare("amq.history.long", passive=True).message_count == count
+
+
+def take_numbers(channel):
+    count = channel.declare("reader", passive=True).message_count
+    tag = channel.consume("reader", no_ack=True)
+    numbers = [int(message.body) for message in channel.deliveries(count)]
+    channel.call("basic.cancel", consumer_tag=tag)
+    return numbers
+
+
+def test_clients_that_make_one_binding_at_once_copy_the_history_once(managed, vhost):
+    channels = [Wire.opened(address(managed.server)._replace(vhost=vhost)).channel() for _ in range(4)]
+    fill_history(channels[0], 2000)
+    for _ in range(2):
+        for channel in channels:
+            channel.send("queue.bind", queue="reader", exchange="long")
+        for channel in channels:
+            channel.expect("queue.bind-ok")
+        assert take_numbers(channels[0]) == list(range(2000))
+        channels[0].call("queue.unbind", queue="reader", exchange="long")
+    for channel in channels:
+        channel.wire.close()
+
+
+def test_bind_that_is_repeated_after_a_kill_continues_the_copy(launch):
+    with launch("history").start() as server:
+        binder, watcher = (Wire.opened(address(server)).channel() for _ in range(2))
+        fill_history(binder, 20_000)
+        binder.send("queue.bind", queue="reader", exchange="long")
+        while watcher.declare("reader", passive=True).message_count == 0:
+            pass
+        watcher.declare("synced again", durable=True)
+        server.kill()
+        server.start()
+        binder = Wire.opened(address(server)).channel()
+        binder.bind("reader", "long")
+        assert take_numbers(binder) == list(range(20_000))
+        binder.wire.close()
 
 
 def test_unrouted_message_is_returned_and_kept(channel):

@@ -2,7 +2,7 @@
 
 use leveret_client::amqp::Content;
 use leveret_protocol::method::{
-    BasicGet, ExchangeBind, ExchangeDeclare, QueueDeclare, QueueDelete,
+    BasicGet, ExchangeBind, ExchangeDeclare, Method, QueueDeclare, QueueDelete,
 };
 
 use super::connection::{Connection, Result};
@@ -14,6 +14,7 @@ use crate::world::Stored;
 const SELECTING: &str = "selecting";
 const RECENT: &str = "recent";
 const LENGTH: usize = 4;
+const BIND_ATTEMPTS: usize = 3;
 
 #[derive(Default)]
 struct Published {
@@ -28,8 +29,13 @@ pub(super) async fn run(cx: Context) {
         round += 1;
         if publish(&cx, &mut published).await.is_ok() {
             cx.world.sleep(cx.between(1, pause_ms)).await;
-            // The next round starts again after a lost connection.
-            let _ = subscribe(&cx, &format!("{RECENT}{round}"), &published).await;
+            // Two clients make the binding at once, and each repeats a bind that has failed.
+            let name = format!("{RECENT}{round}");
+            let (first, second) = tokio::join!(subscribe(&cx, &name), subscribe(&cx, &name));
+            if first || second {
+                // The next round starts again after a lost connection.
+                let _ = check(&cx, &name, &published).await;
+            }
         }
         cx.world.sleep(cx.between(1, pause_ms)).await;
     }
@@ -77,29 +83,48 @@ async fn publish(cx: &Context, published: &mut Published) -> Result<()> {
     Ok(())
 }
 
-async fn subscribe(cx: &Context, name: &str, published: &Published) -> Result<()> {
-    let (mut connection, queue) = (Connection::open(cx, cx.any_node(), VHOST).await?, || {
-        short(name)
-    });
+/// Returns whether the binding exists.
+async fn subscribe(cx: &Context, name: &str) -> bool {
+    for _ in 0..BIND_ATTEMPTS {
+        if declare_and_bind(cx, name).await.is_ok() {
+            return true;
+        }
+        cx.world.sleep(cx.between(1, 500)).await;
+    }
+    false
+}
+
+async fn declare_and_bind(cx: &Context, name: &str) -> Result<()> {
+    let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
     connection
         .call(QueueDeclare {
-            queue: queue(),
+            queue: short(name),
             durable: true,
             ..Default::default()
         })
         .await?;
-    connection.call(bind(name, RECENT)).await?;
+    connection.call(bind(name, RECENT)).await.map(drop)
+}
+
+async fn check(cx: &Context, name: &str, published: &Published) -> Result<()> {
+    let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
+    let queue = || short(name);
     let mut bodies = Vec::new();
-    while let Some(got) = connection
-        .call(BasicGet {
+    loop {
+        let get = BasicGet {
             queue: queue(),
             ..Default::default()
-        })
-        .await?
-        .content
-    {
+        };
+        let reply = connection.call(get).await?;
+        let Some(got) = reply.content else {
+            break;
+        };
+        let is_flagged = matches!(reply.method, Method::BasicGetOk(ok) if ok.redelivered);
         if !bodies.contains(&got.body) {
             bodies.push(got.body);
+        } else if !is_flagged {
+            let detail = format!("{name} has {:?} again after {bodies:?}", got.body);
+            cx.world.fail("a recent history repeats a message", detail);
         }
     }
     let Published {

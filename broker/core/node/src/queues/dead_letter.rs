@@ -257,8 +257,9 @@ impl DeadLetters {
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
-        let (mut queues, checks) =
-            route_own_checked(&self.base, &source.vhost, &exchange, &key_refs, &attributes);
+        let (mut queues, checks) = attempt.route(groups, || {
+            route_own_checked(&self.base, &source.vhost, &exchange, &key_refs, &attributes)
+        });
         if dead.reason != DeadReason::Rejected {
             let cyclic: Vec<_> = queues
                 .extract_if(.., |queue| {

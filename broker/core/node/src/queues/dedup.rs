@@ -7,6 +7,7 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
+use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{DedupBy, DedupRule, QueueInfo};
 use sha2::{Digest, Sha256};
@@ -20,7 +21,7 @@ const DEATH_HEADER: &[u8] = b"x-death";
 const RESEND_KEYS_MAX: u32 = 100_000;
 
 /// The first 128 bits of the SHA-256 of a type letter and a value. Stored keys depend on this.
-pub(super) fn digest(tag: u8, value: &[u8]) -> Key {
+pub(crate) fn digest(tag: u8, value: &[u8]) -> Key {
     let digest = Sha256::new().chain_update([tag]).chain_update(value);
     let digest: [u8; 32] = digest.finalize().into();
     let (words, _) = digest.as_chunks::<8>();
@@ -54,10 +55,12 @@ fn id_key(id: &[u8], deaths: Option<FieldRef<'_>>) -> Key {
 /// The checks for duplicates on one route.
 #[derive(Debug)]
 pub struct DuplicateChecks {
-    /// Ascending by queue, and never empty.
+    /// Ascending by queue.
     rules: Vec<DedupRule>,
     by_header: bool,
     by_message_id: bool,
+    /// The receipt of the one message that these checks are for.
+    receipt: Option<Receipt>,
 }
 
 impl DuplicateChecks {
@@ -98,7 +101,18 @@ impl DuplicateChecks {
             by_header: !rules.iter().all(is_by_id),
             by_message_id: rules.iter().any(is_by_id),
             rules,
+            receipt: None,
         })
+    }
+
+    /// The checks of a route, and a receipt for one message in each of its queues.
+    pub(crate) fn with_receipt(checks: Option<&DuplicateChecks>, receipt: Receipt) -> Self {
+        DuplicateChecks {
+            rules: checks.map_or_else(Vec::new, |checks| checks.rules.clone()),
+            by_header: checks.is_some_and(|checks| checks.by_header),
+            by_message_id: checks.is_some_and(|checks| checks.by_message_id),
+            receipt: Some(receipt),
+        }
     }
 
     /// The most bytes that the checks add to the entries of one message.
@@ -122,6 +136,7 @@ impl DuplicateChecks {
             rules: self.rules.clone(),
             by_header: self.by_header,
             by_message_id: false,
+            receipt: self.receipt,
         }
     }
 
@@ -172,6 +187,11 @@ impl DuplicateChecks {
                     };
                     entry.check_key(queue, &check, message.persistent);
                 }
+            }
+        }
+        if let Some(receipt) = self.receipt {
+            for &queue in queues {
+                receipt.add_to(entry, queue, message.persistent);
             }
         }
     }

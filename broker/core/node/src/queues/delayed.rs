@@ -112,13 +112,10 @@ impl DeadLetters {
         let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let encoded = PropertiesRef::new(&properties);
-        let (queues, checks) = route_own_checked(
-            &self.base,
-            &source.vhost,
-            exchange,
-            &keys,
-            &Attributes::new(&encoded),
-        );
+        let attributes = Attributes::new(&encoded);
+        let (queues, checks) = attempt.route(groups, || {
+            route_own_checked(&self.base, &source.vhost, exchange, &keys, &attributes)
+        });
         if queues.is_empty() && !attempt.is_postponed() {
             let mut counts = Counts::default();
             counts.unroutable(false);

@@ -16,6 +16,7 @@ pub(crate) mod delayed;
 pub(crate) mod follow_up;
 mod group_choice;
 mod handle;
+pub(crate) mod history_gates;
 mod key_sweep;
 pub(crate) mod local;
 mod packed_sender;
@@ -72,6 +73,7 @@ pub struct Queues {
     groups: Vec<Arc<QueueGroup>>,
     mode: Arc<Mode>,
     pub(crate) replay_blocks: Arc<replay_blocks::ReplayBlocks>,
+    pub(crate) history_gates: history_gates::Gates,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
@@ -96,6 +98,7 @@ impl Queues {
             groups,
             mode: Arc::clone(mode),
             replay_blocks: Arc::default(),
+            history_gates: Default::default(),
             dead_letters: DeadLetters::new(base),
             unused,
             read_repair,

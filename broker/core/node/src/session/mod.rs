@@ -174,7 +174,7 @@ pub struct ClientSession {
     /// The large message that is being submitted in steps.
     spread: Option<Box<spread::Spread>>,
     /// The histories for which the batch may have messages.
-    history_passes: Vec<history::gates::Pass>,
+    history_passes: crate::queues::history_gates::Passes,
     owned_body: owned_body::OwnedBody,
     /// The stored session that the client has asked for.
     claimed: Option<Box<stored::Claimed>>,
@@ -273,7 +273,7 @@ impl ClientSession {
             base: Arc::clone(&parts.base),
             parts: Arc::clone(parts),
             spread: None,
-            history_passes: Vec::new(),
+            history_passes: Default::default(),
             owned_body: owned_body::OwnedBody::None,
             claimed: None,
             external: None,

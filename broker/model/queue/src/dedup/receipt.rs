@@ -35,15 +35,26 @@ pub enum Receipt {
         /// The message's position in the backup.
         position: u64,
     },
+    /// Like [`Receipt::Append`], for the copies that a new binding gets of a recent history.
+    History {
+        /// The task's id.
+        task: u64,
+        /// The message's number in the history.
+        seq: u64,
+    },
 }
 
 impl Receipt {
     /// How long receipts outlive a task of which a node that was cut off may resend a batch.
     pub const KEPT_MS: u64 = 7 * 24 * 3_600_000;
+    /// How long a queue recognises the copies of a bind that is repeated.
+    pub const HISTORY_KEPT_MS: u64 = 600_000;
 
     /// Adds the receipt to the last message of `entry`, which must be for `queue`.
     pub fn add_to(self, entry: &mut EntryBuilder, queue: QueueId, is_persistent: bool) {
-        let (Receipt::Job { task, .. } | Receipt::Append { task, .. }) = self;
+        let (Receipt::Job { task, .. }
+        | Receipt::Append { task, .. }
+        | Receipt::History { task, .. }) = self;
         let mut add = |kind: u64, key: [u64; 2], capacity: u32, ttl_ms: Option<u64>| {
             let (scope, key) = (Scope(kind << TASK_BITS | task), Key(key));
             entry.check_key(
@@ -65,6 +76,10 @@ impl Receipt {
             Receipt::Append { position, .. } => {
                 let key = [position, position.saturating_add(1)];
                 add(KIND_APPEND_FLOOR, key, 1, Some(Self::KEPT_MS));
+            }
+            Receipt::History { seq, .. } => {
+                let key = [seq, seq.saturating_add(1)];
+                add(KIND_APPEND_FLOOR, key, 1, Some(Self::HISTORY_KEPT_MS));
             }
         }
     }

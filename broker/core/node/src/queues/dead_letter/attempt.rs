@@ -13,6 +13,7 @@ use leveret_replication::session::OUTCOME_UNKNOWN;
 use leveret_topology::QueueInfo;
 
 use crate::base::topology::settings;
+use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::route_entries::SeparateEntries;
 use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
 
@@ -46,6 +47,10 @@ pub(crate) struct Attempt {
     /// The number of queues that routing has found.
     pub(super) routed: usize,
     pub(super) charge: Option<super::pacer::Charge>,
+    /// They are needed until the entries are submitted.
+    pub(super) passes: Passes,
+    /// The message waits for a bind to a recent-history exchange, which is no cause for a report.
+    waits_for_bind: bool,
 }
 
 /// The queues of one entry.
@@ -142,7 +147,55 @@ impl Attempt {
             entries: Vec::new(),
             routed: 0,
             charge: None,
+            passes: Passes::default(),
+            waits_for_bind: false,
         }
+    }
+
+    /// Finds the message's queues with `route`. The message is postponed while a bind copies a
+    /// history among them.
+    pub fn route<C>(
+        &mut self,
+        groups: &Queues,
+        route: impl Fn() -> (Vec<Arc<QueueInfo>>, C),
+    ) -> (Vec<Arc<QueueInfo>>, C) {
+        loop {
+            let routed = route();
+            if !self.must_route_again(groups, &routed.0) {
+                return routed;
+            }
+        }
+    }
+
+    fn must_route_again(&mut self, groups: &Queues, route: &[Arc<QueueInfo>]) -> bool {
+        let gates = &groups.history_gates;
+        match gates.enter(&mut self.passes, route, true) {
+            Entry::Allowed => false,
+            Entry::RouteAgain => true,
+            Entry::Closed(_) if self.may_lose_source(groups) => {
+                gates.enter(&mut self.passes, route, false) == Entry::RouteAgain
+            }
+            Entry::Closed(history) => {
+                let is_open = gates.poll(history);
+                if !is_open {
+                    self.waits_for_bind = true;
+                    if !self.is_postponed() {
+                        self.postpone(Obstacle::Node, &[]);
+                    }
+                }
+                is_open
+            }
+        }
+    }
+
+    /// Whether the source is deleted, or may delete itself, with a message that waits in it.
+    fn may_lose_source(&self, groups: &Queues) -> bool {
+        let source = &self.source;
+        let is_temporary = source.auto_delete
+            || source.exclusive_owner.is_some()
+            || source.settings.expires_ms.is_some();
+        is_temporary && self.hand_on == HandOn::AtMostOnce
+            || groups.base.topology().queue_by_id(source.id).is_none()
     }
 
     /// Whether older letters wait at `obstacle`.
@@ -347,10 +400,10 @@ impl Attempt {
     /// Ends the attempt. Returns `None` if the source is to settle it.
     pub(super) fn finish(self, groups: &Queues) -> Option<Stuck> {
         let obstacle = *self.obstacles.first()?;
-        groups
-            .dead_letters
-            .stuck
-            .note(groups, &self.source, obstacle);
+        if !self.waits_for_bind {
+            let stuck = &groups.dead_letters.stuck;
+            stuck.note(groups, &self.source, obstacle);
+        }
         let mut lacking = TargetFilter::default();
         if self.has_reached_a_target() && ClusterFeature::DeadLetterTargets.is_on(&groups.base) {
             let topology = groups.base.topology();

@@ -109,6 +109,7 @@ impl InFlight {
                 is_stalled: backlog.is_stalled,
             });
         }
+        attempt.passes = Default::default();
         *pending.state.lock() = Some((attempt, sent));
         pending.notify();
     }

@@ -1,17 +1,17 @@
 //! Binds to a recent-history exchange, and copies its history to the destination.
 //!
-//! The clients' publishes to the exchange pause meanwhile, so each is either copied or routed.
-//! The copies are committed before the binding exists. They therefore precede later publishes, and a
-//! failure leaves no binding without its history. A second pass copies the messages that entered
-//! the history despite the pause, such as dead letters; the binding may have routed those too.
+//! The messages for the exchange pause meanwhile, so each is either copied or routed. All copies are
+//! committed before the binding exists. They therefore precede the routed messages and repeat none,
+//! and a failure leaves no binding without its history.
 
-pub(super) mod gates;
 mod pause;
+mod task;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_protocol::PropertiesRef;
+use leveret_queue::internal::Receipt;
 use leveret_queue::{NewMessage, Seq};
 use leveret_storage::Location;
 use leveret_topology::internal::{Command, is_history_queue};
@@ -21,15 +21,18 @@ use tokio::sync::Semaphore;
 use super::own_entries::OwnEntries;
 use super::{ClientSession, Fault, SessionChannel};
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
+use crate::queues::history_gates::Entry;
 use crate::queues::route_own_checked;
 use crate::queues::search::{Filter, Finder, Found, Scan, unavailable};
 use crate::replicas::mode::Mode;
-use crate::{Attributes, Base, Delayed, MetadataLog, Queues, enqueue_route};
+use crate::{Attributes, Base, Delayed, DuplicateChecks, MetadataLog, Queues, enqueue_route};
 
 /// The binds that copy at once. Each has a thread and one page of messages.
 const BINDS_MAX: usize = 16;
 /// The time for which a bind waits for a queue's leader, or for the end of an alarm.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The most pauses of one bind. Each copies the messages that arrived when the previous one ended.
+const PAUSES_MAX: usize = 4;
 
 /// Whether a route has only history queues, so that a mandatory message is also returned. A mover
 /// gets no return, because each of its retries would enter the history.
@@ -39,6 +42,26 @@ pub(super) fn is_only_target(client: &ClientSession, route: &[Arc<QueueInfo>]) -
 }
 
 impl ClientSession {
+    /// Takes a pass for each history of a route. Returns whether the caller must route again.
+    ///
+    /// # Errors
+    /// As [`ClientSession::ask`], while a gate is closed.
+    pub(super) fn take_history_passes(&mut self, route: &[Arc<QueueInfo>]) -> Result<bool, Fault> {
+        // A request that has asked other questions cannot start again.
+        let can_wait = !self.asked.has_read_metadata();
+        let gates = &self.parts.queues.history_gates;
+        let entry = gates.enter(&mut self.history_passes, route, can_wait);
+        if let Entry::Closed(history) = entry {
+            // The publish waits for the metadata that a bind is about to change.
+            self.asked.clear();
+            self.ask(Question::Metadata, |parts, reply| {
+                let waits = parts.queues.history_gates.wake_when_open(history, reply);
+                (!waits).then_some(Answer::Ended)
+            })?;
+        }
+        Ok(entry != Entry::Allowed)
+    }
+
     /// Makes a new binding that has passed its checks.
     pub(super) fn bind_with_history(
         &mut self,
@@ -48,13 +71,13 @@ impl ClientSession {
         let user = self.session.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
             let (part, reply) = (Arc::clone(&parts.history), Arc::downgrade(reply));
-            let id = parts.new_owner();
+            let pauses = std::array::from_fn(|_| parts.new_owner());
             leveret_host::spawn(async move {
                 let permit = Arc::clone(&part.permits).acquire_owned().await;
                 leveret_host::spawn_blocking(move || {
                     let _permit = permit;
                     let is_wanted = || reply.strong_count() > 0;
-                    let work = || part.bind(id, &bind, &history, &is_wanted);
+                    let work = || part.bind(pauses, &bind, &history, &is_wanted);
                     let proposed = part.base.events().on_behalf_of(&user, work);
                     if let Some(reply) = reply.upgrade() {
                         reply.answer(Answer::Proposed(proposed));
@@ -70,6 +93,17 @@ impl ClientSession {
     }
 }
 
+/// The progress of one bind.
+struct Copying<'a> {
+    history: &'a QueueInfo,
+    bind: &'a ChangeBinding,
+    task_name: String,
+    /// The id of the task, once there is a message to copy.
+    task: Option<u64>,
+    /// The number after that of the last copied message.
+    next: Seq,
+}
+
 /// Copies histories. Its methods block.
 pub(crate) struct History {
     base: Arc<Base>,
@@ -77,7 +111,6 @@ pub(crate) struct History {
     metadata: Arc<MetadataLog>,
     finder: Finder,
     mode: Arc<Mode>,
-    gates: gates::Gates,
     permits: Arc<Semaphore>,
 }
 
@@ -94,14 +127,14 @@ impl History {
             metadata: Arc::clone(metadata),
             finder: Finder::new(base, queues),
             mode: Arc::clone(mode),
-            gates: gates::Gates::default(),
             permits: Arc::new(Semaphore::new(BINDS_MAX)),
         }
     }
 
+    /// Each pause has its own id, so that a node's late end of one does not end the next.
     fn bind(
         &self,
-        id: OwnerId,
+        pauses: [OwnerId; PAUSES_MAX],
         bind: &ChangeBinding,
         history: &QueueInfo,
         is_wanted: &dyn Fn() -> bool,
@@ -119,15 +152,29 @@ impl History {
             // The publishers need not pause during this wait.
             self.await_capacity(history)?;
         }
-        self.while_paused(history.id, id, || {
-            let next = self.copy(history, 0, &bind.destination)?;
+        let mut copy = Copying {
+            history,
+            bind,
+            task_name: task::name_of(history, bind),
+            task: None,
+            next: 0,
+        };
+        let mut pause = None;
+        for id in pauses {
+            // The senders that have waited go first.
+            drop(pause.take());
+            let paused = pause.insert(self.pause_all(history.id, id));
+            self.copy(&mut copy)?;
             check_wanted()?;
-            let proposed = self
-                .metadata
-                .submit_and_wait(&Command::Bind(bind.clone()))?;
-            self.copy(history, next, &bind.destination)?;
-            Ok(proposed)
-        })
+            if paused.holds() {
+                break;
+            }
+        }
+        let command = Command::Bind(bind.clone());
+        let proposed = self.metadata.submit_and_wait(&command)?;
+        drop(pause);
+        self.end_task(&copy.task_name);
+        Ok(proposed)
     }
 
     /// A request that the leader answers after the publishes that this node has submitted.
@@ -155,32 +202,41 @@ impl History {
         let failure = || unavailable(format!("cannot copy the exchange's history: {obstacle}"));
         self.finder
             .wait(TIMEOUT, || {
-                self.gates.open_overdue();
+                self.queues.history_gates.open_overdue();
                 is_done()
             })
             .then_some(())
             .ok_or_else(failure)
     }
 
-    /// Copies the messages from the number `next` on, and returns the number after the last one.
-    fn copy(&self, history: &QueueInfo, mut next: Seq, to: &Destination) -> Result<Seq, Refusal> {
+    /// Copies the messages that are not copied yet, unless another bind has made the binding.
+    fn copy(&self, copy: &mut Copying<'_>) -> Result<(), Refusal> {
+        let history = copy.history;
         let barrier = self.barrier(history);
         self.wait("it has no leader", || barrier.is_answered())?;
         let mut scan = Scan::new(Filter::default(), u32::MAX);
-        scan.seqs.start = next;
+        scan.seqs.start = copy.next;
         while !scan.is_finished() {
             let page = self.finder.next_page(history, &mut scan)?;
             let Some(last) = page.found.last() else {
                 continue;
             };
-            next = last.seq + 1;
+            copy.next = last.seq + 1;
+            if copy.task.is_none() {
+                copy.task = self.join_task(&copy.task_name)?;
+            }
+            // A bind that has ended the previous task is applied by now.
+            let is_bound = self.base.topology().check_bind(copy.bind, None)?;
+            let Some(task) = copy.task.filter(|_| !is_bound) else {
+                return Ok(());
+            };
             self.await_capacity(history)?;
             self.wait("the node reaches no majority", || {
                 self.metadata.metadata_is_current(self.base.now_ms())
             })?;
             let mut entries = OwnEntries::default();
             for found in &page.found {
-                self.add_copy(&mut entries, history, found, to);
+                self.add_copy(&mut entries, copy, task, found);
             }
             self.wait("an alarm blocks the destination's replicas", || {
                 !entries
@@ -195,16 +251,11 @@ impl History {
                     .all(|(commit, _)| self.queues.has_reached(*commit))
             })?;
         }
-        Ok(next)
+        Ok(())
     }
 
-    fn add_copy(
-        &self,
-        entries: &mut OwnEntries,
-        history: &QueueInfo,
-        found: &Found,
-        to: &Destination,
-    ) {
+    fn add_copy(&self, entries: &mut OwnEntries, copy: &Copying<'_>, task: u64, found: &Found) {
+        let history = copy.history;
         let (content, now_ms) = (&found.content, self.base.now_ms());
         let properties = PropertiesRef::new(&content.properties);
         let ttl_ms = properties
@@ -213,13 +264,16 @@ impl History {
         if ttl_ms.is_some_and(|ms| ms <= found.age_ms) {
             return;
         }
-        let (exchange, key) = match to {
+        let (exchange, key) = match &copy.bind.destination {
             Destination::Queue(name) => ("", name.as_bytes()),
             Destination::Exchange(name) => (name.as_str(), &content.routing_key[..]),
         };
         let attributes = Attributes::new(&properties);
         let (mut route, checks) =
             route_own_checked(&self.base, &history.vhost, exchange, &[key], &attributes);
+        let seq = found.seq;
+        let checks =
+            DuplicateChecks::with_receipt(checks.as_deref(), Receipt::History { task, seq });
         // Bindings between exchanges may lead back to the source.
         route.retain(|queue| queue.id != history.id);
         let message = NewMessage {
@@ -236,11 +290,11 @@ impl History {
             enqueue_route(
                 entries,
                 &delayed.queues,
-                checks.as_deref(),
+                Some(&checks),
                 &delayed.message(&message, now_ms),
             );
             route = delayed.others;
         }
-        enqueue_route(entries, &route, checks.as_deref(), &message);
+        enqueue_route(entries, &route, Some(&checks), &message);
     }
 }

@@ -1,64 +1,98 @@
-//! Pauses the publishes to a history on all nodes, for one bind.
+//! Pauses the messages for a history on all nodes, for one bind.
 //!
-//! The bind continues without a node that does not answer in time. That node's messages may then
-//! reach the destination twice or out of order.
+//! The bind continues without a node that is unreachable. A message that such a node has routed
+//! before the binding exists may miss the destination.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::PeerState;
+use leveret_host::Age;
 use leveret_topology::{OwnerId, QueueId};
 
 use super::History;
-use super::gates::CLOSED_MAX;
+use crate::queues::history_gates::CLOSED_MAX;
 use crate::replicas::rpc::PeerRequest;
 
 /// The time in which a node must have paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of a pause that is left for the commit of the binding.
+const COMMIT_MARGIN: Duration = Duration::from_secs(2);
+
+/// A pause on all nodes, which ends when this is dropped.
+pub(super) struct Pause<'a> {
+    part: &'a History,
+    history: QueueId,
+    bind: OwnerId,
+    began: Instant,
+    /// Every reachable node has paused.
+    is_complete: bool,
+}
+
+impl Pause<'_> {
+    /// Whether the history has not changed since the pause began, and will not for a while.
+    pub fn holds(&self) -> bool {
+        self.is_complete && self.began.age() + COMMIT_MARGIN < CLOSED_MAX
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.part.resume(self.history, self.bind);
+        if let Some(cluster) = self.part.mode.member() {
+            cluster.rpc.send_to_all(&PeerRequest::ResumeHistory {
+                queue: self.history.0,
+                bind: self.bind,
+            });
+        }
+    }
+}
 
 impl History {
-    /// Runs `work` while no client's publish to `history` is in flight.
-    pub(super) fn while_paused<R>(
-        &self,
-        history: QueueId,
-        bind: OwnerId,
-        work: impl FnOnce() -> R,
-    ) -> R {
+    /// Waits until no message for `history` is in flight on any node.
+    pub(super) fn pause_all(&self, history: QueueId, bind: OwnerId) -> Pause<'_> {
+        let began = leveret_host::now();
         let rpc = self.mode.member().map(|cluster| &cluster.rpc);
-        let (queue, mut nodes) = (history.0, rpc.map(|rpc| rpc.others()).unwrap_or_default());
+        let mut nodes = rpc.map(|rpc| rpc.others()).unwrap_or_default();
         nodes.push(bind.node());
         // All binds close the gates in one order, so that none waits for another in a cycle.
         nodes.sort_unstable();
+        let request = PeerRequest::PauseHistory {
+            queue: history.0,
+            bind,
+        };
+        let mut is_complete = true;
         for node in nodes {
-            match rpc.filter(|_| node != bind.node()) {
-                Some(rpc) => drop(rpc.ask(
-                    node,
-                    &PeerRequest::PauseHistory { queue, bind },
-                    PAUSE_TIMEOUT,
-                )),
+            is_complete &= match rpc.filter(|_| node != bind.node()) {
+                Some(rpc) => {
+                    rpc.ask(node, &request, PAUSE_TIMEOUT).is_some()
+                        || rpc.state(node) != PeerState::Up
+                }
                 None => self.pause(history, bind),
-            }
+            };
         }
-        let result = work();
-        self.resume(history, bind);
-        if let Some(rpc) = rpc {
-            rpc.send_to_all(&PeerRequest::ResumeHistory { queue, bind });
+        Pause {
+            part: self,
+            history,
+            bind,
+            began,
+            is_complete,
         }
-        result
     }
 
-    /// Closes this node's gate, and waits until the history has the publishes that passed it.
-    fn pause(&self, history: QueueId, bind: OwnerId) {
+    /// Closes this node's gate, and waits until the history has the messages that passed it.
+    /// Returns `false` at the timeout.
+    fn pause(&self, history: QueueId, bind: OwnerId) -> bool {
         let deadline = leveret_host::now() + PAUSE_TIMEOUT;
         let left = || deadline.saturating_duration_since(leveret_host::now());
-        let is_submitted = self
-            .finder
-            .wait(left(), || self.gates.try_close(history, bind))
-            && self.finder.wait(left(), || !self.gates.has_passes(history));
+        let gates = &self.queues.history_gates;
+        let is_submitted = self.finder.wait(left(), || gates.try_close(history, bind))
+            && self.finder.wait(left(), || !gates.has_passes(history));
         let queue = self.base.topology().queue_by_id(history).cloned();
-        if let Some(queue) = queue.filter(|_| is_submitted) {
-            let barrier = self.barrier(&queue);
-            self.finder.wait(left(), || barrier.is_answered());
-        }
+        is_submitted
+            && queue.is_none_or(|queue| {
+                let barrier = self.barrier(&queue);
+                self.finder.wait(left(), || barrier.is_answered())
+            })
     }
 
     /// Pauses for a peer's bind, calls `on_paused`, and blocks until the pause has ended.
@@ -70,13 +104,13 @@ impl History {
                 .is_standalone_or(|cluster| cluster.rpc.state(bind.node()) != PeerState::Up)
         };
         self.finder.wait(CLOSED_MAX, || {
-            !self.gates.is_closed_for(history, bind) || is_unreachable()
+            !self.queues.history_gates.is_closed_for(history, bind) || is_unreachable()
         });
         self.resume(history, bind);
     }
 
     /// Ends a bind's pause on this node. It does not block.
     pub fn resume(&self, history: QueueId, bind: OwnerId) {
-        self.gates.open(history, bind);
+        self.queues.history_gates.open(history, bind);
     }
 }

@@ -15,6 +15,7 @@ use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, Messages, Result};
+use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::search::{Content, Death, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
@@ -69,16 +70,11 @@ struct Batch {
     routes: Vec<Vec<Arc<QueueInfo>>>,
     fan_out: usize,
     bytes: usize,
-    /// The receipt of the message that is being added, and whether that is persistent.
-    receipt: Option<(Receipt, bool)>,
-    /// The queues of the last operation, while they lack the receipt.
-    unreceipted: Option<(GroupId, Vec<QueueId>)>,
+    passes: Passes,
 }
 
 impl EntrySink for Batch {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
-        self.add_receipts();
-        self.unreceipted = self.receipt.map(|_| (group, queues.to_vec()));
         let entries = self.entries.entry(group).or_default();
         if entries
             .last()
@@ -93,20 +89,11 @@ impl EntrySink for Batch {
 }
 
 impl Batch {
-    /// Adds the receipt to the last operation.
-    fn add_receipts(&mut self) {
-        if let Some(((group, queues), (receipt, is_persistent))) =
-            self.unreceipted.take().zip(self.receipt)
-            && let Some((entry, _)) = self.entries.get_mut(&group).and_then(|all| all.last_mut())
-        {
-            for queue in queues {
-                receipt.add_to(entry, queue, is_persistent);
-            }
-        }
-    }
-
     fn add(&mut self, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
-        let (content, checks) = (&routed.content, routed.checks.as_deref());
+        let content = &routed.content;
+        let checks = routed.checks.as_deref();
+        let with_receipt = receipt.map(|receipt| DuplicateChecks::with_receipt(checks, receipt));
+        let checks = with_receipt.as_ref().or(checks);
         let properties = PropertiesRef::new(&content.properties);
         let message = NewMessage {
             exchange: &content.exchange,
@@ -120,24 +107,19 @@ impl Batch {
         };
         let delayed = Delayed::split(&routed.queues, message.properties, &[]);
         if let Some(delayed) = &delayed {
-            // A delay queue stores every message as a persistent one.
-            self.receipt = receipt.map(|receipt| (receipt, true));
             enqueue_route(
                 self,
                 &delayed.queues,
                 checks,
                 &delayed.message(&message, now_ms),
             );
-            self.add_receipts();
         }
-        self.receipt = receipt.map(|receipt| (receipt, message.persistent));
         enqueue_route(
             self,
             delayed.as_ref().map_or(&routed.queues, |it| &it.others),
             checks,
             &message,
         );
-        self.add_receipts();
         self.fan_out += routed.queues.len();
         self.bytes += content.len();
         self.routes.push(routed.queues);
@@ -268,6 +250,27 @@ impl Publisher<'_> {
         })
     }
 
+    /// Routes a copy, and waits while a bind copies a history on its route.
+    fn route_past_gates(&self, original: &Content, passes: &mut Passes) -> Result<Routed> {
+        let gates = &self.tools.queues.history_gates;
+        loop {
+            let routed = self.route(original)?;
+            match gates.enter(passes, &routed.queues, true) {
+                Entry::Allowed => return Ok(routed),
+                Entry::RouteAgain => {}
+                Entry::Closed(history) => {
+                    if !self
+                        .tools
+                        .finder
+                        .wait(COMMIT_TIMEOUT, || gates.poll(history))
+                    {
+                        return Err(unavailable("a bind is copying the destination's history"));
+                    }
+                }
+            }
+        }
+    }
+
     /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
     /// queues have committed, also after an error.
     pub fn publish(&self, contents: &[&Content], stored: &mut Vec<usize>) -> Result<()> {
@@ -279,7 +282,8 @@ impl Publisher<'_> {
                 let receipt = self
                     .receipts
                     .and_then(|all| all.of_messages.get(at).copied());
-                batch.add(self.route(content)?, receipt, self.tools.base.now_ms());
+                let routed = self.route_past_gates(content, &mut batch.passes)?;
+                batch.add(routed, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;
                 }
