@@ -5,9 +5,12 @@ import os
 import subprocess
 
 import pytest
+from harness.cluster import ctl, name_of, status
 from test_nodes import PERSISTENT, bodies, connect, until
 
 pytestmark = pytest.mark.leveret_only
+
+SETTINGS = {"journal.segment_size_bytes": 1 << 20, "disk_free_limit.absolute": "1MiB", "journal.checkpoint_interval_ms": 6000}
 
 
 @pytest.fixture
@@ -35,14 +38,32 @@ def fill(disk):
             os.fsync(other.fileno())
 
 
+def move_to(node, folder):
+    """The copied files are copy-on-write, as those of earlier releases are."""
+    subprocess.run(["mv", node.data_dir, folder], check=True)
+    node.data_dir.symlink_to(folder)
+
+
+def publish_backlog(channel):
+    channel.queue_declare("jobs", durable=True)
+    channel.confirm_delivery()
+    sent = [b"%d" % number + bytes(100_000) for number in range(60)]
+    for body in sent:
+        channel.basic_publish("", "jobs", body, PERSISTENT)
+    return sent
+
+
+def segments(node):
+    return sorted(file.name for file in (node.data_dir / "journal").glob("*.journal"))
+
+
 @pytest.mark.parametrize(("disk", "count"), [("btrfs", 1), ("btrfs", 3), ("tmpfs", 1)], indirect=["disk"])
 def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, request, count):
-    settings = {"journal.segment_size_bytes": 1 << 20, "disk_free_limit.absolute": "1MiB", "journal.checkpoint_interval_ms": 6000}
     if count == 1:
-        nodes = [launch("standalone", **settings).start()]
+        nodes = [launch("standalone", **SETTINGS).start()]
         request.addfinalizer(nodes[0].close)
     else:
-        nodes = cluster_of(settings).nodes
+        nodes = cluster_of(SETTINGS).nodes
 
     def restart(meanwhile):
         for node in nodes:
@@ -55,18 +76,11 @@ def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, reques
             node.wait_serving()
 
     def move():
-        """The copied files are copy-on-write, as those of earlier releases are."""
         for number, node in enumerate(nodes):
-            subprocess.run(["mv", node.data_dir, disk / str(number)], check=True)
-            node.data_dir.symlink_to(disk / str(number))
+            move_to(node, disk / str(number))
 
     restart(move)
-    channel = connect(nodes[0]).channel()
-    channel.queue_declare("jobs", durable=True)
-    channel.confirm_delivery()
-    sent = [b"%d" % number + bytes(100_000) for number in range(60)]
-    for body in sent:
-        channel.basic_publish("", "jobs", body, PERSISTENT)
+    sent = publish_backlog(connect(nodes[0]).channel())
     fill(disk)
     channel = connect(nodes[0]).channel()
     channel.tx_select()
@@ -75,5 +89,24 @@ def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, reques
     restart(lambda: fill(disk))
     assert all((node.data_dir / "liveness.sock").is_socket() for node in nodes)
     assert bodies(connect(nodes[0]).channel(), "jobs", 59) == sent[1:]
-    until(lambda: all(len(list((node.data_dir / "journal").glob("*.journal"))) <= 4 for node in nodes), "the segments are removed",
-          describe=lambda: [os.listdir(node.data_dir / "journal") for node in nodes])
+    until(lambda: all(len(segments(node)) <= 4 for node in nodes), "the segments are removed",
+          describe=lambda: [segments(node) for node in nodes])
+
+
+@pytest.mark.parametrize("disk", ["tmpfs"], indirect=True)
+def test_paused_replica_without_any_free_space_drops_a_consumed_backlog(disk, cluster_of):
+    """The other nodes have their own disks, so only the full node itself can free space on its disk."""
+    nodes = cluster_of(SETTINGS).nodes
+    full = nodes[2]
+    full.kill()
+    move_to(full, disk / "data")
+    full.start()
+    channel = connect(nodes[0]).channel()
+    sent = publish_backlog(channel)
+    ctl(nodes[0], "check_mirrors")
+    fill(disk)
+    until(lambda: status(nodes[0])["alarms"], "the alarm")
+    until(lambda: all(group["leader"] not in (None, name_of(full)) for group in status(full)["groups"]), "the handover")
+    assert bodies(channel, "jobs", len(sent)) == sent
+    until(lambda: len(segments(full)) <= 4, "the segments are removed", describe=lambda: segments(full))
+    until(lambda: not status(full)["alarms"], "the alarm ends")

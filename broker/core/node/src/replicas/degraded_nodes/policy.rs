@@ -11,9 +11,9 @@ const REFRESH_GAIN_BYTES_MIN: u64 = 256 << 10;
 const REFRESH_GAIN_DIVISOR: u64 = 8;
 /// A refresh may use one in this many of the node's free bytes.
 const REFRESH_SPACE_DIVISOR: u64 = 8;
-/// With less free space than this, the checkpoint of a snapshot may not fit.
-const REFRESH_FREE_BYTES_MIN: u64 = 1 << 20;
-/// The upper limit on what one refresh sends.
+/// The bounds of the limit on what one refresh sends. A node without any free space writes the
+/// messages into its preallocated segment, and the checkpoint into its disk reserve.
+const REFRESH_BYTES_MIN: u64 = 128 << 10;
 const REFRESH_BYTES_MAX: u64 = 64 << 20;
 
 /// Chooses the members of a group to which its leader pauses replication: as many of `alarmed` as
@@ -53,9 +53,9 @@ pub struct Content {
 pub fn refresh_limit(paused: Content, leader: Content, free_bytes: u64) -> Option<u64> {
     let gain = paused.bytes.saturating_sub(leader.bytes);
     let is_due = leader.messages < paused.messages
-        && gain >= REFRESH_GAIN_BYTES_MIN.max(paused.bytes / REFRESH_GAIN_DIVISOR)
-        && free_bytes >= REFRESH_FREE_BYTES_MIN;
-    is_due.then_some(REFRESH_BYTES_MAX.min(free_bytes / REFRESH_SPACE_DIVISOR))
+        && gain >= REFRESH_GAIN_BYTES_MIN.max(paused.bytes / REFRESH_GAIN_DIVISOR);
+    let bytes_max = free_bytes / REFRESH_SPACE_DIVISOR;
+    is_due.then_some(bytes_max.clamp(REFRESH_BYTES_MIN, REFRESH_BYTES_MAX))
 }
 
 /// Why a node gives its leaderships away.
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(refresh_limit(kib(8000), kib(7001), 1 << 40), None);
         assert_eq!(refresh_limit(kib(8000), kib(9000), 1 << 40), None);
         assert_eq!(refresh_limit(kib(255), kib(0), 1 << 40), None);
-        assert_eq!(refresh_limit(kib(8000), kib(0), 4096), None);
+        assert_eq!(refresh_limit(kib(8000), kib(0), 0), Some(128 << 10));
         let other_estimate = Content {
             bytes: 1 << 20,
             ..kib(8000)
