@@ -97,6 +97,11 @@ impl IdleWatch {
         is_due
     }
 
+    /// Whether the last window was idle.
+    pub(super) fn is_idle(&self) -> bool {
+        self.idle_windows > 0
+    }
+
     fn end_window(&mut self, base: &Base) {
         self.window_start = leveret_host::now();
         let traffic = traffic_bytes(base);

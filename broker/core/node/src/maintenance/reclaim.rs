@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::reclaim::RELOCATE_BYTES_MAX;
 use leveret_host::Age;
-use leveret_storage::Location;
+use leveret_storage::{Location, SegmentInfo};
 
 use super::idle::{IdleWatch, sealed_bytes};
 use crate::recovery::local_damage::Damage;
@@ -56,7 +56,19 @@ pub(super) struct Reclaimer {
     backlog_bytes: Option<u64>,
     /// Since when the next start would replay damage.
     damaged_since: Option<Instant>,
+    /// Since when an idle node's logs hold more segments than it is to keep.
+    unpurged_since: Option<Instant>,
     idle: IdleWatch,
+}
+
+/// Whether logs that start at `start` hold a segment beyond the last `keep_bytes` of the journal.
+fn holds_old_segment(segments: &[SegmentInfo], start: Location, keep_bytes: u64) -> bool {
+    let later = || {
+        segments
+            .iter()
+            .filter(|segment| segment.id > start.segment())
+    };
+    later().next().is_some() && later().map(|segment| segment.bytes_used).sum::<u64>() >= keep_bytes
 }
 
 impl Reclaimer {
@@ -80,6 +92,7 @@ impl Reclaimer {
             objects: None,
             backlog_bytes: None,
             damaged_since: None,
+            unpurged_since: None,
             idle: IdleWatch::new(storage, monitor),
             base,
             storage: Arc::clone(storage),
@@ -135,15 +148,39 @@ impl Reclaimer {
         self.last_round.age() >= interval.min(since.age() / 4)
     }
 
+    /// Whether a round is due because an idle node's logs are not purged yet. No number of rounds
+    /// is always enough: a leader postpones a purge while it sends the entries, and an entry may be
+    /// applied long after the last write. The pauses between these rounds grow up to `interval`.
+    fn must_purge_logs(&mut self, interval: Duration) -> bool {
+        let start = self.idle.is_idle().then(|| self.storage.replay_start());
+        let is_unpurged = start.flatten().is_some_and(|start| {
+            let configured = self.base.config.cluster.log_keep_bytes;
+            let keep_bytes = self.idle.log_keep_bytes(&self.base).min(configured);
+            holds_old_segment(&self.base.store().journal().segments(), start, keep_bytes)
+        });
+        if !is_unpurged {
+            self.unpurged_since = None;
+            return false;
+        }
+        let since = self.unpurged_since.get_or_insert_with(leveret_host::now);
+        self.last_round.age() >= interval.min(since.age() / 2)
+    }
+
     /// Runs a checkpoint round if enough bytes were written, if the interval has passed since a
     /// write, or if a round can free space.
     pub(super) fn run_if_due(&mut self) {
+        let mut interval = Duration::from_millis(self.base.config.journal.checkpoint_interval_ms);
         if self.idle.poll(&self.base) {
             // A cluster node checkpoints, then purges its logs, and then checkpoints the purge.
             let is_replicated = self.storage.queues.is_replicated();
             self.owed = if is_replicated { 3 } else { 1 };
         }
-        let mut interval = Duration::from_millis(self.base.config.journal.checkpoint_interval_ms);
+        if self.owed == 0
+            && self.last_round.age() >= interval / OWED_DIVISOR
+            && self.must_purge_logs(interval)
+        {
+            self.owed = 1;
+        }
         let elapsed = self.last_round.age();
         let skips_damage = self.must_skip_damage(interval);
         let is_requested = self.damage.take_checkpoint_request() || skips_damage;
@@ -212,5 +249,23 @@ impl Reclaimer {
         self.last_duration = self.last_round - started;
         // The round's own writes do not count towards the next one.
         self.last_bytes = self.base.store().journal().stats().append_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_holds_an_old_segment_only_if_the_later_ones_have_all_that_is_kept() {
+        let segments = [3, 4, 5].map(|id| SegmentInfo {
+            id,
+            bytes_used: 100,
+            file_bytes: 100,
+            sealed: id < 5,
+        });
+        let holds = |start, keep| holds_old_segment(&segments, Location::new(start, 8), keep);
+        assert!(holds(4, 100) && holds(3, 200));
+        assert!(!holds(4, 101) && !holds(3, 201) && !holds(5, 0));
     }
 }
