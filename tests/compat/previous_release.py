@@ -39,4 +39,5 @@ RELEASES = (
     Release("0.2.0", "f2ffe3e5", 5, "LEVERET_TEST_BINARY_0_2_0"),
     Release("0.3.0", "907cc21b", 6, "LEVERET_TEST_BINARY_0_3_0"),
     Release("0.4.0", "f5272a5a", 7, "LEVERET_TEST_BINARY_0_4_0"),
+    Release("0.5.0", "0ec00282", 8, "LEVERET_TEST_BINARY_0_5_0"),
 )

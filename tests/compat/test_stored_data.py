@@ -37,7 +37,7 @@ from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7", "v7-keys", "v7-0.4.0", "v8"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7", "v7-keys", "v7-0.4.0", "v8", "v8-0.5.0"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -271,17 +271,19 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     channel.wire.close()
 
 
-@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0"])
+@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0"])
 def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
     binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
     expected = json.loads((DATA / version / "standalone-stopped.json").read_text())
-    file.write_bytes(lzma.decompress((DATA / version / "standalone-stopped.backup.xz").read_bytes()))
+    backup = lzma.decompress((DATA / version / "standalone-stopped.backup.xz").read_bytes())
+    file.write_bytes(backup)
     for queue in expected["queues"].values():
         if time.time() > queue.get("expires_s", float("inf")):
             queue["messages"] = []
         for message in queue["messages"]:
-            # Version 1 of the backup file has no delivery counts.
-            message.get("headers", {}).pop("x-delivery-count", None)
+            if backup.startswith(b"LVRTBKUP\1"):
+                # Version 1 of the backup file has no delivery counts.
+                message.get("headers", {}).pop("x-delivery-count", None)
     with closing(Nodes(binary, tmp_path, 1, BOOT_ID)) as nodes:
         nodes.start()
         subprocess.run([binary, "restore", file, "--data-dir", nodes.nodes[0].data_dir], check=True)
