@@ -104,8 +104,8 @@ impl Operator {
         // The last machine is the target of the final restore.
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
-            // The versions of the last two releases.
-            let initial = random.choose([version::V5, version::V6, version::V7]);
+            // The versions of the releases since 0.2.0.
+            let initial = random.choose([version::V5, version::V6, version::V7, version::V7 + 1]);
             plan.version = initial;
             version::set_initial(initial);
         }
