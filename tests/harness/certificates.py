@@ -53,6 +53,15 @@ def expired(authority: Authority) -> Identity:
     return certificate, key
 
 
+def certify(parent: Authority, child: Authority, has_expired: bool = False) -> str:
+    """A certificate in PEM by which `parent` makes `child` an intermediate CA."""
+    request, extensions = child.folder / "ca.csr", child.folder / "ca.ext"
+    extensions.write_text("basicConstraints=critical,CA:TRUE\n")
+    openssl("x509", "-x509toreq", "-in", child.pem, "-signkey", child.key, "-out", request)
+    dates = ("-startdate", "200101000000Z", "-enddate", "210101000000Z") if has_expired else ("-days", "30")
+    return openssl(*ca_options(parent, "rand_serial=yes"), *dates, "-notext", "-extfile", extensions, "-outdir", parent.folder, "-in", request)
+
+
 def revocation_list(authority: Authority, *revoked: Identity, numbered: bool = True, outdated: bool = False) -> str:
     """A list in PEM. It has version 1 unless it is `numbered`."""
     number = authority.folder / "number"

@@ -2,18 +2,20 @@
 //!
 //! The command binds no port and writes no file, so it can run beside a node.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::ListenHost;
-use leveret_config::internal::{Configuration, Consequence, Service};
+use leveret_config::internal::{Configuration, Consequence, ListenerSettings, Service};
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
 use leveret_shovel::registry::check_import;
+use leveret_tls::internal::chain_gap;
 use leveret_topology::internal::Compatibility;
 
 use crate::server::discovery;
@@ -143,6 +145,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
         ));
     }
     lines.extend(protocol_warnings(config));
+    lines.extend(chain_warnings(config));
     for (name, term) in &config.behaviour.static_shovels {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
             lines.push(format!("the static shovel `{name}` will not run: {reason}"));
@@ -187,6 +190,24 @@ fn protocol_warnings(config: &Configuration) -> impl Iterator<Item = String> {
     })
 }
 
+/// One line for each certificate file of a listener, a backend or syslog whose chain is incomplete.
+fn chain_warnings(config: &Configuration) -> BTreeSet<String> {
+    let listeners = tls_listeners(config).into_iter();
+    let listeners = listeners.map(|(_, own)| (own.tls.cert_file, own.tls.ca_file));
+    let clients = [
+        &config.auth.http.tls,
+        &config.auth.ldap.tls,
+        &config.logging.syslog_server.tls,
+    ];
+    let clients = clients.map(|tls| (tls.certfile.clone(), tls.cacertfile.clone()));
+    let files: BTreeSet<_> = listeners.chain(clients).collect();
+    let public = leveret_client::tls::system_ca_file();
+    let gaps = files
+        .iter()
+        .filter_map(|(own, ca)| chain_gap(own.as_deref()?, ca.as_deref(), public));
+    gaps.map(|gap| one_line(&gap.to_string())).collect()
+}
+
 /// Runs the checks of a start that need more than the configuration's own text.
 fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
     let cluster = &config.cluster;
@@ -197,6 +218,14 @@ fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
         );
     }
     leveret_node::internal::check_config(config)?;
+    for (key, listener) in tls_listeners(config) {
+        TlsState::load_with(&listener.tls, &listener.limits).map_err(|e| format!("{key}: {e}"))?;
+    }
+    Ok(())
+}
+
+/// The settings of each service with a TLS listener, and the key that names it.
+fn tls_listeners(config: &Configuration) -> Vec<(&'static str, ListenerSettings)> {
     let restrictions = &config.restrictions;
     let http = |http, limits| crate::listeners::http::listener(config, http, limits);
     let api = http(&config.management, &restrictions.management);
@@ -209,11 +238,6 @@ fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
     let optional = Service::OPTIONAL.into_iter();
     listeners
         .extend(optional.filter_map(|protocol| Some((protocol.key(), config.listener(protocol)?))));
-    for (key, listener) in listeners {
-        if !listener.net.tls_listeners.is_empty() {
-            TlsState::load_with(&listener.tls, &listener.limits)
-                .map_err(|e| format!("{key}: {e}"))?;
-        }
-    }
-    Ok(())
+    listeners.retain(|(_, listener)| !listener.net.tls_listeners.is_empty());
+    listeners
 }

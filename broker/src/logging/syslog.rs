@@ -160,7 +160,7 @@ impl Connection {
             verify: given.verify,
             server_name: None,
         };
-        if let Some(password) = given.files.password.filter(|_| options.key_file.is_some()) {
+        if let Some(password) = given.files.password {
             options.set_key_password(&password);
         }
         let stream = tls::connect(stream, &server.host, &options).await;

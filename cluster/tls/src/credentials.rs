@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 
 use crate::error::{REISSUE, describe};
 use crate::verifier::{Role, Trust};
-use crate::{CrlCheck, FileError, Loaded, Verifier, expiry, key, pem, revocation};
+use crate::{CrlCheck, FileError, Loaded, Verifier, chain, expiry, key, pem, revocation};
 
 /// The files of a TLS endpoint. It has no `Debug`, because of the password.
 #[derive(Clone, Default)]
@@ -16,7 +16,7 @@ use crate::{CrlCheck, FileError, Loaded, Verifier, expiry, key, pem, revocation}
 pub struct Files {
     /// The CAs that peers are verified against. Without it, peers are not verified.
     pub ca: Option<PathBuf>,
-    /// This endpoint's certificate, followed by its chain.
+    /// This endpoint's certificate, and those of its issuers that the CA file lacks.
     pub certificate: Option<PathBuf>,
     /// The private key, unless it is in the certificate's file.
     pub key: Option<PathBuf>,
@@ -26,12 +26,20 @@ pub struct Files {
     pub crl_check: CrlCheck,
     /// Files and directories with revocation lists, in addition to those in the CA file.
     pub crl_sources: Vec<PathBuf>,
+    /// The CA file of an endpoint that does not verify its peers.
+    issuers: Option<PathBuf>,
+}
+
+/// Has the chain completed from the CA file `path` if `files` has none to verify peers with.
+pub fn complete_chain_from(files: &mut Files, path: Option<&Path>) {
+    let is_needed = files.ca.is_none() && files.certificate.is_some();
+    files.issuers = path.filter(|_| is_needed).map(Path::to_owned);
 }
 
 impl Files {
     /// The files and directories that [`Files::load`] reads.
     pub fn paths(&self) -> Vec<PathBuf> {
-        let own = [&self.ca, &self.certificate, &self.key].into_iter();
+        let own = [&self.ca, &self.certificate, &self.key, &self.issuers].into_iter();
         let lists = self.crl_sources.iter();
         let lists = lists.filter(|_| self.crl_check != CrlCheck::Off);
         own.flatten().chain(lists).cloned().collect()
@@ -42,45 +50,89 @@ impl Files {
     /// # Errors
     /// A file is unreadable or malformed, or the key belongs to another certificate.
     pub fn load(&self) -> Result<Credentials, FileError> {
-        let identity = |path: &PathBuf| Ok((path.clone(), Arc::new(self.identity(path)?)));
         let trust = |path| Trust::load(path, self.crl_check, &self.crl_sources).map(Arc::new);
+        let trust = self.ca.as_deref().map(trust).transpose()?;
+        // An endpoint that does not verify its peers starts with any CA file.
+        let issuers = self.issuers.as_deref().map(pem::certificates).transpose();
+        let authorities: &[CertificateDer<'static>] = match (&trust, &issuers) {
+            (Some(trust), _) => &trust.certificates,
+            (None, Ok(Some(issuers))) => issuers,
+            (None, _) => &[],
+        };
+        let identity = |path| self.identity(path, authorities).map(Arc::new);
         Ok(Credentials {
-            identity: self.certificate.as_ref().map(identity).transpose()?,
-            trust: self.ca.as_deref().map(trust).transpose()?,
+            identity: self.certificate.as_deref().map(identity).transpose()?,
+            issuers_error: issuers.err(),
+            trust,
         })
     }
 
-    fn identity(&self, path: &Path) -> Result<CertifiedKey, FileError> {
-        let chain = pem::certificates(path)?;
-        let key_path = self.key.as_deref().unwrap_or(path);
-        let key = key::load(key_path, self.password.as_deref())?;
-        let Some(leaf) = chain.first().and_then(expiry::parse) else {
+    fn identity(
+        &self,
+        path: &Path,
+        authorities: &[CertificateDer<'static>],
+    ) -> Result<Identity, FileError> {
+        let own = pem::certificates(path)?;
+        let parsed = own
+            .iter()
+            .filter_map(|der| Some((der, expiry::parse(der)?)));
+        let parsed: Vec<_> = parsed.collect();
+        if parsed.is_empty() {
             let reason = format!("the certificate is malformed. {REISSUE}");
             return Err(FileError::new(path, reason));
-        };
-        if key.public_key().as_deref() != Some(leaf.public_key().raw) {
+        }
+        let key_path = self.key.as_deref().unwrap_or(path);
+        let public_keys = parsed.iter().map(|(_, one)| one.public_key());
+        let key = key::load(key_path, self.password.as_deref(), public_keys)?;
+        let Some((leaf, _)) = parsed
+            .iter()
+            .find(|(_, one)| key.public_key().as_deref() == Some(one.public_key().raw))
+        else {
             let reason = format!(
                 "the certificate and its key cannot be used: {} is the key of another \
-                 certificate than the first in this file",
+                 certificate than those in this file",
                 key_path.display()
             );
             return Err(FileError::new(path, reason));
-        }
-        Ok(CertifiedKey::new(chain, key))
+        };
+        let chain = chain::build(leaf, &own, authorities);
+        let (given, added): (Vec<_>, Vec<_>) =
+            chain.iter().cloned().partition(|der| own.contains(der));
+        let ca = self.ca.clone().or_else(|| self.issuers.clone());
+        Ok(Identity {
+            path: path.to_owned(),
+            end_s: expiry::of_chain(&given),
+            added: ca.zip(expiry::of_chain(&added)),
+            key: Arc::new(CertifiedKey::new(chain, key)),
+        })
     }
+}
+
+/// An endpoint's chain and key.
+#[derive(Debug)]
+struct Identity {
+    /// The certificate file.
+    path: PathBuf,
+    /// When the first certificate from that file expires.
+    end_s: Option<i64>,
+    /// The CA file if it has added to the chain, and when the first of those certificates expires.
+    added: Option<(PathBuf, i64)>,
+    key: Arc<CertifiedKey>,
 }
 
 /// The content of [`Files`].
 #[derive(Debug)]
 pub struct Credentials {
-    identity: Option<(PathBuf, Arc<CertifiedKey>)>,
+    identity: Option<Arc<Identity>>,
     trust: Option<Arc<Trust>>,
+    /// Why the CA file of an endpoint that does not verify its peers could not be read.
+    issuers_error: Option<FileError>,
 }
 
 impl Credentials {
     /// This endpoint's chain and key.
     pub fn identity(&self) -> Option<Arc<CertifiedKey>> {
-        self.identity.as_ref().map(|(_, key)| Arc::clone(key))
+        self.identity.as_ref().map(|own| Arc::clone(&own.key))
     }
 
     /// A verifier of peers. Without a CA file it accepts any server, and asks no client for a
@@ -97,8 +149,8 @@ impl Credentials {
 
     /// Like [`Self::mutual_flaw`], for a peer that verifies with `verifier`.
     pub fn flaw_for(&self, verifier: &Verifier, host: Option<&str>) -> Option<FileError> {
-        let ((path, identity), trust) = self.identity.as_ref().zip(self.trust.as_ref())?;
-        let (leaf, chain) = identity.cert.split_first()?;
+        let (identity, trust) = self.identity.as_ref().zip(self.trust.as_ref())?;
+        let (leaf, chain) = identity.key.cert.split_first()?;
         let name = host.and_then(|host| ServerName::try_from(host).ok());
         let mut roles = [Role::Server(name.as_ref()), Role::Client].into_iter();
         let error =
@@ -108,22 +160,36 @@ impl Credentials {
             trust.path.display(),
             describe(&error)
         );
-        Some(FileError::new(path, reason))
+        Some(FileError::new(&identity.path, reason))
     }
 
     /// Whether this certificate fails against the CA file of `peer`.
     pub fn is_rejected_by(&self, peer: &Credentials) -> bool {
-        let (identity, trust) = (self.identity.clone(), peer.trust.clone());
-        Credentials { identity, trust }.mutual_flaw(None).is_some()
+        let mixed = Credentials {
+            identity: self.identity.clone(),
+            trust: peer.trust.clone(),
+            issuers_error: None,
+        };
+        mixed.mutual_flaw(None).is_some()
+    }
+
+    /// Reports a damaged CA file that leaves this certificate without the issuers of `current`.
+    pub(crate) fn lost_issuers(&self, current: &Credentials) -> Option<FileError> {
+        let (new, old) = self.identity.as_ref().zip(current.identity.as_ref())?;
+        let is_shorter = old.added.is_some() && new.key.cert.len() < old.key.cert.len();
+        self.issuers_error.clone().filter(|_| is_shorter)
     }
 
     /// The certificate file and the CA file, each with the expiry of what was loaded from it.
     pub(crate) fn expiries(&self) -> Vec<(PathBuf, i64)> {
         let own = self.identity.iter();
-        let own = own.map(|(path, key)| (path, expiry::of_chain(&key.cert)));
+        let own = own.map(|own| (&own.path, own.end_s));
+        let added = self.identity.iter().filter_map(|own| own.added.as_ref());
+        let added = added.filter(|_| self.trust.is_none());
+        let added = added.map(|(path, end_s)| (path, Some(*end_s)));
         let ca = self.trust.iter();
         let ca = ca.map(|it| (&it.path, expiry::of_authorities(&it.certificates)));
-        let all = own.chain(ca);
+        let all = own.chain(added).chain(ca);
         all.filter_map(|(path, end)| Some((path.clone(), end?)))
             .collect()
     }
@@ -137,15 +203,15 @@ impl Credentials {
 
     /// Reports a certificate that is outside its validity period.
     pub(crate) fn date_flaw(&self) -> Option<FileError> {
-        let (path, identity) = self.identity.as_ref()?;
-        let leaf = expiry::parse(identity.cert.first()?)?;
+        let identity = self.identity.as_ref()?;
+        let leaf = expiry::parse(identity.key.cert.first()?)?;
         let (start, end) = (leaf.validity().not_before, leaf.validity().not_after);
         let reason = match expiry::now_s() {
             now if now < start.timestamp() => format!("the certificate is not valid until {start}"),
             now if now > end.timestamp() => format!("the certificate expired on {end}"),
             _ => return None,
         };
-        Some(FileError::new(path, reason))
+        Some(FileError::new(&identity.path, reason))
     }
 }
 

@@ -6,45 +6,74 @@ use std::sync::Arc;
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipher, BlockDecryptMut, KeyInit, KeyIvInit};
 use md5::{Digest, Md5};
-use pkcs8::EncryptedPrivateKeyInfo;
+use pkcs8::der::asn1::{Any, BitStringRef};
+use pkcs8::der::{Decode, Encode};
+use pkcs8::pkcs5::pbes1::{self, EncryptionScheme};
+use pkcs8::{EncryptedPrivateKeyInfo, PrivateKeyInfo};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
+use x509_parser::prelude::SubjectPublicKeyInfo;
 
 use crate::error::REISSUE;
 use crate::pem::Block;
+use crate::view::tagged;
 use crate::{FileError, pem};
 
-const NO_KEY: &str = "has no private key that can be read. Convert one to PEM with `openssl pkey \
-                      -in FILE -out key.pem`";
+const NO_KEY: &str = "has no private key that can be read. Name the key's file with `keyfile`, \
+                      or convert the key to PEM with `openssl pkey -in FILE -out key.pem`";
 const NO_PASSWORD: &str = "the private key is encrypted. Set `password` beside `keyfile`";
 const WRONG_PASSWORD: &str = "`password` does not decrypt the private key";
 const UNKNOWN_CIPHER: &str = "has no private key that can be read: its encryption is not supported. \
     Convert it with `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out key.pem`";
 
-/// Loads the first key of a file. A key that is not encrypted ignores `password`.
-pub(crate) fn load(path: &Path, password: Option<&str>) -> Result<Arc<dyn SigningKey>, FileError> {
+/// The DER tag of the public key in an `ECPrivateKey` (RFC 5915).
+const PUBLIC_KEY_TAG: u8 = 0xa1;
+
+/// Loads the first key of a file. A key that is not encrypted ignores `password`. `public_keys` are
+/// those of the certificates to which the key may belong.
+pub(crate) fn load<'a>(
+    path: &Path,
+    password: Option<&str>,
+    public_keys: impl Iterator<Item = &'a SubjectPublicKeyInfo<'a>>,
+) -> Result<Arc<dyn SigningKey>, FileError> {
     let wrong = |reason: &str| FileError::new(path, reason);
     let blocks = pem::blocks(path, &pem::read(path)?).unwrap_or_default();
     let mut blocks = blocks.into_iter();
     let block = blocks.find(|block| block.label.ends_with("PRIVATE KEY"));
     let key = decode(block.ok_or_else(|| wrong(NO_KEY))?, password).map_err(wrong)?;
-    any_supported_type(&key).map_err(|_| {
-        wrong(&format!(
-            "the key is not RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519. {REISSUE}"
-        ))
-    })
+    let completed = public_keys.filter_map(|public| with_public_key(&key, public));
+    let mut forms = std::iter::once(key.clone_key()).chain(completed);
+    forms
+        .find_map(|form| any_supported_type(&form).ok())
+        .ok_or_else(|| {
+            wrong(&format!(
+                "the key is not RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519. {REISSUE}"
+            ))
+        })
+}
+
+/// Rewrites an elliptic curve key with this public key and without parameters. ring needs the
+/// public key, which Java omits, and refuses explicit parameters. It checks that the halves match.
+fn with_public_key(
+    key: &PrivateKeyDer<'_>,
+    public: &SubjectPublicKeyInfo<'_>,
+) -> Option<PrivateKeyDer<'static>> {
+    let der = key.secret_der();
+    let sec1 = PrivateKeyInfo::try_from(der).map_or(der, |info| info.private_key);
+    let mut fields = Vec::<Any>::from_der(sec1).ok()?;
+    // The version and the private key stay.
+    fields.truncate(2);
+    let bits = BitStringRef::from_bytes(&public.subject_public_key.data).ok()?;
+    fields.push(tagged(PUBLIC_KEY_TAG, &bits.to_der().ok()?)?);
+    Some(PrivateKeyDer::Sec1(fields.to_der().ok()?.into()))
 }
 
 fn decode(block: Block, password: Option<&str>) -> Result<PrivateKeyDer<'static>, &'static str> {
-    let password = password.ok_or(NO_PASSWORD);
     let plain = if let Some(dek_info) = &block.dek_info {
-        decrypt_traditional(dek_info, password?, block.der)?
+        decrypt_traditional(dek_info, password.ok_or(NO_PASSWORD)?, block.der)?
     } else if block.label == "ENCRYPTED PRIVATE KEY" {
-        let info = EncryptedPrivateKeyInfo::try_from(block.der.as_slice()).ok();
-        let info = info.filter(|info| info.encryption_algorithm.pbes2().is_some());
-        let plain = info.ok_or(UNKNOWN_CIPHER)?.decrypt(password?);
-        plain.map_err(|_| WRONG_PASSWORD)?.as_bytes().to_vec()
+        decrypt_pkcs8(&block.der, password)?
     } else {
         return match block.label.as_str() {
             "RSA PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs1(block.der.into())),
@@ -54,6 +83,26 @@ fn decode(block: Block, password: Option<&str>) -> Result<PrivateKeyDer<'static>
         };
     };
     PrivateKeyDer::try_from(plain).map_err(|_| WRONG_PASSWORD)
+}
+
+/// Decrypts PBES2, or PBES1 with MD5 and DES, which was the default before OpenSSL 1.1.
+fn decrypt_pkcs8(der: &[u8], password: Option<&str>) -> Result<Vec<u8>, &'static str> {
+    let password = password.ok_or(NO_PASSWORD);
+    let parts = Vec::<Any>::from_der(der).map_err(|_| UNKNOWN_CIPHER)?;
+    if let [scheme, data] = parts.as_slice()
+        && let Ok(scheme) = scheme.decode_as::<pbes1::Algorithm>()
+        && scheme.encryption == EncryptionScheme::PbeWithMd5AndDesCbc
+    {
+        let salted = Md5::new_with_prefix(password?).chain_update(scheme.parameters.salt);
+        let rounds = 1..scheme.parameters.iteration_count;
+        let derived = rounds.fold(salted.finalize(), |hash, _| Md5::digest(hash));
+        let (key, iv) = derived.split_at(derived.len() / 2);
+        return decrypt_cbc::<des::Des>(key, iv, data.value().to_vec()).ok_or(WRONG_PASSWORD);
+    }
+    let info = EncryptedPrivateKeyInfo::try_from(der).ok();
+    let info = info.filter(|info| info.encryption_algorithm.pbes2().is_some());
+    let plain = info.ok_or(UNKNOWN_CIPHER)?.decrypt(password?);
+    Ok(plain.map_err(|_| WRONG_PASSWORD)?.as_bytes().to_vec())
 }
 
 /// Decrypts a block with a `DEK-Info` header (RFC 1423), which OpenSSL wrote before version 3.
@@ -70,6 +119,7 @@ fn decrypt_traditional(info: &str, password: &str, data: Vec<u8>) -> Result<Vec<
         "AES-128-CBC" => decrypt_cbc::<aes::Aes128Dec>(&key, &iv, data),
         "AES-192-CBC" => decrypt_cbc::<aes::Aes192Dec>(&key, &iv, data),
         "AES-256-CBC" => decrypt_cbc::<aes::Aes256Dec>(&key, &iv, data),
+        "DES-CBC" => decrypt_cbc::<des::Des>(&key, &iv, data),
         "DES-EDE3-CBC" => decrypt_cbc::<des::TdesEde3>(&key, &iv, data),
         _ => return Err(UNKNOWN_CIPHER),
     };

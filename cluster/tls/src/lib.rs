@@ -14,6 +14,7 @@
 
 #![forbid(unsafe_code)]
 
+mod chain;
 mod credentials;
 mod error;
 mod expiry;

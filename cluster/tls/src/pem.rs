@@ -6,13 +6,16 @@ use std::io::Read;
 use std::path::Path;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use rustls::pki_types::CertificateDer;
 
 use crate::FileError;
 
 /// Largest file. Revocation lists are the only ones that come close.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The bytes that one line of 64 characters holds.
+const LINE_BYTES: usize = 48;
 
 /// One `BEGIN` to `END` section.
 pub(crate) struct Block {
@@ -77,6 +80,21 @@ pub(crate) fn certificates_in(
 /// Reads the certificates of a file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     certificates_in(path, &blocks(path, &read(path)?)?)
+}
+
+/// The certificates of a file in PEM, without the rest, which may be a private key. Returns `None`
+/// if the file has none. Blocks.
+pub fn certificates_as_text(path: &Path) -> Option<String> {
+    let mut text = String::new();
+    for certificate in certificates(path).ok()? {
+        text.push_str("-----BEGIN CERTIFICATE-----\n");
+        for line in certificate.chunks(LINE_BYTES) {
+            STANDARD.encode_string(line, &mut text);
+            text.push('\n');
+        }
+        text.push_str("-----END CERTIFICATE-----\n");
+    }
+    Some(text)
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use crate::error::from_webpki;
 use crate::revocation::{self, List};
 use crate::view::{Leaf, OverOriginal, View};
 use crate::{CrlCheck, FileError, pem};
 
-static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| crypto::ring::default_provider().signature_verification_algorithms);
 
 /// The side of a connection that a certificate is verified for.
@@ -64,10 +64,12 @@ impl Trust {
         })
     }
 
+    /// Verifies `leaf` by a path with at most `depth` of the `intermediates`.
     pub(crate) fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
+        depth: usize,
         role: Role<'_>,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
@@ -91,8 +93,20 @@ impl Trust {
             Role::Client => KeyUsage::client_auth(),
         };
         let (roots, lists) = (&self.roots.roots, self.crl_check.options(&lists));
+        let limit = |path: &VerifiedPath<'_>| {
+            let is_short = path.intermediate_certificates().count() <= depth;
+            is_short.then_some(()).ok_or(webpki::Error::UnknownIssuer)
+        };
         certificate
-            .verify_for_usage(&algorithms, roots, intermediates, now, usage, lists, None)
+            .verify_for_usage(
+                &algorithms,
+                roots,
+                intermediates,
+                now,
+                usage,
+                lists,
+                Some(&limit),
+            )
             .map_err(from_webpki)?;
         if let Role::Server(Some(name)) = role {
             let named = certificate.verify_is_valid_for_subject_name(name);
@@ -114,7 +128,7 @@ pub struct Verifier {
     /// Whether a client's certificate must permit client authentication. If not, one that permits
     /// server authentication is accepted too. The default is true.
     pub checks_purpose: bool,
-    /// How many of a peer's intermediate certificates are used. The default is all.
+    /// How many of a peer's intermediate certificates its path may have. The default is all.
     pub depth: usize,
 }
 
@@ -140,9 +154,7 @@ impl Verifier {
         let Some(trust) = &self.trust else {
             return Ok(());
         };
-        // A peer sends its chain in order, starting with its own issuer.
-        let allowed = intermediates.get(..self.depth).unwrap_or(intermediates);
-        let verify = |role| trust.verify(leaf, allowed, role, now);
+        let verify = |role| trust.verify(leaf, intermediates, self.depth, role, now);
         match role {
             Role::Server(name) => verify(Role::Server(name.filter(|_| self.checks_name))),
             Role::Client if self.checks_purpose => verify(role),

@@ -103,7 +103,7 @@ impl View {
     }
 }
 
-fn tagged(tag: u8, value: &[u8]) -> Option<Any> {
+pub(crate) fn tagged(tag: u8, value: &[u8]) -> Option<Any> {
     Any::new(Tag::try_from(tag).ok()?, value).ok()
 }
 

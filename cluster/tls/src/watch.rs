@@ -43,7 +43,9 @@ pub trait Loaded: Send + Sync + 'static {
     /// Why the value must not replace `current`. A flawed value may replace another one, so that
     /// an expired certificate does not hold up a new CA file or revocation list.
     fn objection(&self, current: &Self) -> Option<FileError> {
-        self.flaw().filter(|_| current.flaw().is_none())
+        let lost = || self.credentials()?.lost_issuers(current.credentials()?);
+        let flaw = self.flaw().or_else(lost);
+        flaw.filter(|_| current.flaw().is_none())
     }
 
     /// Called before the value replaces `current`, to log a risk that is no reason to refuse it.

@@ -8,7 +8,7 @@ import ssl
 
 import pytest
 from harness.authority import Authority
-from harness.certificates import expired, openssl, replace, version_1
+from harness.certificates import certify, expired, openssl, replace, version_1
 from harness.cluster import ctl, status
 from harness.servers import have
 from harness.switches import missing_tool
@@ -107,12 +107,20 @@ def test_tls_is_turned_on_and_off_by_a_restart_of_all_nodes(cluster_of, authorit
             assert bodies(connection.channel(), queue, 2) == [b"kept"] * 2
 
 
+def test_node_completes_its_chain_for_a_peer_that_has_only_the_root(cluster_of, authority, tmp_path):
+    issuing, ca, both = Authority(tmp_path / "issuing", "issuing"), tmp_path / "ca.pem", tmp_path / "both.pem"
+    ca.write_text(authority.pem.read_text() + certify(authority, issuing))
+    both.write_text("".join(path.read_text() for path in issuing.server()))
+    cluster = cluster_of({"cluster.ssl_options.cacertfile": ca, "cluster.ssl_options.certfile": both})
+    assert hears(cluster.nodes[0], authority.trust(authority.server()))
+
+
 def test_a_part_of_the_files_is_refused(cluster_of, authority):
     from harness.servers import StartFailed
 
     files = settings(authority)
-    del files["cluster.ssl_options.keyfile"]
-    with pytest.raises(StartFailed, match="set all of cacertfile"):
+    del files["cluster.ssl_options.cacertfile"]
+    with pytest.raises(StartFailed, match="set both cacertfile"):
         cluster_of(files)
 
 

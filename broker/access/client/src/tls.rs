@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
 pub use leveret_tls::CrlCheck;
+use leveret_tls::internal::complete_chain_from;
 use leveret_tls::{Credentials, FileError, Files, Loaded, Watched};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -28,7 +29,8 @@ const SYSTEM_CA_FILES: &[&str] = &[
 /// The TLS parameters of a URI.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// `cacertfile`: the CA certificates that the server's certificate is verified against.
+    /// `cacertfile`: the CA certificates that the server's certificate is verified against. They
+    /// also complete the client's chain.
     pub ca_file: Option<PathBuf>,
     /// `certfile`: the client certificate.
     pub cert_file: Option<PathBuf>,
@@ -76,6 +78,7 @@ impl TlsOptions {
         files.certificate.clone_from(&self.cert_file);
         files.key = key.map(Path::to_owned);
         files.password = password.map(str::to_owned);
+        complete_chain_from(&mut files, self.ca_file.as_deref());
         Ok(files)
     }
 }

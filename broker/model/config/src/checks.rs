@@ -45,11 +45,11 @@ pub(crate) fn conflicts(config: &Draft, mut problem: impl FnMut(&str, &str)) {
 fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
     let tls = &config.tls;
     let has_listener = !config.net.tls_listeners.is_empty();
-    for (file, key) in [(&tls.cert_file, "certfile"), (&tls.key_file, "keyfile")] {
-        if has_listener && file.is_none() {
-            let text = format!("`listeners.ssl` needs `ssl_options.{key}`");
-            problem("listeners.ssl", &text);
-        }
+    if has_listener && tls.cert_file.is_none() {
+        problem(
+            "listeners.ssl",
+            "`listeners.ssl` needs `ssl_options.certfile`",
+        );
     }
     if tls.verify_peer && tls.ca_file.is_none() {
         problem(

@@ -322,10 +322,7 @@ fn dependent_settings_are_checked() {
     let missing = problems("\nlisteners.ssl.1 = 5671");
     assert_eq!(
         missing,
-        [
-            "test.conf:2: `listeners.ssl` needs `ssl_options.certfile`",
-            "test.conf:2: `listeners.ssl` needs `ssl_options.keyfile`",
-        ]
+        ["test.conf:2: `listeners.ssl` needs `ssl_options.certfile`",]
     );
     assert_eq!(problems("ssl_options.verify = verify_peer").len(), 1);
     assert_eq!(problems("ssl_options.fail_if_no_peer_cert = true").len(), 1);

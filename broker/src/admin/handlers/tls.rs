@@ -1,39 +1,14 @@
 //! TLS diagnostics: `certificates` and `tls_versions`.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::Path;
-
 use leveret_ctl::protocol::Output;
 use leveret_node::Node;
+use leveret_tls::internal::certificates_as_text;
 use serde_json::{Value, json};
 
 use super::Result;
 use super::node::{listener_lines, listeners_value};
 use crate::status::certificates::tls_files;
 use crate::status::report::listeners;
-
-/// Extracts the certificates of a PEM file and drops the rest, which may be a private key. Returns
-/// `None` if the file is unreadable.
-#[allow(clippy::disallowed_methods, reason = "the operator's files")]
-fn certificates_in(path: &Path) -> Option<String> {
-    /// About five times the size of a system CA bundle.
-    const FILE_BYTES_MAX: u64 = 1 << 20;
-    let mut text = String::new();
-    let file = File::open(path).ok()?;
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
-    let mut is_inside = false;
-    let mut certificates = String::new();
-    for line in text.lines() {
-        is_inside |= line == "-----BEGIN CERTIFICATE-----";
-        if is_inside {
-            certificates.push_str(line);
-            certificates.push('\n');
-        }
-        is_inside &= line != "-----END CERTIFICATE-----";
-    }
-    Some(certificates)
-}
 
 /// `certificates`: the certificate and CA bundle of each TLS listener.
 pub fn certificates(node: &Node) -> Result {
@@ -42,8 +17,8 @@ pub fn certificates(node: &Node) -> Result {
     for listener in listeners(node) {
         let of_port = files.iter().find(|f| f.port == listener.address.port());
         let Some(files) = of_port else { continue };
-        let own = certificates_in(&files.certificate);
-        let authorities = files.authorities.as_deref().and_then(certificates_in);
+        let own = certificates_as_text(&files.certificate);
+        let authorities = files.authorities.as_deref().and_then(certificates_as_text);
         let listener = [listener];
         text.push_str(&listener_lines(&listener));
         for (name, pem) in [("certificate", &own), ("authorities", &authorities)] {
@@ -81,7 +56,7 @@ mod tests {
         let one = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
         let key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n";
         std::fs::write(&path, format!("{key}{one}# a note\n{key}{one}{key}")).expect("writes");
-        assert_eq!(certificates_in(&path), Some(format!("{one}{one}")));
-        assert_eq!(certificates_in(&dir.path().join("none")), None);
+        assert_eq!(certificates_as_text(&path), Some(format!("{one}{one}")));
+        assert_eq!(certificates_as_text(&dir.path().join("none")), None);
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_config::{TlsConfig, TlsLimits, TlsVersion};
+use leveret_tls::internal::complete_chain_from;
 use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::SingleCertAndKey;
@@ -51,13 +52,14 @@ pub(super) fn files(config: &TlsConfig, limits: &TlsLimits) -> Result<Files, Tls
     let required = |path: &Option<PathBuf>, key| path.clone().ok_or(TlsError::Missing(key));
     let mut files = Files::default();
     files.certificate = Some(required(&config.cert_file, "ssl_options.certfile")?);
-    files.key = Some(required(&config.key_file, "ssl_options.keyfile")?);
+    files.key.clone_from(&config.key_file);
     files.password.clone_from(&limits.files.password);
     if config.verify_peer {
         files.ca = Some(required(&config.ca_file, "ssl_options.cacertfile")?);
         files.crl_check = CrlCheck::from_setting(limits.files.crl_check.as_deref());
         files.crl_sources.clone_from(&limits.files.crl_sources);
     }
+    complete_chain_from(&mut files, config.ca_file.as_deref());
     Ok(files)
 }
 

@@ -40,7 +40,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.cacertfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.ca_file = Some(path)),
-        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this, `certfile` and `keyfile` nodes speak TLS to each other, each with a certificate; all of them, or none. The three files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
+        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this and `certfile`, nodes speak TLS to each other, each with a certificate; all of them, or none. The files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
     ),
     KeySpec::used(
         "cluster.ssl_options.certfile",
@@ -52,7 +52,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.keyfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.key_file = Some(path)),
-        "Leveret's own: PEM file of this node's private key.",
+        "Leveret's own: PEM file of this node's private key; `certfile` when not given.",
     ),
     super::net::password("cluster.ssl_options.password", |c, text| {
         c.inter_node_files.password = Some(text)
@@ -283,7 +283,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.ssl.cacertfile",
         "",
         Kind::Existing(|c, path| c.management.ca_file = Some(path)),
-        "PEM file of the authorities that client certificates are checked against.",
+        "PEM file of the authorities that client certificates are checked against. It also completes the server's chain.",
     ),
     KeySpec::used(
         "management.ssl.verify",
@@ -393,7 +393,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.ssl.cacertfile",
         "",
         Kind::Existing(|c, path| c.prometheus.ca_file = Some(path)),
-        "PEM file of the authorities that client certificates are checked against.",
+        "PEM file of the authorities that client certificates are checked against. It also completes the server's chain.",
     ),
     KeySpec::used(
         "prometheus.ssl.verify",

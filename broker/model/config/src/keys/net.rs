@@ -53,7 +53,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             |c| c.net.tls_listeners.clear(),
             Kind::Listen(|c, addr| c.net.tls_listeners.push(addr)),
         ),
-        "AMQP with TLS. Needs `ssl_options.certfile` and `ssl_options.keyfile`.",
+        "AMQP with TLS. Needs `ssl_options.certfile`.",
     ),
     KeySpec::used(
         "listeners.ssl",
@@ -132,7 +132,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         "ssl_options.cacertfile",
         "",
         Kind::Existing(|c, path| c.tls.ca_file = Some(path)),
-        "PEM file of the authorities that client certificates are checked against.",
+        "PEM file of the authorities that client certificates are checked against. It also completes the server's chain.",
     ),
     KeySpec::used(
         "ssl_options.certfile",
@@ -144,7 +144,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         "ssl_options.keyfile",
         "",
         Kind::Existing(|c, path| c.tls.key_file = Some(path)),
-        "PEM file of this server's private key.",
+        "PEM file of this server's private key; `certfile` when not given.",
     ),
     KeySpec::used(
         "ssl_options.verify",

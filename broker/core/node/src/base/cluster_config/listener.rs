@@ -47,12 +47,12 @@ pub(crate) fn load_inter_node_tls(config: &Configuration) -> Result<Option<Tls>,
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
-        (Some(ca), Some(cert), Some(key)) => {
+        (Some(ca), Some(cert), key) => {
             let options = config.inter_node_files.clone();
             let mut files = Files::default();
             files.ca = Some(ca.clone());
             files.certificate = Some(cert.clone());
-            files.key = Some(key.clone());
+            files.key.clone_from(key);
             files.password = options.password;
             files.crl_check = CrlCheck::from_setting(options.crl_check.as_deref());
             files.crl_sources = options.crl_sources;
@@ -63,7 +63,8 @@ pub(crate) fn load_inter_node_tls(config: &Configuration) -> Result<Option<Tls>,
                 .map_err(|e| e.to_string())
         }
         _ => Err(
-            "cluster.ssl_options: set all of cacertfile, certfile and keyfile, or none".to_owned(),
+            "cluster.ssl_options: set both cacertfile and certfile, or none of the files"
+                .to_owned(),
         ),
     }
 }
