@@ -7,8 +7,11 @@ from contextlib import contextmanager
 
 import pika
 import pytest
+from harness.management import Api
 from harness.options import kind
 from harness.servers import free_port, serves
+from proton import ProtonException
+from proton.utils import BlockingConnection
 from wire import DEADLINE_S
 
 pytestmark = pytest.mark.leveret_only
@@ -114,3 +117,22 @@ def test_harmless_unknown_key_is_a_warning(node):
     with node.process({"rabbitmq.conf": "raft.no_such_key = 2"}, {}):
         node.wait_for(lines)
     assert "WARN" in lines()[0]
+
+
+def test_advanced_file_sets_origins_addresses_and_the_log(node):
+    http, origin = free_port(), "https://ops.example"
+    (node.etc / "conf.d/listeners.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{node.port}\nmanagement.tcp.ip = 127.0.0.1\nprometheus.tcp = none\n")
+    terms = f"""[
+        {{rabbit, [{{permit_deprecated_features, #{{amqp_address_v1 => false}}}},
+                  {{log, [{{file, [{{file, "{node.root}/own.log"}}, {{formatter, {{rabbit_logger_json_fmt, #{{}}}}}}]}}]}}]}},
+        {{rabbitmq_management, [{{tcp_config, [{{port, {http}}}]}}, {{cors_allow_origins, ["{origin}"]}}]}}]."""
+    with node.process({"rabbitmq.conf": "", "advanced.config": terms}, {}, ("leveret", "server", "--config", str(node.etc / "rabbitmq.conf"))):
+        node.wait_for(lambda: serves(node.port))
+        api = Api(http)
+        api.eventually("/whoami", lambda _: True)
+        assert api.get("/whoami", Origin=origin).headers["access-control-allow-origin"] == origin
+        connection = BlockingConnection(f"amqp://guest:guest@127.0.0.1:{node.port}", timeout=DEADLINE_S)
+        connection.create_sender("/exchanges/amq.topic/news")
+        with pytest.raises(ProtonException, match="address"):
+            connection.create_sender("/topic/news")
+        node.wait_for(lambda: (node.root / "own.log").read_text().startswith("{"))

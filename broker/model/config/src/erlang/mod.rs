@@ -6,20 +6,21 @@
 
 mod backends;
 mod distribution;
+mod parameters;
 mod term;
 mod translate;
 
 use crate::draft::Draft;
 use crate::files::{Setting, Settings};
-use crate::ignored::{Consequence, Ignored};
-use crate::keys::{Effect, find};
+use crate::ignored::{Consequence, Fallback, Ignored};
+use crate::keys::{Effect, KeySpec, find};
 use crate::reader::Key;
 use crate::values::ENCRYPTED;
 pub use term::Term;
 pub(crate) use term::looks_like_terms;
 use translate::{Translation, elements, pair};
 
-/// The applications whose parameters are translated, with the first word of their keys.
+/// The applications whose parameters are translated, with the prefix of their keys.
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("amqp_client", Some("amqp_client")),
     ("rabbit", None),
@@ -35,9 +36,11 @@ const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("rabbitmq_stomp", Some("stomp")),
     ("rabbitmq_stream", Some("stream")),
     ("rabbitmq_trust_store", Some("trust_store")),
+    ("rabbitmq_web_amqp", Some("web_amqp")),
     ("rabbitmq_web_dispatch", Some("http_dispatch")),
     ("rabbitmq_web_mqtt", Some("web_mqtt")),
     ("rabbitmq_web_stomp", Some("web_stomp")),
+    ("syslog", Some("log.syslog")),
 ];
 
 /// Words that mark a parameter as concerning who may connect or what they may do.
@@ -48,7 +51,8 @@ const ACCESS_WORDS: &str = "auth authentication credential definitions intercept
 /// Parameters that are restrictions and contain none of [`ACCESS_WORDS`].
 const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_queue_limit \
     connection_max consumer_max_per_channel default_policies exchange_types \
-    management.enable_uaa queue_types ranch_connection_max vhost_max";
+    management.enable_uaa prevent_startup_if_node_was_reset queue_types \
+    ranch_connection_max vhost_max";
 
 /// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
 const HARMLESS: &[&str] = &[
@@ -139,7 +143,10 @@ impl Settings {
                         "the value of `{application}.{name}` is not an Erlang term, so the \
                          parameters after it cannot be read. Correct or remove it"
                     );
-                    let family = Key::single(application.trim_start_matches("rabbitmq_"));
+                    let family = match application {
+                        "syslog" => Key::dotted("log.syslog.host"),
+                        _ => Key::single(application.trim_start_matches("rabbitmq_")),
+                    };
                     self.refuse(&family, origin, message);
                 }
                 match is_translated(application) || (application, *name) == DIST_INTERFACE {
@@ -174,7 +181,7 @@ impl Settings {
             None if (application, name) == DIST_INTERFACE => {
                 Key::dotted("distribution.listener.interface")
             }
-            None if application.starts_with("rabbit") || application == "syslog" => {
+            None if application.starts_with("rabbit") => {
                 return self.ignore(parameter, origin, ABSENT);
             }
             None => return self.ignore(parameter, origin, TUNES_ERLANG),
@@ -217,6 +224,12 @@ impl Settings {
             };
             loser.retain(|set| !set.key.starts_with(&prefix));
         }
+        for synonym in accepted
+            .iter()
+            .filter_map(|set| parameters::synonym(&set.key))
+        {
+            self.all.retain(|set| set.key != synonym);
+        }
         self.all.append(&mut accepted);
     }
 
@@ -256,6 +269,7 @@ impl Settings {
                     None => Err(format!("`{name}` takes {}", spec.form())),
                 };
             }
+            (Some(spec), Some(value)) if is_reported(spec, &value) => return setting(value),
             (Some(spec), Some(_)) => (spec.meaning, spec.consequence()),
             _ if concerns_access(key) => return Err(format!("Leveret cannot apply `{name}`")),
             _ => ABSENT,
@@ -264,9 +278,12 @@ impl Settings {
         Ok(None)
     }
 
-    /// Stops the start if `key` concerns access, and warns otherwise.
+    /// Stops the start if `key` concerns access, and warns otherwise. A key whose default would do
+    /// harm gets its fallback.
     fn reject(&mut self, key: &Key, failure: &str, parameter: &str, origin: &str) {
-        if crate::protocols::is_optional(key) {
+        if let Some(Fallback::PortsClosed | Fallback::NoSyslog | Fallback::NoRotation) =
+            Fallback::of(key)
+        {
             self.refuse(
                 key,
                 origin,
@@ -311,6 +328,12 @@ fn take_value<'a>(words: &'a [&'a str]) -> Option<(Term, &'a [&'a str])> {
     })
 }
 
+/// Whether reports show the value of a key without effect, as they show a node's tags.
+fn is_reported(spec: &KeySpec, value: &str) -> bool {
+    let mut scratch = Draft::default();
+    spec.kind.set(&mut scratch, "", value).is_ok() && scratch != Draft::default()
+}
+
 fn is_translated(application: &str) -> bool {
     application == "ssl" || APPLICATIONS.iter().any(|(known, _)| *known == application)
 }
@@ -345,3 +368,6 @@ pub(crate) fn concerns_access(key: &Key) -> bool {
     parts.any(|part| ACCESS_WORDS.split(' ').any(|word| word == part))
         || restrictions.any(|prefix| key.starts_with(&prefix))
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,69 +1,11 @@
 //! Translates one parameter of an Erlang application into keys of `rabbitmq.conf`.
 //!
 //! Most parameters follow one rule: the names of nested property lists, joined with dots, are the
-//! key. The others have a function here.
+//! key. [`super::parameters`] lists the others, and the forms of their values are here.
 
-use super::NAME_BYTES_MAX;
 use super::term::Term;
+use super::{NAME_BYTES_MAX, parameters};
 use crate::reader::Key;
-
-/// Parameters whose key has another name, as (path, key).
-const RENAMED: &[(&str, &str)] = &[
-    (
-        "incoming_message_interceptors.set_header_timestamp",
-        "message_interceptors.incoming.set_header_timestamp.overwrite",
-    ),
-    (
-        "incoming_message_interceptors.set_header_routing_node",
-        "message_interceptors.incoming.set_header_routing_node.overwrite",
-    ),
-    ("num_tcp_acceptors", "num_acceptors.tcp"),
-    ("num_ssl_acceptors", "num_acceptors.ssl"),
-    ("definitions.local_path", "definitions.local.path"),
-    ("classic_queues_enabled", "queue_types.classic.enabled"),
-    ("quorum_queues_enabled", "queue_types.quorum.enabled"),
-    ("stream_queues_enabled", "queue_types.stream.enabled"),
-    (
-        "local_random_exchange_enabled",
-        "exchange_types.local_random.enabled",
-    ),
-    (
-        "management.content_security_policy",
-        "management.csp.policy",
-    ),
-    (
-        "management.strict_transport_security",
-        "management.hsts.policy",
-    ),
-    (
-        "management.max_http_body_size",
-        "management.http.max_body_size",
-    ),
-    (
-        "management.hide_http_allow_header",
-        "management.http.hide_allow_header",
-    ),
-    (
-        "management.listener.max_connections",
-        "management.tcp.max_connections",
-    ),
-    ("management.tcp_config", "management.tcp"),
-    ("management.ssl_config", "management.ssl"),
-    ("management.listener.ssl_opts", "management.ssl"),
-    ("management.ssl.ssl_opts", "management.ssl"),
-    ("prometheus.tcp_config", "prometheus.tcp"),
-    ("prometheus.ssl_config", "prometheus.ssl"),
-    ("prometheus.ssl.ssl_opts", "prometheus.ssl"),
-    ("mqtt.num_ssl_acceptors", "mqtt.num_acceptors.ssl"),
-    ("stomp.num_ssl_acceptors", "stomp.num_acceptors.ssl"),
-    ("stomp.default_user.login", "stomp.default_user"),
-    ("stomp.default_user.passcode", "stomp.default_pass"),
-    ("stream.num_ssl_acceptors", "stream.num_acceptors.ssl"),
-    ("web_mqtt.tcp_config", "web_mqtt.tcp"),
-    ("web_mqtt.ssl_config", "web_mqtt.ssl"),
-    ("web_stomp.tcp_config", "web_stomp.tcp"),
-    ("web_stomp.ssl_config", "web_stomp.ssl"),
-];
 
 /// The keys that one parameter stands for.
 #[derive(Debug, Default)]
@@ -85,81 +27,146 @@ impl Translation {
     }
 
     pub(super) fn add(&mut self, path: &Key, term: &Term) {
-        let name = path.to_string();
-        let mut renamings = RENAMED.iter().chain(super::backends::RENAMED);
-        let renamed = renamings.find(|(from, _)| *from == name);
-        let path = &renamed.map_or_else(|| path.clone(), |(_, to)| Key::dotted(to));
-        let translated = match (name.as_str(), term) {
-            _ if matches!(pair(term), Some(("encrypted", _))) => {
-                self.encrypted.push(path.clone());
-                Some(())
-            }
-            _ if self.add_backend_parameter(path, term) => Some(()),
-            ("tcp_listeners", _) => self.listeners("listeners.tcp", term),
-            ("ssl_listeners", _) => self.listeners("listeners.ssl", term),
-            ("mqtt.tcp_listeners", _) => self.listeners("mqtt.listeners.tcp", term),
-            ("mqtt.ssl_listeners", _) => self.listeners("mqtt.listeners.ssl", term),
-            ("stomp.tcp_listeners", _) => self.listeners("stomp.listeners.tcp", term),
-            ("stomp.ssl_listeners", _) => self.listeners("stomp.listeners.ssl", term),
-            ("stream.tcp_listeners", _) => self.listeners("stream.listeners.tcp", term),
-            ("stream.ssl_listeners", _) => self.listeners("stream.listeners.ssl", term),
-            ("stomp.default_user", Term::List(items)) if items.is_empty() => {
-                self.set(path.clone(), "none")
-            }
-            ("mqtt.subscription_ttl", Term::Atom(off)) if off == "undefined" => self.set(
-                Key::dotted("mqtt.max_session_expiry_interval_seconds"),
-                "infinity",
-            ),
-            ("loopback_users", _) => self.names(path, term, "guest"),
-            ("default_user_tags", _) => self.names(path, term, "administrator"),
-            ("default_permissions", _) => self.permissions(path, term),
-            ("cluster_nodes", _) => self.nodes(term),
-            ("vm_memory_high_watermark", _) => self.limit(path, term, "relative"),
-            ("disk_free_limit", _) => self.limit(path, term, "absolute"),
-            ("consumer_timeout", Term::Atom(off)) if off == "undefined" || off == "false" => {
-                self.set(path.clone(), "infinity")
-            }
-            ("load_definitions" | "management.load_definitions", Term::Atom(off))
-                if off == "none" =>
-            {
-                Some(())
-            }
-            ("ssl_options.ciphers" | "management.ssl.ciphers" | "prometheus.ssl.ciphers", _) => {
-                self.ciphers(path, term)
-            }
-            ("prometheus.tcp_config", Term::List(items)) if items.is_empty() => {
-                self.set(path.child("listener"), "none")
-            }
-            _ if entry_key(path).is_some() => {
-                let entry = entry_key(path).zip(joined(term));
-                entry.and_then(|(key, value)| self.set(key, &value))
-            }
-            ("ssl_options.versions", Term::Atom(_)) => {
-                self.numbered(path, std::iter::once(scalar(term)));
-                Some(())
-            }
-            ("ssl_options.crl_cache", _) => self.crl_directories(term),
-            ("auth_mechanisms", _) => self.list(path, term),
-            (_, Term::List(items)) if items.is_empty() => Some(()),
-            (_, Term::List(items)) if items.iter().any(|item| property(item).is_some()) => {
-                self.properties(path, items);
-                Some(())
-            }
-            (_, Term::List(_)) => self.list(path, term),
-            _ => scalar(term).and_then(|value| self.set(path.clone(), &value)),
-        };
-        if translated.is_none() {
-            self.values.push((path.clone(), None));
+        let (key, form) = parameters::find(path);
+        if matches!(pair(term), Some(("encrypted", _))) {
+            self.encrypted.push(key);
+        } else if form(self, &key, term).is_none() {
+            self.values.push((key, None));
         }
     }
 
-    fn set(&mut self, key: Key, value: &str) -> Option<()> {
+    pub(super) fn set(&mut self, key: Key, value: &str) -> Option<()> {
         self.values.push((key, Some(value.to_owned())));
         Some(())
     }
 
+    /// Adds a scalar, a list of scalars or a property list.
+    pub(super) fn plain(&mut self, key: &Key, term: &Term) -> Option<()> {
+        match term {
+            Term::List(items) if items.is_empty() => Some(()),
+            Term::List(items) if items.iter().any(|item| property(item).is_some()) => {
+                self.properties(key, items);
+                Some(())
+            }
+            Term::List(_) => self.list(key, term),
+            _ => self.set(key.clone(), &scalar(term)?),
+        }
+    }
+
+    /// Skips a parameter that changes nothing in Leveret.
+    pub(super) fn nothing(&mut self, _: &Key, _: &Term) -> Option<()> {
+        Some(())
+    }
+
+    /// Adds a value other than the atom `none`, which is the parameter's default.
+    pub(super) fn unless_none(&mut self, key: &Key, term: &Term) -> Option<()> {
+        if is_atom(term, "none") {
+            return Some(());
+        }
+        self.plain(key, term)
+    }
+
+    /// Adds a value for which `rabbitmq.conf` writes the empty list as `none`.
+    pub(super) fn none_if_empty(&mut self, key: &Key, term: &Term) -> Option<()> {
+        match elements(term) {
+            Some([]) => self.set(key.clone(), "none"),
+            _ => self.plain(key, term),
+        }
+    }
+
+    /// Adds a list of origins. An empty one also replaces the earlier list.
+    pub(super) fn origins(&mut self, key: &Key, term: &Term) -> Option<()> {
+        self.replaces.push(key.clone());
+        self.none_if_empty(key, term)
+    }
+
+    /// Adds the options of an HTTP listener. Without any, the listener is off.
+    pub(super) fn endpoint(&mut self, key: &Key, term: &Term) -> Option<()> {
+        match elements(term) {
+            Some([]) => self.set(key.child("listener"), "none"),
+            _ => self.plain(key, term),
+        }
+    }
+
+    /// Adds a list that may be written as its only element.
+    pub(super) fn one_or_list(&mut self, key: &Key, term: &Term) -> Option<()> {
+        if elements(term).is_some() {
+            return self.plain(key, term);
+        }
+        self.numbered(key, std::iter::once(scalar(term)));
+        Some(())
+    }
+
+    /// Adds a scalar, or the scalars of a list separated by commas.
+    pub(super) fn joined(&mut self, key: &Key, term: &Term) -> Option<()> {
+        let items = elements(term).unwrap_or(std::slice::from_ref(term));
+        let items: Vec<String> = items.iter().map(scalar).collect::<Option<_>>()?;
+        self.set(key.clone(), &items.join(","))
+    }
+
+    /// Adds an atom, or the atom that starts a tuple.
+    pub(super) fn tag(&mut self, key: &Key, term: &Term) -> Option<()> {
+        match term {
+            Term::Tuple(parts) => self.plain(key, parts.first()?),
+            _ => self.plain(key, term),
+        }
+    }
+
+    /// Adds a timeout that `undefined` or `false` turns off.
+    pub(super) fn timeout(&mut self, key: &Key, term: &Term) -> Option<()> {
+        if is_atom(term, "undefined") || is_atom(term, "false") {
+            return self.set(key.clone(), "infinity");
+        }
+        self.plain(key, term)
+    }
+
+    /// Adds the session expiry of RabbitMQ 3.12, which `undefined` turns off.
+    pub(super) fn subscription_ttl(&mut self, key: &Key, term: &Term) -> Option<()> {
+        if is_atom(term, "undefined") {
+            let newer = Key::dotted("mqtt.max_session_expiry_interval_seconds");
+            return self.set(newer, "infinity");
+        }
+        self.plain(key, term)
+    }
+
+    /// Adds a log output's `{Module, Options}`.
+    pub(super) fn formatter(&mut self, key: &Key, term: &Term) -> Option<()> {
+        let Some((module, options)) = pair(term) else {
+            return self.plain(key, term);
+        };
+        let format = match module {
+            "rabbit_logger_json_fmt" => "json",
+            "rabbit_logger_text_fmt" => "plaintext",
+            _ => return None,
+        };
+        let mut options = elements(options)?.iter().filter_map(pair);
+        if let Some((name, value)) = options.find(|(name, _)| *name == "use_colors")
+            && *key == Key::dotted("log.console.formatter")
+        {
+            self.add(&Key::dotted("log.console").child(name), value);
+        }
+        self.set(key.clone(), format)
+    }
+
+    /// Adds `Protocol`, `{Protocol, Transport}` or `{Protocol, Transport, Options}`.
+    pub(super) fn syslog_protocol(&mut self, syslog: &Key, term: &Term) -> Option<()> {
+        let parts = match term {
+            Term::Tuple(parts) => parts.as_slice(),
+            protocol => std::slice::from_ref(protocol),
+        };
+        for (name, part) in ["protocol", "transport"].into_iter().zip(parts) {
+            self.values.push((syslog.child(name), scalar(part)));
+        }
+        if let [_, transport, options] = parts
+            && is_atom(transport, "tls")
+        {
+            self.add(&syslog.child("ssl_options"), options);
+        }
+        Some(())
+    }
+
     /// Adds the directories of `{ssl_crl_hash_dir, {internal, [{dir, Path}]}}`.
-    fn crl_directories(&mut self, term: &Term) -> Option<()> {
+    pub(super) fn crl_directories(&mut self, _: &Key, term: &Term) -> Option<()> {
         let (_, options) = pair(pair(term)?.1)?;
         for (number, option) in (1..).zip(elements(options)?) {
             let (_, path) = pair(option).filter(|(name, _)| *name == "dir")?;
@@ -189,20 +196,20 @@ impl Translation {
         self.values.extend(keys.zip(values));
     }
 
-    fn list(&mut self, path: &Key, term: &Term) -> Option<()> {
+    pub(super) fn list(&mut self, path: &Key, term: &Term) -> Option<()> {
         let items = elements(term).filter(|items| !items.is_empty())?;
         self.numbered(path, items.iter().map(scalar));
         Some(())
     }
 
     /// Adds a list of cipher suites, or one string of OpenSSL names.
-    fn ciphers(&mut self, path: &Key, term: &Term) -> Option<()> {
+    pub(super) fn ciphers(&mut self, path: &Key, term: &Term) -> Option<()> {
         let items = elements(term).unwrap_or(std::slice::from_ref(term));
         self.numbered(path, items.iter().map(cipher));
         (!items.is_empty()).then_some(())
     }
 
-    fn listeners(&mut self, key: &str, term: &Term) -> Option<()> {
+    pub(super) fn listeners(&mut self, key: &Key, term: &Term) -> Option<()> {
         let address = |item: &Term| match item {
             Term::Tuple(parts) => match parts.as_slice() {
                 [Term::Text(host), port] if host == "auto" => scalar(port),
@@ -213,16 +220,16 @@ impl Translation {
             },
             port => scalar(port),
         };
-        let (path, items) = (Key::dotted(key), elements(term)?);
-        self.numbered(&path, items.iter().map(address));
-        match items.is_empty() {
-            true => self.set(path, "none"),
-            false => Some(()),
+        let items = elements(term)?;
+        self.numbered(key, items.iter().map(address));
+        if items.is_empty() {
+            self.set(key.clone(), "none");
         }
+        Some(())
     }
 
     /// Adds a set of names as `path.name = true`. An empty set turns `default` off.
-    fn names(&mut self, path: &Key, term: &Term, default: &str) -> Option<()> {
+    pub(super) fn names(&mut self, path: &Key, term: &Term, default: &str) -> Option<()> {
         let items = elements(term)?;
         self.replaces.push(path.clone());
         if items.is_empty() {
@@ -232,25 +239,24 @@ impl Translation {
         names.try_for_each(|name| self.set(path.child(&name?), "true"))
     }
 
-    fn permissions(&mut self, path: &Key, term: &Term) -> Option<()> {
+    pub(super) fn permissions(&mut self, path: &Key, term: &Term) -> Option<()> {
         let items = elements(term).filter(|items| items.len() == 3)?;
         let mut named = ["configure", "write", "read"].into_iter().zip(items);
         named.try_for_each(|(name, item)| self.set(path.child(name), &scalar(item)?))
     }
 
     /// Adds `{Nodes, disc}`, or a plain list of nodes.
-    fn nodes(&mut self, term: &Term) -> Option<()> {
+    pub(super) fn nodes(&mut self, key: &Key, term: &Term) -> Option<()> {
         let nodes = match term {
             Term::Tuple(parts) => elements(parts.first()?)?,
             list => elements(list)?,
         };
-        let path = Key::dotted("cluster_formation.classic_config.nodes");
-        self.numbered(&path, nodes.iter().map(scalar));
+        self.numbered(key, nodes.iter().map(scalar));
         Some(())
     }
 
     /// Adds a memory or disk limit. `plain` is the kind of a value without a tag.
-    fn limit(&mut self, path: &Key, term: &Term, plain: &str) -> Option<()> {
+    pub(super) fn limit(&mut self, path: &Key, term: &Term, plain: &str) -> Option<()> {
         let (kind, value) = match pair(term) {
             Some(("absolute", value)) => ("absolute", value),
             Some(("relative" | "mem_relative", value)) => ("relative", value),
@@ -286,26 +292,8 @@ fn property(term: &Term) -> Option<(&str, &Term)> {
     }
 }
 
-/// The key of a default user's or default policy's property that needs more than the general rule.
-fn entry_key(path: &Key) -> Option<Key> {
-    match path.words() {
-        [first, _, last] if first == "default_users" && last == "tags" => Some(path.clone()),
-        [first, kind, id, last]
-            if first == "default_policies"
-                && (last.starts_with("ha_") || last == "queue_version") =>
-        {
-            let policy = Key::single(first).child(kind).child(id);
-            Some(policy.child("classic_queues").child(last))
-        }
-        _ => None,
-    }
-}
-
-/// A scalar, or the scalars of a list separated by commas.
-fn joined(term: &Term) -> Option<String> {
-    let items = elements(term).unwrap_or(std::slice::from_ref(term));
-    let items: Vec<String> = items.iter().map(scalar).collect::<Option<_>>()?;
-    Some(items.join(","))
+fn is_atom(term: &Term, wanted: &str) -> bool {
+    matches!(term, Term::Atom(name) if name == wanted)
 }
 
 /// The name of a cipher suite. Erlang's tuples and maps get their IANA name.

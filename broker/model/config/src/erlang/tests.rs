@@ -1,0 +1,150 @@
+//! Each key against its Erlang parameter, from the table in `tests/data/erlang_forms.txt`.
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use super::translate::{elements, pair};
+use crate::configuration::Configuration;
+use crate::files::Settings;
+use crate::keys::{Effect, KeySpec, all, find};
+use crate::kind::Kind;
+use crate::reader::Key;
+
+/// Prefixes of the keys that only Leveret has.
+const OWN_FAMILIES: [&str; 3] = ["cluster.", "journal.", "leveret."];
+
+/// The other keys without a row.
+const WITHOUT_ROW: &[&str] = &[
+    // Only Leveret has these.
+    "management.tcp",
+    "prometheus.tcp",
+    // Their only value is the default.
+    "web_amqp.allow_origins",
+    "web_mqtt.allow_origins",
+    "web_stomp.allow_origins",
+    // Their parameters have rows under another spelling of the key.
+    "management.listener.ssl_opts.versions.$version",
+    "auth_oauth2.scope_aliases.$index.alias",
+    "auth_oauth2.scope_aliases.$index.scope",
+    "auth_oauth2.resource_servers.$name.scope_aliases.$index.alias",
+    "auth_oauth2.resource_servers.$name.scope_aliases.$index.scope",
+];
+
+struct Row {
+    /// The line of the key under test.
+    line: &'static str,
+    /// The other lines that the terms stand for.
+    others: &'static str,
+    terms: &'static str,
+    /// The lines that every variant reads first.
+    earlier: &'static str,
+}
+
+impl Row {
+    fn spec(&self) -> &'static KeySpec {
+        let (key, _) = self.line.split_once(" = ").unwrap();
+        find(&Key::parse(key).unwrap()).expect(key).1
+    }
+}
+
+fn rows() -> impl Iterator<Item = Row> {
+    let lines = include_str!("../../tests/data/erlang_forms.txt").lines();
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|text| {
+        let mut parts = text.split(" | ");
+        let keys = parts.next().unwrap();
+        let (line, others) = keys.split_once("; ").unwrap_or((keys, ""));
+        Row {
+            line,
+            others,
+            terms: parts.next().unwrap(),
+            earlier: parts.next().unwrap_or_default(),
+        }
+    })
+}
+
+/// Loads `lines` and then what `add` adds. The result omits how the settings were written.
+fn load(lines: &[&str], add: impl FnOnce(&mut Settings)) -> Result<Configuration, String> {
+    let mut settings = Settings::text_only();
+    let text = lines.join("\n").replace("; ", "\n");
+    settings.add_text(&text, Path::new("rabbitmq.conf"), 0);
+    add(&mut settings);
+    let config = crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())?;
+    Ok(Configuration {
+        given: Vec::new(),
+        origins: Vec::new(),
+        ignored: Vec::new(),
+        ..config
+    })
+}
+
+/// The same parameters as `-application parameter Value` arguments.
+fn arguments(terms: &str) -> String {
+    let document = terms.parse().unwrap();
+    let mut line = String::new();
+    for application in elements(&document).unwrap() {
+        let (application, parameters) = pair(application).unwrap();
+        for parameter in elements(parameters).unwrap() {
+            let (name, value) = pair(parameter).unwrap();
+            line += &format!(" -{application} {name} {}", value.source());
+        }
+    }
+    line
+}
+
+#[test]
+fn every_key_that_rabbitmq_has_too_has_a_row() {
+    let covered: HashSet<_> = rows().map(|row| row.spec().name).collect();
+    let missing: Vec<_> = all()
+        .filter(|spec| spec.effect == Effect::Used)
+        .map(|spec| spec.name)
+        .filter(|name| !OWN_FAMILIES.iter().any(|own| name.starts_with(own)))
+        .filter(|name| !WITHOUT_ROW.contains(name) && !covered.contains(name))
+        .collect();
+    assert!(missing.is_empty(), "add to erlang_forms.txt: {missing:?}");
+}
+
+#[test]
+fn parameter_has_the_effect_of_its_key_in_a_file_and_as_an_argument() {
+    let mut failures = Vec::new();
+    for row in rows() {
+        let without = load(&[row.earlier, row.others], |_| ());
+        let expected = load(&[row.earlier, row.line, row.others], |_| ());
+        let spec = row.spec();
+        let is_refused =
+            matches!(spec.kind, Kind::Absent(_)) || spec.name.starts_with("trust_store.");
+        if expected == without || expected.is_err() != is_refused {
+            let error = expected.as_ref().err();
+            failures.push(format!("{}: the row shows no effect: {error:?}", row.line));
+        }
+        let file = load(&[row.earlier], |all| all.add_terms(row.terms, "file"));
+        let line = arguments(row.terms);
+        let argument = load(&[row.earlier], |all| all.add_arguments(&line, "variable"));
+        for (source, loaded) in [("file", file), ("argument", argument)] {
+            if loaded.as_ref().ok() != expected.as_ref().ok() {
+                let said = loaded.map(|config| config.warnings);
+                failures.push(format!("{}: the {source} differs: {said:?}", row.line));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn parameter_replaces_an_earlier_listener_key_and_list_of_origins() {
+    let terms = "[{rabbitmq_web_mqtt, [{tcp_config, [{port, 7001}]}, {allow_origins, []}]}].";
+    let earlier = [
+        "web_mqtt.tcp.listener = none",
+        "web_mqtt.allow_origins.a = x",
+    ];
+    let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
+    assert!(loaded == load(&["web_mqtt.tcp.port = 7001"], |_| ()).unwrap());
+}
+
+#[test]
+fn invalid_parameter_has_the_fallback_of_its_key() {
+    let terms = "[{syslog, [{dest_port, 0}]}, {rabbit, [{log, [{file, [{count, many}]}]}]}].";
+    let earlier = ["log.syslog = true", "log.file.rotation.size = 7000"];
+    let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
+    assert!(!loaded.logging.syslog.is_on && loaded.logging.rotations.is_empty());
+}
