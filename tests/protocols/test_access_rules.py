@@ -3,6 +3,7 @@
 import json
 import time
 from contextlib import closing
+from urllib.parse import quote
 
 import pika
 import proton
@@ -398,6 +399,35 @@ def test_mqtt_and_stomp_cannot_add_routing_keys(node):
             with pytest.raises(StompError, match="unacceptable_type_in_header"):
                 t.stomp().call("SEND", b"m", destination="/topic/a", **{name: "b"})
         assert (count(t), count(t, "hidden")) == (2, 0)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "user", "other"),
+    [
+        ("^{username}$", "ann.lee", "ann-lee"),
+        ("^{username}$", "a|b", "a"),
+        ("^{username}$", "(ann", "ann"),
+        ("^{username}$", "{vhost}", "{client_id}"),
+        ("^[{username}]+$", "a-z", "m"),
+        ("(?x) ^ {username} $", "a b", "ab"),
+        (r"^\Q{username}\E$", r"\E.\Q", "x"),
+    ],
+)
+def test_user_name_in_a_topic_permission_is_text(node, pattern, user, other):
+    quoted = quote(user, safe="")
+    node.api.put(f"/users/{quoted}", {"password": "secret", "tags": ""})
+    with Tenant(Site(node, node, user=user)) as t:
+        t.api.put(f"/permissions/{t.vhost}/{quoted}", dict.fromkeys(("configure", "write", "read"), ".*"))
+        assert t.api.put(f"/topic-permissions/{t.vhost}/{quoted}", {"exchange": "amq.topic", "write": pattern, "read": pattern}).status == 201
+        for use in (
+            lambda key: publish(t, "amq.topic", key),
+            lambda key: t.channel().queue_bind("seen", "amq.topic", key),
+            lambda key: expect_success(t.mqtt().publish(key, b"m")),
+            lambda key: subscribe(t, key),
+        ):
+            use(user)
+            with pytest.raises(Denied), refusals_as_denied():
+                use(other)
 
 
 def test_redeclare_needs_no_permission_for_the_dead_letter_routing_key(node):

@@ -244,15 +244,6 @@ pub(crate) fn now_ms() -> u64 {
     elapsed.map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
-/// Escapes text so that it matches only itself in a regular expression.
-pub(crate) fn escape_regex(text: &str) -> String {
-    let escape = |c: char| match c.is_ascii() && !c.is_ascii_alphanumeric() {
-        true => format!("\\x{:02X}", u32::from(c)),
-        false => c.to_string(),
-    };
-    text.chars().map(escape).collect()
-}
-
 /// Replaces each variable, written as `open`, its name and `}`, in one pass. A value is therefore
 /// never searched for variables. A variable without a value stays as it is.
 pub(crate) fn fill(pattern: &str, open: &str, value: impl Fn(&str) -> Option<String>) -> String {

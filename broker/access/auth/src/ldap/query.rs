@@ -77,7 +77,7 @@ impl Strings {
         }
     }
 
-    /// Returns `None` if the entry is missing or hidden.
+    /// Returns `None` if the entry is missing or hidden, or the regular expression cannot be filled.
     async fn values(
         &self,
         session: &mut Session,
@@ -85,7 +85,9 @@ impl Strings {
         is_regex: bool,
     ) -> Result<Option<Vec<String>>, Denial> {
         match self {
-            Strings::Pattern(pattern) if is_regex => Ok(Some(vec![variables.regex(pattern)])),
+            Strings::Pattern(pattern) if is_regex => {
+                Ok(variables.regex(pattern).map(|regex| vec![regex]))
+            }
             Strings::Pattern(pattern) => Ok(Some(vec![variables.text(pattern)])),
             Strings::Attribute { dn, name } => {
                 let entry = read(session, &variables.dn(dn), Some(name)).await?;

@@ -1,7 +1,9 @@
 //! Fills `${name}` in patterns. Each value is escaped for the place where it goes.
 
+use leveret_topology::internal::fill_pattern;
+
 use super::Dn;
-use crate::backend::{escape_regex, fill};
+use crate::backend::fill;
 
 /// The variables of a login or of a permission check.
 pub(super) struct Variables(Vec<(&'static str, String)>);
@@ -43,8 +45,8 @@ impl Variables {
         fill(pattern, "${", |name| self.get(name).map(str::to_owned))
     }
 
-    pub(super) fn regex(&self, pattern: &str) -> String {
-        fill(pattern, "${", |name| self.get(name).map(escape_regex))
+    pub(super) fn regex(&self, pattern: &str) -> Option<String> {
+        fill_pattern(pattern, "${", |name| self.get(name))
     }
 
     /// Fills a DN, or a bind name such as `${username}@example.org`.
@@ -126,7 +128,9 @@ mod tests {
 
     #[test]
     fn user_name_matches_only_itself_in_a_regular_expression() {
-        let pattern = Pattern::new(&user(".*|é").regex("^${username}-")).unwrap();
-        assert!(pattern.is_match(".*|é-queue") && !pattern.is_match("bob-queue"));
+        for source in ["^${username}-", r"^\Q${username}\E-"] {
+            let pattern = Pattern::new(&user(".*|é").regex(source).unwrap()).unwrap();
+            assert!(pattern.is_match(".*|é-queue") && !pattern.is_match("bob-queue"));
+        }
     }
 }

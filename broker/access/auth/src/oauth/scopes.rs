@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::ready;
 
 use leveret_topology::Pattern;
+use leveret_topology::internal::fill_pattern;
 use percent_encoding::percent_decode_str;
 
 use super::jwt::Claims;
-use crate::backend::{Authorizer, Boxed, Request, Subject, allow_if, escape_regex, fill};
+use crate::backend::{Authorizer, Boxed, Request, Subject, allow_if, fill};
 use crate::web;
 
 /// Longest regular expression, as in RabbitMQ.
@@ -61,25 +62,18 @@ impl Scopes {
 
     /// A variable's value matches only itself, whatever characters it has.
     fn matches(&self, pattern: &str, subject: &str, vhost: &str) -> bool {
-        let pattern = fill(pattern, "{", |name| {
-            let value = if name == "vhost" {
-                vhost
-            } else {
-                self.claims.get(name)?
-            };
-            Some(if self.uses_regex {
-                escape_regex(value)
-            } else {
-                web::encode(value)
-            })
-        });
-        match self.uses_regex {
-            true if pattern.len() > REGEX_BYTES_MAX => false,
-            true => {
-                Pattern::new(&format!(r"\A(?:{pattern})\z")).is_ok_and(|it| it.is_match(subject))
-            }
-            false => wildcard_matches(&pattern, subject),
+        let value = |name: &str| match name {
+            "vhost" => Some(vhost),
+            claim => self.claims.get(claim).map(String::as_str),
+        };
+        if !self.uses_regex {
+            let filled = fill(pattern, "{", |name| value(name).map(web::encode));
+            return wildcard_matches(&filled, subject);
         }
+        fill_pattern(pattern, "{", value)
+            .filter(|filled| filled.len() <= REGEX_BYTES_MAX)
+            .and_then(|filled| Pattern::new(&format!(r"\A(?:{filled})\z")).ok())
+            .is_some_and(|regex| regex.is_match(subject))
     }
 
     fn allows(&self, request: &Request) -> bool {
@@ -133,6 +127,25 @@ pub(super) fn wildcard_matches(pattern: &str, subject: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claim_is_text_in_both_syntaxes() {
+        for (uses_regex, pattern, claim, other) in [
+            (false, "{sub}", "a*", "ab"),
+            (false, "{sub}", "a+%2A{vhost}", "a *v"),
+            (true, "{sub}", "a|{vhost}", "v"),
+            (true, r"\Q{sub}\E", "a.b", "axb"),
+            (true, "[{sub}]+", "a-c", "b"),
+        ] {
+            let scopes = Scopes {
+                scopes: Vec::new(),
+                claims: [("sub".to_owned(), claim.to_owned())].into(),
+                uses_regex,
+            };
+            let matched = [claim, other].map(|subject| scopes.matches(pattern, subject, "v"));
+            assert_eq!(matched, [true, false], "{pattern} {claim}");
+        }
+    }
 
     #[test]
     fn wildcards_match_any_text_and_escapes_match_themselves() {

@@ -418,15 +418,10 @@ impl ClientSession {
         }
     }
 
-    /// The variables of topic permissions. A client id that would match a wildcard of a binding key
-    /// is left out, because the client chooses it.
+    /// The connection's variables of topic permissions.
     fn variables(&self) -> Vec<(&str, &str)> {
-        self.session
-            .client_id
-            .iter()
-            .filter(|id| !id.split('.').any(|word| word == "*" || word == "#"))
-            .map(|id| ("client_id", id.as_str()))
-            .collect()
+        let client_id = self.session.client_id.as_deref();
+        Vec::from_iter(client_id.map(|id| ("client_id", id)))
     }
 
     /// Runs a check against the metadata with the user's permissions.

@@ -176,12 +176,11 @@ impl Topology {
             Permission::Read => &permissions.read,
             Permission::Configure => return Ok(()),
         };
-        let mut variables = actor.variables.to_vec();
-        variables.retain(|(name, _)| *name != "vhost" && *name != "username");
-        variables.extend([("vhost", vhost.name.as_str()), ("username", actor.user)]);
-        variables.sort_unstable();
+        // The first value of a name counts, so the connection cannot replace these two.
+        let own = [("vhost", vhost.name.as_str()), ("username", actor.user)];
+        let variables = [&own, actor.variables].concat();
         let key = String::from_utf8_lossy(key);
-        match pattern.is_match(&key, &variables) {
+        match pattern.matches(&key, &variables, permission == Permission::Read) {
             true => Ok(()),
             false => Err(Refusal::access(format!(
                 "{} to topic '{key}' in exchange '{}' in vhost '{}' refused for user '{}'",

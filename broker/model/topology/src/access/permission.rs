@@ -2,7 +2,11 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::pattern::variables::fill_with_variants;
 use crate::pattern::{Pattern, PatternError};
+
+/// The variable of a topic permission that only MQTT connections have.
+const CLIENT_ID: &str = "client_id";
 
 /// A user's permissions in a vhost.
 #[derive(Debug, Clone, PartialEq)]
@@ -134,28 +138,42 @@ impl TopicPattern {
         self.pattern.source()
     }
 
-    /// Whether the routing key matches after variable expansion. As in RabbitMQ, values are
-    /// substituted in order and without escaping. A pattern that becomes invalid matches nothing.
-    /// Only `client_id` is escaped, because the client chooses it.
+    /// Whether the routing key matches. Each variable stands for exactly the text of its value.
+    /// A pattern that becomes invalid matches nothing.
+    ///
+    /// With a `client_id`, the key comes from an MQTT topic, whose `.` and `*` have become `/` and
+    /// `+`. These characters of a value then match both forms.
     pub fn is_match(&self, routing_key: &str, variables: &[(&str, &str)]) -> bool {
+        self.matches(routing_key, variables, false)
+    }
+
+    /// Like [`TopicPattern::is_match`]. If the key `is_binding`, a client id that would match one of
+    /// its wildcards has no value, because the client chooses its id.
+    pub(super) fn matches(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
         if !self.has_variables {
-            return self.pattern.is_match(routing_key);
+            return self.pattern.is_match(key);
         }
-        let mut source = self.pattern.source().to_owned();
-        for (name, value) in variables {
-            let value = match *name {
-                // A dot in an MQTT topic is a slash in its routing key.
-                "client_id" => fancy_regex::escape(value).replace(r"\.", "[./]"),
-                _ => (*value).to_owned(),
-            };
-            source = source.replace(&format!("{{{name}}}"), &value);
-        }
+        let has_wildcard = |text: &str| text.split('.').any(|word| word == "*" || word == "#");
+        let value = |wanted: &str| {
+            let (_, text) = variables.iter().find(|(name, _)| *name == wanted)?;
+            let widens = is_binding && wanted == CLIENT_ID && has_wildcard(text);
+            (!widens).then_some(*text)
+        };
+        let is_mqtt = variables.iter().any(|(name, _)| *name == CLIENT_ID);
+        let variant = |c: char| match c {
+            '.' if is_mqtt => Some('/'),
+            '*' if is_mqtt => Some('+'),
+            _ => None,
+        };
+        let Some(source) = fill_with_variants(self.source(), "{", value, variant) else {
+            return false;
+        };
         if source.is_empty() {
-            return routing_key.is_empty();
+            return key.is_empty();
         }
         // The values never change the syntax, so all releases agree on the result.
         Pattern::with_syntax(&source, self.pattern.syntax())
-            .is_ok_and(|pattern| pattern.is_match(routing_key))
+            .is_ok_and(|pattern| pattern.is_match(key))
     }
 }
 
@@ -179,8 +197,29 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_breaks_the_pattern_matches_nothing() {
-        let pattern = TopicPattern::new("^({username})$").unwrap();
-        assert!(!pattern.is_match("(", &[("username", "(")]));
+    fn values_are_text_and_hold_no_variables() {
+        let pattern = TopicPattern::new("^({username})-{vhost}$").unwrap();
+        for (user, vhost, other) in [
+            ("(", "v", "-v"),
+            ("a.b", "v", "a/b-v"),
+            ("u", ".*", "u-v"),
+            ("{vhost}", "v", "v-v"),
+            ("u", "{username}", "u-u"),
+        ] {
+            let variables = [("username", user), ("vhost", vhost)];
+            assert!(pattern.is_match(&format!("{user}-{vhost}"), &variables));
+            assert!(!pattern.is_match(other, &variables), "{other}");
+        }
+    }
+
+    #[test]
+    fn values_of_an_mqtt_client_match_their_form_in_a_routing_key() {
+        let variables = [("username", "a.b*"), ("client_id", "c.d")];
+        for source in ["^{username}-{client_id}$", r"^[\w-{username}]+$"] {
+            let pattern = TopicPattern::new(source).unwrap();
+            let keys = ["a/b+-c/d", "a.b*-c.d", "a!b*-c.d"];
+            let matched = keys.map(|key| pattern.is_match(key, &variables));
+            assert_eq!(matched, [true, true, false], "{source}");
+        }
     }
 }

@@ -6,6 +6,7 @@
 
 mod outline;
 mod pcre;
+pub(crate) mod variables;
 
 use std::fmt;
 use std::sync::Arc;
