@@ -1,19 +1,36 @@
 """Quorum queues with the rules of RabbitMQ 4.3 in the stored data of version 8 and later: writing them, and checking them."""
 
-from stored_data import Nodes
+import subprocess
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+from stored_data import BOOT_ID, Nodes
 
 VHOST = "rabbitmq-4.3"
 # The priorities of the stored messages, and the order in which RabbitMQ 4.3 delivers them.
 PRIORITIES, ORDER = [0, None, 3, 4, 5, 30], b"541320"
 
 
+def restore_empty(nodes: Nodes, queue: str) -> None:
+    """Declares a queue on another node that runs with `rabbitmq-4.3`, and brings it over in a backup, which keeps its rules."""
+    target = nodes.nodes[0]
+    with tempfile.TemporaryDirectory() as folder, closing(Nodes(target.binary, Path(folder), 1, BOOT_ID)) as other:
+        (source,), backup = other.nodes, Path(folder) / "backup"
+        source.settings["leveret.compatibility"] = "rabbitmq-4.3"
+        other.start()
+        assert other.apis[0].put(f"/vhosts/{VHOST}").status == 201
+        assert other.apis[0].put(f"/queues/{VHOST}/{queue}", {"durable": True, "arguments": {"x-queue-type": "quorum"}}).status == 201
+        subprocess.run([source.binary, "backup", "--quiet", "--vhost", VHOST, backup, "--data-dir", source.data_dir], check=True)
+        subprocess.run([target.binary, "restore", "--quiet", "--queue", queue, backup, "--data-dir", target.data_dir], check=True)
+
+
 def write(nodes: Nodes, queue: str) -> None:
-    """Declares and fills a queue. An import may have the reserved argument, which selects the rules on nodes that run with `rabbitmq-4`."""
+    """Creates and fills a queue. The nodes may run in any mode."""
     assert nodes.apis[0].put(f"/vhosts/{VHOST}").status in (201, 204)
+    restore_empty(nodes, queue)
     channel = nodes.connect(0, vhost=VHOST).channel()
     channel.confirm()
-    definition = {"name": queue, "arguments": {"x-queue-type": "quorum", "x-internal-rabbitmq-4.3": True}}
-    assert nodes.apis[0].post(f"/definitions/{VHOST}", {"queues": [definition]}).status < 300
     channel.put(queue, b"requeued", priority=31, delivery_mode=2)
     for requeue in channel.nack, channel.reject, channel.nack:
         requeue(channel.get(queue, no_ack=False).delivery_tag, requeue=True)

@@ -61,7 +61,11 @@ def test_client_cannot_choose_the_rules_of_a_queue_by_a_reserved_argument(manage
     channel = channel_to(managed.server.url(vhost))
     channel.queue_declare("amqp", durable=True, arguments=arguments)
     assert api.put(f"/queues/{vhost}/http", {"durable": True, "arguments": arguments}).status == 201
-    for queue in "amqp", "http":
+    delayed = {"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct", "x-internal-given": "malformed"}}
+    definitions = {"queues": [{"name": "import", "arguments": arguments}], "exchanges": [{"name": "imported", **delayed}]}
+    assert api.post(f"/definitions/{vhost}", definitions).status < 300
+    assert "x-internal" not in json.dumps(api.get(f"/definitions/{vhost}").json)
+    for queue in "amqp", "http", "import":
         channel.basic_publish("", queue, b"")
         channel.basic_nack(channel.basic_get(queue)[0].delivery_tag)
         assert channel.basic_get(queue)[1].headers == {"x-delivery-count": 1}

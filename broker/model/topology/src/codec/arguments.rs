@@ -30,6 +30,17 @@ const DELAY_GROUP: &str = "x-internal-delay-group";
 /// Any value means yes.
 const DELAY_OUTLIVES: &str = "x-internal-delay-outlives";
 
+/// The arguments that only a node or a backup may set. Clients and imports cannot.
+pub(crate) const RESERVED: [&str; 7] = [
+    GIVEN,
+    RABBITMQ_4,
+    RABBITMQ_43,
+    STRICT_POLICIES,
+    INITIAL_REPLICAS,
+    DELAY_GROUP,
+    DELAY_OUTLIVES,
+];
+
 impl Given {
     /// Makes the declare of a queue or a delayed exchange ask for these values, whatever the policies
     /// and defaults are. The declare must have `keep_existing`.
@@ -124,19 +135,10 @@ fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Ar
     })
 }
 
-/// The arguments of a client's declare, without the reserved ones. Only a node makes those choices.
+/// The arguments of a client's declare, without the reserved ones.
 pub fn client_arguments(table: FieldTable) -> Arguments {
     let arguments = Arguments::from(table);
-    let reserved = [
-        GIVEN,
-        RABBITMQ_4,
-        RABBITMQ_43,
-        STRICT_POLICIES,
-        INITIAL_REPLICAS,
-        DELAY_GROUP,
-        DELAY_OUTLIVES,
-    ];
-    without(&arguments, reserved).unwrap_or(arguments)
+    without(&arguments, RESERVED).unwrap_or(arguments)
 }
 
 fn read_initial_replicas(arguments: &Arguments) -> Option<u8> {

@@ -12,11 +12,12 @@ use serde_json::{Map, Value};
 use super::file::Sections;
 use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
+use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
 use crate::command::{
     ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
     SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
 };
-use crate::model::{Destination, Key, Name};
+use crate::model::{Arguments, Destination, Key, Name};
 use crate::policy::ApplyTo;
 use crate::refusal::Refusal;
 
@@ -442,6 +443,19 @@ impl Plan<'_, '_> {
         Ok(())
     }
 
+    /// The arguments of a queue or an exchange, without those that the broker reserves.
+    fn declared_arguments(&mut self, item: &Item<'_>) -> Result<Arguments, DefinitionsError> {
+        let mut arguments = item.arguments()?;
+        for name in RESERVED_ARGUMENTS {
+            if arguments.contains(name) {
+                arguments = arguments.without(name);
+                let text = format!("the argument '{name}' is ignored, because it is reserved");
+                self.warn(&item.object, &text);
+            }
+        }
+        Ok(arguments)
+    }
+
     fn exchange(&mut self, item: &Item<'_>) -> Planned {
         let name = item.short("name")?;
         let reserved = name.strip_prefix("amq.");
@@ -458,7 +472,7 @@ impl Plan<'_, '_> {
             durable: item.flag("durable", true)?,
             auto_delete: item.flag("auto_delete", false)?,
             internal: item.flag("internal", false)?,
-            arguments: item.arguments()?,
+            arguments: self.declared_arguments(item)?,
             user: self.options.user.map(Name::from),
             keep_existing: true,
         };
@@ -521,7 +535,7 @@ impl Plan<'_, '_> {
         if name.is_empty() {
             return Err(item.error("the name is empty"));
         }
-        let mut arguments = item.arguments()?;
+        let mut arguments = self.declared_arguments(item)?;
         match arguments.text("x-queue-type").map(queue_type) {
             // RabbitMQ 3.13 gave queues this type in virtual hosts without a default type.
             Some("undefined") => arguments.insert("x-queue-type", "classic"),

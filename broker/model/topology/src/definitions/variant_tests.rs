@@ -31,6 +31,21 @@ fn imported(file: &Value) -> State {
 }
 
 #[test]
+fn reserved_arguments_are_ignored_with_a_warning() {
+    let file = |arguments: Value| {
+        let objects =
+            json!([{"vhost": "/", "name": "a", "type": "quorum", "arguments": arguments}]);
+        plan_of(&json!({"queues": objects, "exchanges": objects}))
+    };
+    let plain = file(json!({"x-internal-purpose": "federation"}));
+    for name in crate::codec::arguments::RESERVED {
+        let plan = file(json!({"x-internal-purpose": "federation", name: true}));
+        assert_eq!(plan.steps, plain.steps, "{name}");
+        assert_eq!((plan.warnings.len(), plain.warnings.len()), (2, 0));
+    }
+}
+
+#[test]
 fn queues_and_exchanges_are_durable_by_default() {
     for (durable, expected) in [
         (json!(null), true),
