@@ -167,11 +167,11 @@ class Tenant(ExitStack):
         site = self.site
         return self.enter_context(Amqp10(site.entry, None if site.identity else site.user, self.secret, self.vhost, site.authority, site.identity)).connection
 
-    def manage(self, method: str, path: str, body: object = None) -> None:
-        """Sends a request to the management node of AMQP 1.0."""
-        connection = self.amqp10()
-        responses = connection.create_receiver("/management", credit=1, name="pair", options=Paired())
-        link = connection.create_sender("/management", name="pair", options=Paired()).link
+    def manage(self, method: str, path: str, body: object = None, connection: Any = None) -> None:
+        """Sends a request to the management node of AMQP 1.0, by default on a new connection."""
+        connection, name = connection or self.amqp10(), uuid.uuid4().hex
+        responses = connection.create_receiver("/management", credit=1, name=name, options=Paired())
+        link = connection.create_sender("/management", name=name, options=Paired()).link
         delivery = link.delivery("1")
         link.stream(encode(PROPERTIES, ["id", None, path, method, "$me"]) + encode(VALUE, body))
         link.advance()

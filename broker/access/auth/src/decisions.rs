@@ -70,6 +70,13 @@ impl Decisions {
         self.allowed.remove(request);
     }
 
+    /// Makes the next use of each permission wait for the backend.
+    pub(crate) fn expire(&mut self) {
+        self.refused.clear();
+        self.is_outage = false;
+        self.allowed.values_mut().for_each(|age| *age = Age::Stale);
+    }
+
     /// Ages all permissions, and returns those that were in use.
     pub(crate) fn begin_recheck(&mut self) -> HashSet<Request> {
         self.refused.clear();

@@ -253,6 +253,11 @@ pub fn peer_of(identity: &Identity) -> std::net::IpAddr {
     identity.subject.peer
 }
 
+/// Makes the next checks ask the backend again. If it fails, the earlier permissions stand.
+pub fn expire_decisions(identity: &Identity) {
+    identity.decisions.lock().expire();
+}
+
 /// A text that is equal for equal requests. Jobs store it.
 pub fn request_key(request: AccessRequest<'_>) -> String {
     let Request { vhost, target } = request.into();

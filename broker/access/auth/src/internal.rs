@@ -2,4 +2,4 @@
 //! release.
 
 pub use crate::chain::build_backends;
-pub use crate::identity::{peer_of, request_key};
+pub use crate::identity::{expire_decisions, peer_of, request_key};

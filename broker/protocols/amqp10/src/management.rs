@@ -4,6 +4,7 @@ use leveret_amqp10_codec::Value::{self, Encoded, Null};
 use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
 use leveret_amqp10_codec::message::table::{put_table, text, to_table};
+use leveret_node::internal::bound_arguments;
 use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, FaultCause, Location,
     QueueSpec, SessionChannel,
@@ -29,7 +30,7 @@ pub struct Request {
     arguments: Option<FieldTable>,
     /// The journal record that must be durable before the response is sent.
     pub durable_at: Option<Location>,
-    /// The channels that a new token does not allow.
+    /// The channels that the renewed login does not allow.
     pub unauthorized: Vec<(u16, Fault)>,
 }
 
@@ -220,7 +221,7 @@ impl Request {
         if self.arguments.is_none() {
             self.arguments = match parameter(segment, ';', "args").unwrap_or_default() {
                 "" => Some(FieldTable::new()),
-                wanted => bound_arguments(client, &spec)?
+                wanted => bound_arguments(client, &spec, true)?
                     .into_iter()
                     .find(|it| digest(it) == wanted),
             };
@@ -332,15 +333,6 @@ fn binding_of_parameters(parameters: &str, separator: char) -> Result<BindingSpe
     binding(values.each_ref().map(Option::as_deref))
 }
 
-/// The arguments of each binding that has the source, destination and key of `spec`.
-fn bound_arguments(client: &mut ClientSession, spec: &BindingSpec) -> Result<Vec<FieldTable>> {
-    let bindings = client.bindings_between(&spec.source, &spec.destination)?;
-    let matching = bindings.iter().filter(|it| it.id.routing_key == spec.key);
-    Ok(matching
-        .map(|it| it.id.arguments.as_table().clone())
-        .collect())
-}
-
 /// Identifies a binding's arguments in its location. It is empty if there are none.
 fn digest(arguments: &FieldTable) -> String {
     match arguments.is_empty() {
@@ -381,7 +373,7 @@ fn list_bindings(client: &mut ClientSession, query: &str) -> Result<Response> {
             ("location", location.as_str().into()),
         ])
     };
-    let bindings = Vec::from_iter(bound_arguments(client, &spec)?.iter().map(describe));
+    let bindings = Vec::from_iter(bound_arguments(client, &spec, false)?.iter().map(describe));
     Ok(Response(
         "200",
         Some(encode::list(bindings.iter().map(|it| Encoded(it)))),

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use leveret_protocol::FieldTable;
 use leveret_topology::{
     Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueType, Resource,
     check_exclusive_access, check_not_default,
@@ -187,6 +188,31 @@ impl ClientSession {
             topology.expect_exchange(&vhost, &binding.source).map(drop)
         })
     }
+}
+
+/// The arguments of each binding that has the source, destination and key of `spec`. A request that
+/// `unbinds` needs the permissions of that. So does any other, if passive declares need one.
+///
+/// # Errors
+/// 403 ACCESS_REFUSED.
+pub fn bound_arguments(
+    client: &mut ClientSession,
+    spec: &BindingSpec,
+    unbinds: bool,
+) -> Result<Vec<FieldTable>, Fault> {
+    let bindings = client.bindings_between(&spec.source, &spec.destination)?;
+    if unbinds || client.base.compatibility().checks_passive_declares {
+        let vhost = client.session.vhost.clone();
+        client.check(|topology, actor| {
+            let destination = spec.destination.resource(&vhost);
+            topology.check_permission(actor, destination, Permission::Write)?;
+            let source = Resource::exchange(&vhost, &spec.source);
+            topology.check_binding_key(actor, source, spec.key.as_bytes())
+        })?;
+    }
+    let ids = bindings.iter().map(|binding| &binding.id);
+    let matching = ids.filter(|id| id.routing_key == spec.key);
+    Ok(matching.map(|id| id.arguments.as_table().clone()).collect())
 }
 
 /// Names the next server-named queue, which is that of an AMQP 1.0 dynamic source or target.

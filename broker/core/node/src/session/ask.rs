@@ -25,6 +25,7 @@ impl ClientSession {
         if !self.asked.is_empty() || self.declaring.is_some() {
             self.asked.clear();
             self.declaring = None;
+            self.has_renewed = false;
             self.discarding = None;
         }
     }

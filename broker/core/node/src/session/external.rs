@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
 use leveret_protocol::ReplyCode;
-use leveret_topology::{
-    Actor, ExternalPermissions, Permission, Refusal, Resource, with_external_permissions,
-};
+use leveret_topology::{Refusal, with_external_permissions};
 use parking_lot::Mutex;
 
 use super::channels::each;
@@ -78,11 +76,12 @@ impl ClientSession {
         Fault::wait()
     }
 
-    /// Logs in through the chain, or replaces the token of the current identity.
+    /// Logs in through the chain, or replaces the token of the `current` identity.
     fn obtain_identity(
         &mut self,
         user: &str,
         secret: Option<&[u8]>,
+        current: Option<Arc<Identity>>,
     ) -> Result<Result<Arc<Identity>, Denial>, Fault> {
         let Some(external) = &mut self.external else {
             return Ok(Err(Denial::Failed(
@@ -105,7 +104,6 @@ impl ClientSession {
             is_remote: !external.peer.within,
         };
         let (auth, slot) = (Arc::clone(&external.auth), Arc::clone(&external.outcome));
-        let current = external.identity.clone();
         Err(self.wait_for(async move {
             let outcome = match current {
                 Some(current) => current.renew(login).await,
@@ -121,7 +119,7 @@ impl ClientSession {
         user: &str,
         secret: Option<&[u8]>,
     ) -> Result<Result<(String, bool), String>, Fault> {
-        Ok(match self.obtain_identity(user, secret)? {
+        Ok(match self.obtain_identity(user, secret, None)? {
             Ok(identity) => Ok((identity.name().to_owned(), is_impersonator(&identity))),
             Err(denial) => Err(denial.to_string()),
         })
@@ -185,21 +183,16 @@ fn is_impersonator(identity: &Identity) -> bool {
 }
 
 impl ClientSession {
-    /// Replaces the client's token. A password is checked at login alone, so any secret is accepted
-    /// for it, as in RabbitMQ. Returns the channels that the protocol must close, because they
-    /// consume from a queue which the new token may not read.
+    /// Replaces the client's token, if it has one.
     ///
     /// # Errors
-    /// 530 if the token is refused or lacks the virtual host.
-    pub fn renew_token<C: BorrowMut<SessionChannel>>(
-        &mut self,
-        secret: &[u8],
-        channels: &Channels<C>,
-    ) -> Result<Vec<(u16, Fault)>, Fault> {
-        let Some(current) = self.identity().filter(|it| it.has_token()) else {
-            return Ok(Vec::new());
+    /// 530 if the new token is refused.
+    pub(super) fn replace_token(&mut self, secret: &[u8]) -> Result<(), Fault> {
+        let Some(current) = self.identity().filter(|identity| identity.has_token()) else {
+            return Ok(());
         };
-        let renewed = self.obtain_identity(current.name(), Some(secret))?;
+        let user = current.name().to_owned();
+        let renewed = self.obtain_identity(&user, Some(secret), Some(current))?;
         let identity = renewed.map_err(|denial| {
             tracing::info!(
                 connection = self.log_name(),
@@ -211,11 +204,17 @@ impl ClientSession {
             )
         })?;
         self.session.impersonator = is_impersonator(&identity);
-        self.routes.clear();
+        Ok(())
+    }
+
+    /// Restarts the expiry, the rechecks and the decisions after a renewal of the login.
+    pub(super) fn restart_external_checks(&mut self) {
+        if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
+            leveret_auth::internal::expire_decisions(&identity);
+            external.revoked = None;
+        }
         self.close_at_expiry();
-        // A token's decisions never wait.
-        self.authorized(|client| check_vhost(&client.base, &client.session))?;
-        Ok(self.unauthorized_channels(identity, channels))
+        self.start_rechecks();
     }
 
     /// Whether each poll must call [`ClientSession::poll_rechecks`].
@@ -241,8 +240,8 @@ impl ClientSession {
             return Ok(Vec::new());
         };
         let consumed = || {
-            let queues = each(channels).flat_map(SessionChannel::consumed_queues);
-            queues.map(|queue| queue.name.to_string()).collect()
+            let names = each(channels).flat_map(SessionChannel::read_names);
+            names.map(str::to_owned).collect()
         };
         if let Some(revoked) = external.rechecks.as_mut().and_then(|it| it.poll(consumed)) {
             // A cached route skips the check, which also marks its permission as in use.
@@ -253,40 +252,11 @@ impl ClientSession {
             }
         }
         // A suspended request needs its channel to finish.
-        Ok(match external.revoked.take_if(|_| !is_suspended) {
-            Some(revoked) => self.unauthorized_channels(revoked, channels),
-            None => Vec::new(),
-        })
-    }
-
-    /// The channels that consume from a queue which the user may not read.
-    fn unauthorized_channels<C: BorrowMut<SessionChannel>>(
-        &self,
-        permissions: Arc<dyn ExternalPermissions>,
-        channels: &Channels<C>,
-    ) -> Vec<(u16, Fault)> {
-        let actor = Actor::new(&self.session.user, self.id);
-        let refused = |channel: &SessionChannel| {
-            let checked = with_external_permissions(Arc::clone(&permissions), || {
-                let topology = self.base.topology();
-                channel.consumed_queues().try_for_each(|queue| {
-                    let resource = Resource::queue(&self.session.vhost, &queue.name);
-                    topology.check_permission(&actor, resource, Permission::Read)
-                })
-            });
-            let fault = Fault::from(checked.err()?);
-            tracing::warn!(
-                connection = self.log_name(),
-                vhost = self.principal().vhost.as_str(),
-                user = self.principal().user.as_str(),
-                channel = channel.number(),
-                reason = ?fault.text,
-                "closing a channel whose consumer has lost its permission; its unacknowledged \
-                 messages are requeued"
-            );
-            Some((channel.number(), fault))
+        let Some(revoked) = external.revoked.take_if(|_| !is_suspended) else {
+            return Ok(Vec::new());
         };
-        each(channels).filter_map(refused).collect()
+        let check = || self.refused_consumers(&self.base.topology(), channels);
+        Ok(self.report_refused_consumers(with_external_permissions(revoked, check)))
     }
 }
 

@@ -283,7 +283,7 @@ impl ClientSession {
     }
 
     /// Returns the user's name, and whether it is an impersonator.
-    fn log_in_stored_user(
+    pub(super) fn log_in_stored_user(
         &self,
         user: &str,
         password: Option<&[u8]>,

@@ -51,6 +51,7 @@ pub(crate) mod peers;
 pub mod principal;
 pub mod publisher;
 mod refusals;
+pub(crate) mod renewal;
 mod replies;
 pub(crate) mod returns;
 mod routes;
@@ -211,6 +212,8 @@ pub struct ClientSession {
     counters: Option<Arc<crate::Counters>>,
     /// The generated name of a queue whose declare waits for an answer.
     declaring: Option<Name>,
+    /// The current request has replaced the login, and waits for the checks that follow.
+    has_renewed: bool,
     /// The log says that a durable declare of this connection has found a non-durable queue.
     warned_not_durable: bool,
     /// The audit entry of a purge or delete that waits for an answer.
@@ -318,6 +321,7 @@ impl ClientSession {
             info: None,
             counters: None,
             declaring: None,
+            has_renewed: false,
             warned_not_durable: false,
             discarding: None,
             wakeup_at: Location::ZERO,

@@ -41,6 +41,16 @@ impl MetadataView<'_> {
             false => Ok(()),
         }
     }
+
+    /// Checks that the client may learn where a message goes. In the same modes, this needs the
+    /// permission to write.
+    pub fn check_route(&self, resource: Resource<'_>) -> Result<(), Refusal> {
+        if !self.checks_lookups {
+            return Ok(());
+        }
+        self.topology
+            .check_permission(self.actor, resource, Permission::Write)
+    }
 }
 
 /// The session's interface for the stream protocol's commands that do not concern messages.
@@ -68,13 +78,6 @@ pub trait StreamAccess {
 
     /// Whether the node has applied the deletion of `stream`.
     fn is_deleted(&self, stream: &QueueInfo) -> bool;
-
-    /// Whether the client has logged in with a token, which `renew_token` replaces.
-    fn has_token(&self) -> bool;
-
-    /// Verifies the password of the connection's user again. With external backends, a password is
-    /// checked only at the login, as for AMQP.
-    fn accepts_password(&self, password: &[u8]) -> bool;
 }
 
 impl StreamAccess for ClientSession {
@@ -141,18 +144,5 @@ impl StreamAccess for ClientSession {
 
     fn is_deleted(&self, stream: &QueueInfo) -> bool {
         self.base.topology().queue_by_id(stream.id).is_none()
-    }
-
-    fn has_token(&self) -> bool {
-        self.identity().is_some_and(|identity| identity.has_token())
-    }
-
-    fn accepts_password(&self, password: &[u8]) -> bool {
-        self.external.is_some()
-            || self
-                .base
-                .topology()
-                .authenticate(&self.session.user, password)
-                .is_ok()
     }
 }

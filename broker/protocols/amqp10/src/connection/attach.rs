@@ -3,7 +3,7 @@
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint, Ulong};
 use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
 use leveret_amqp10_codec::encode::{self, SYMBOL};
-use leveret_node::internal::name_dynamic_queue;
+use leveret_node::internal::{name_dynamic_queue, subscribe_reply_queue};
 use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
 use leveret_protocol::FieldTable;
 use leveret_topology::{Destination, Name, Permission, QueueType};
@@ -447,11 +447,8 @@ impl Connection {
             Source::Management(attach.name.into())
         } else if is_dynamic && has_capability(capabilities, VOLATILE_QUEUE) {
             let open = channel_of(&mut self.channels, attach.channel)?;
-            let tag = open.admit_consumer(&mut self.client, &consumer_tag(attach.handle))?;
-            created = Some((
-                address::of_queue(&open.add_reply_consumer(&self.client, &tag)),
-                VOLATILE_QUEUE,
-            ));
+            let name = subscribe_reply_queue(open, &mut self.client, &consumer_tag(attach.handle))?;
+            created = Some((address::of_queue(name.as_bytes()), VOLATILE_QUEUE));
             Source::Replies
         } else {
             let browses = mode.text() == Some("copy");

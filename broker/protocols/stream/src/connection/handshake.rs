@@ -1,10 +1,12 @@
 //! The handshake: peer properties, SASL, Tune, Open and command versions. A client may repeat the
-//! SASL step later, to replace its token.
+//! SASL step later, to renew its login.
 
 use std::collections::BTreeSet;
 
 use leveret_config::Mechanism;
-use leveret_node::internal::{Configured, StreamAccess, sasl_credentials};
+use leveret_node::internal::{
+    Configured, RenewalError, StreamAccess, log_in_again, sasl_credentials,
+};
 use leveret_node::session::{ClientSession, Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
 use leveret_stream_codec::internal::{
     Code, CommandVersion, Key, Request, ResponseBody, ServerFrame,
@@ -242,52 +244,43 @@ impl Connection {
         ResponseBody::Versions(versions.into())
     }
 
-    /// Handles SaslAuthenticate on an open connection. A refusal ends the connection, so this gives
-    /// one guess of a password for each successful login.
+    /// Handles SaslAuthenticate on an open connection, and ends the use of the streams that the user
+    /// may not use now. A refusal ends the connection, so this gives one guess of a password for
+    /// each successful login.
     pub(super) fn renew_login(&mut self, mechanism: &str, data: &[u8]) -> Result {
         let refuse = |code, what| Err(Error::Fatal(code, format!("a repeated login has {what}")));
         if self.handshake.mechanism != Some(mechanism) {
             return refuse(Code::SASL_CANNOT_CHANGE_MECHANISM, "another mechanism");
         }
-        match credentials(mechanism, data) {
-            Credentials::Malformed => refuse(Code::SASL_ERROR, "malformed credentials"),
-            Credentials::Secret(_, token) if self.client.has_token() => self.renew_token(&token),
-            Credentials::Secret(user, _) if user != self.client.principal().user.as_str() => {
-                refuse(Code::SASL_CANNOT_CHANGE_USERNAME, "another user")
-            }
-            Credentials::Secret(_, password) if !self.client.accepts_password(&password) => {
-                refuse(Code::AUTHENTICATION_FAILURE, "a wrong password")
-            }
-            _ => Ok(()),
+        let credentials = credentials(mechanism, data);
+        if matches!(credentials, Credentials::Malformed) {
+            return refuse(Code::SASL_ERROR, "malformed credentials");
         }
-    }
-
-    /// Replaces the token, and ends the use of the streams that the new one does not permit.
-    fn renew_token(&mut self, token: &[u8]) -> Result {
-        let fatal = |fault| Error::fatal(Code::AUTHENTICATION_FAILURE, fault);
-        // The session gets no channel to check, because it would refuse all subscriptions at once.
-        self.client
-            .renew_token(token, &self.channels[..0])
-            .map_err(fatal)?;
         let written = self
             .publishers
             .values()
-            .map(|publisher| (publisher.stream(), Permission::Write));
+            .map(|publisher| (publisher.stream().name.clone(), Permission::Write));
         let read = self
             .subscriptions
             .values()
-            .map(|subscription| (&subscription.stream, Permission::Read));
-        let refused = self.client.read_metadata(|view| {
-            let refused = written
-                .chain(read)
-                .filter(|(stream, needed)| view.check(&stream.name, *needed).is_err());
-            Ok(BTreeSet::from_iter(
-                refused.map(|(stream, _)| stream.name.clone()),
-            ))
-        });
-        for stream in refused.map_err(fatal)? {
-            self.end_stream(&stream);
+            .map(|subscription| (subscription.stream.name.clone(), Permission::Read));
+        let used = Vec::from_iter(written.chain(read));
+        match log_in_again(&mut self.client, &credentials, &used) {
+            Ok(refused) => {
+                for stream in BTreeSet::from_iter(refused) {
+                    self.end_stream(&stream);
+                }
+                Ok(())
+            }
+            Err(RenewalError::OtherUser) => {
+                refuse(Code::SASL_CANNOT_CHANGE_USERNAME, "another user")
+            }
+            Err(RenewalError::Credentials(fault)) => {
+                Err(Error::fatal(Code::AUTHENTICATION_FAILURE, fault))
+            }
+            Err(RenewalError::Vhost(fault)) => {
+                Err(Error::fatal(Code::VIRTUAL_HOST_ACCESS_FAILURE, fault))
+            }
         }
-        Ok(())
     }
 }

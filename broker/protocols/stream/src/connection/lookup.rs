@@ -37,11 +37,21 @@ fn none_if_invalid(fault: Fault) -> Result<Option<u64>> {
     }
 }
 
-fn stream_names(queues: &[Arc<QueueInfo>]) -> ResponseBody {
-    let streams = queues
+/// Names the streams among `queues`, if each passes `check`.
+fn stream_names(
+    queues: &[Arc<QueueInfo>],
+    check: impl Fn(Resource<'_>) -> std::result::Result<(), Refusal>,
+) -> std::result::Result<ResponseBody, Refusal> {
+    let (mut names, mut checked) = (Vec::new(), Ok(()));
+    for stream in queues
         .iter()
-        .filter(|queue| queue.kind == QueueType::Stream);
-    ResponseBody::Names(streams.map(|stream| stream.name.to_string()).collect())
+        .filter(|queue| queue.kind == QueueType::Stream)
+    {
+        // An external backend learns of every undecided stream in one run.
+        checked = checked.and(check(stream.resource()));
+        names.push(stream.name.to_string());
+    }
+    checked.map(|()| ResponseBody::Names(names))
 }
 
 impl Connection {
@@ -80,17 +90,14 @@ impl Connection {
             }
             Request::Partitions { super_stream } => client.read_metadata(|view| {
                 view.check_lookup(Resource::exchange(view.vhost, super_stream))?;
-                Ok(stream_names(&partitions_of(
-                    view.topology,
-                    view.vhost,
-                    super_stream,
-                )?))
+                let partitions = partitions_of(view.topology, view.vhost, super_stream)?;
+                stream_names(&partitions, |stream| view.check_lookup(stream))
             })?,
             Request::Route {
                 routing_key,
                 super_stream,
             } => client.read_metadata(|view| {
-                view.check_lookup(Resource::exchange(view.vhost, super_stream))?;
+                view.check_route(Resource::exchange(view.vhost, super_stream))?;
                 let message = Publication {
                     routing_keys: &[routing_key.as_bytes()],
                     attributes: &NoAttributes,
@@ -98,7 +105,7 @@ impl Connection {
                 let mut queues = Vec::new();
                 view.topology
                     .route(view.vhost, super_stream, &message, &mut queues)?;
-                Ok(stream_names(&queues))
+                stream_names(&queues, |stream| view.check_route(stream))
             })?,
             _ => return Err(unexpected_frame()),
         })

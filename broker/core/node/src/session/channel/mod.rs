@@ -12,7 +12,7 @@ mod intercept;
 pub(crate) mod late;
 mod mover;
 mod publish;
-mod reply_to;
+pub(crate) mod reply_to;
 mod report;
 mod settle;
 pub(super) mod stream;
@@ -172,6 +172,12 @@ impl SessionChannel {
         self.consumers
             .iter()
             .map(|consumer| &*consumer.subscription.queue)
+    }
+
+    /// The names on which the consumers need the read permission.
+    pub(crate) fn read_names(&self) -> impl Iterator<Item = &str> {
+        let queues = self.consumed_queues().map(|queue| queue.name.as_str());
+        queues.chain(self.reply_to.iter().filter_map(|reply| reply.queue_name()))
     }
 
     /// The number of unacknowledged deliveries, or 0 if a prefetch limit bounds them.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, NewMessage};
-use leveret_topology::{Name, Refusal, Resource};
+use leveret_topology::{Name, Permission, Refusal, Resource};
 
 use super::publish::Mode;
 use super::{Publish, SessionChannel};
@@ -27,12 +27,19 @@ pub const REPLY_INDEX: u32 = u32::MAX - 1;
 pub struct ReplyTo {
     token: String,
     tag: Box<[u8]>,
+    /// The address, if the client attached to it as to a queue.
+    queue_name: Option<Name>,
 }
 
 impl ReplyTo {
     /// The token in this consumer's reply address.
     pub fn token(&self) -> &str {
         &self.token
+    }
+
+    /// The name on which this consumer needs the read permission, if it needs one.
+    pub(super) fn queue_name(&self) -> Option<&str> {
+        self.queue_name.as_deref()
     }
 }
 
@@ -77,6 +84,32 @@ fn deliver_remote_and_wait(
         Answer::Replied(taken) => Ok(taken),
         other => Err(Fault::unexpected_answer(&other)),
     }
+}
+
+/// Starts a consumer of direct replies for a protocol that presents its address as a queue, and
+/// returns that name. This is a request.
+///
+/// # Errors
+/// 403 without the read permission on the name, or the refusal of
+/// [`SessionChannel::admit_consumer`].
+pub fn subscribe_reply_queue(
+    channel: &mut SessionChannel,
+    client: &mut ClientSession,
+    tag: &[u8],
+) -> Result<Name, Fault> {
+    let tag = channel.admit_consumer(client, tag)?;
+    let prefix = format!("{}.", String::from_utf8_lossy(PSEUDO_QUEUE));
+    // A repeated request keeps the name about which an external backend was asked.
+    let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
+    let name = client.declaring.get_or_insert_with(drawn).clone();
+    let vhost = client.session.vhost.clone();
+    client.check(|topology, actor| {
+        topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
+    })?;
+    client.declaring = None;
+    let token = name.strip_prefix(&prefix).unwrap_or_default().to_owned();
+    channel.insert_reply_consumer(client, token, &tag, Some(name.clone()));
+    Ok(name)
 }
 
 impl ClientSession {
@@ -140,14 +173,25 @@ impl SessionChannel {
     /// [`SessionChannel::admit_consumer`]. Returns its address.
     pub fn add_reply_consumer(&mut self, client: &ClientSession, tag: &[u8]) -> Vec<u8> {
         let token = client.parts.peers.new_reply_token();
+        let address = [PSEUDO_QUEUE, b".", token.as_bytes()].concat();
+        self.insert_reply_consumer(client, token, tag, None);
+        address
+    }
+
+    fn insert_reply_consumer(
+        &mut self,
+        client: &ClientSession,
+        token: String,
+        tag: &[u8],
+        queue_name: Option<Name>,
+    ) {
         let (outbox, handle) = (Arc::clone(&client.outbox), self.handle_of(REPLY_INDEX));
         client.parts.reply_routes.insert(&token, outbox, handle);
-        let address = [PSEUDO_QUEUE, b".", token.as_bytes()].concat();
         self.reply_to.push(ReplyTo {
             token,
             tag: tag.into(),
+            queue_name,
         });
-        address
     }
 
     /// The address that replaces the pseudo-queue's name in `reply_to`.

@@ -1,0 +1,176 @@
+//! Renews the login of an open connection, and checks again what the connection already uses.
+//!
+//! Every renewal has the same two steps, whatever the protocol and the source of the permissions.
+//! The first replaces the login and drops the cached decisions. The second checks the virtual host
+//! and the running consumers. A publisher is checked at its next message.
+
+use std::borrow::BorrowMut;
+
+use leveret_protocol::ReplyCode;
+use leveret_topology::{Actor, Name, Permission, Refusal, Resource, Topology};
+
+use super::channels::each;
+use super::{Channels, ClientSession, Credentials, Fault, SessionChannel};
+
+/// Why [`log_in_again`] has not succeeded. The protocol closes the connection, unless the fault of
+/// `Vhost` or `Credentials` only waits.
+#[derive(Debug)]
+pub enum RenewalError {
+    /// The password or the token is refused.
+    Credentials(Fault),
+    /// The credentials name another user.
+    OtherUser,
+    /// The user has lost the virtual host.
+    Vhost(Fault),
+}
+
+impl ClientSession {
+    /// Replaces the client's token. A password is checked at login alone, so any secret is accepted
+    /// for it, as in RabbitMQ. Returns the channels that the protocol must close, because they
+    /// consume from a queue which the user may not read now.
+    ///
+    /// # Errors
+    /// 530 if the token is refused, or the user lacks the virtual host.
+    pub fn renew_token<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        secret: &[u8],
+        channels: &Channels<C>,
+    ) -> Result<Vec<(u16, Fault)>, Fault> {
+        if !self.has_renewed {
+            self.replace_token(secret)?;
+            self.adopt_login();
+        }
+        let refused =
+            self.check_renewed(|client, topology| client.refused_consumers(topology, channels))?;
+        Ok(self.report_refused_consumers(refused))
+    }
+
+    /// Makes the connection follow its new login, and drops what it has cached of the old one.
+    fn adopt_login(&mut self) {
+        self.has_renewed = true;
+        self.routes.clear();
+        self.restart_external_checks();
+    }
+
+    /// Checks the virtual host, and then runs `check`, which must be safe to repeat.
+    fn check_renewed<R>(
+        &mut self,
+        check: impl FnOnce(&ClientSession, &Topology) -> R,
+    ) -> Result<R, Fault> {
+        let identity = self.identity();
+        if identity
+            .as_ref()
+            .is_none_or(|own| own.has_stored_permissions())
+        {
+            self.await_metadata()?;
+        }
+        let checked = self.authorized(|client| {
+            let topology = client.base.topology();
+            topology.check_vhost_access(&client.session.user, &client.session.vhost)?;
+            Ok(check(client, &topology))
+        })?;
+        self.has_renewed = false;
+        if let Some(identity) = identity {
+            // The backend may allow the client's next attempt.
+            identity.forget_refusals();
+        }
+        Ok(checked)
+    }
+
+    /// The channels that consume from a queue which the user may not read.
+    pub(super) fn refused_consumers<C: BorrowMut<SessionChannel>>(
+        &self,
+        topology: &Topology,
+        channels: &Channels<C>,
+    ) -> Vec<(u16, Refusal)> {
+        let actor = Actor::new(&self.session.user, self.id);
+        let refused = |channel: &SessionChannel| {
+            // An external backend learns of every undecided queue in one run.
+            let mut checked = Ok(());
+            for name in channel.read_names() {
+                let queue = Resource::queue(&self.session.vhost, name);
+                checked = checked.and(topology.check_permission(&actor, queue, Permission::Read));
+            }
+            Some((channel.number(), checked.err()?))
+        };
+        each(channels).filter_map(refused).collect()
+    }
+
+    /// Logs the result of [`ClientSession::refused_consumers`], and returns it for the protocol.
+    pub(super) fn report_refused_consumers(
+        &self,
+        refused: Vec<(u16, Refusal)>,
+    ) -> Vec<(u16, Fault)> {
+        let report = |(channel, refusal): (u16, Refusal)| {
+            let fault = Fault::from(refusal);
+            tracing::warn!(
+                connection = self.log_name(),
+                vhost = self.principal().vhost.as_str(),
+                user = self.principal().user.as_str(),
+                channel,
+                reason = ?fault.text,
+                "closing a channel whose consumer has lost its permission; its unacknowledged \
+                 messages are requeued"
+            );
+            (channel, fault)
+        };
+        refused.into_iter().map(report).collect()
+    }
+
+    /// Verifies a repeated login, which must be that of the connection's user.
+    fn verify_again(&mut self, user: &str, secret: &[u8]) -> Result<(), RenewalError> {
+        let own = self.session.user.clone();
+        let has_token = self.identity().is_some_and(|identity| identity.has_token());
+        let verified = if self.external.is_some() {
+            self.log_in_externally(user, Some(secret))
+                .map_err(RenewalError::Credentials)?
+        } else if user == own.as_str() {
+            self.log_in_stored_user(user, Some(secret))
+        } else {
+            return Err(RenewalError::OtherUser);
+        };
+        match verified {
+            Ok((name, is_impersonator)) if name == own.as_str() => {
+                self.session.impersonator = is_impersonator;
+                Ok(())
+            }
+            // A token names its user itself, so the name beside it means nothing.
+            Err(why) if has_token || user == own.as_str() => {
+                let text = format!("a repeated login was refused: {why}");
+                let fault = Fault::hard(ReplyCode::AccessRefused, text);
+                Err(RenewalError::Credentials(fault))
+            }
+            _ => Err(RenewalError::OtherUser),
+        }
+    }
+}
+
+/// Repeats the login of an open connection, for a protocol that names the `used` queues itself.
+/// Returns those of them that the user may not use now. This is a request.
+///
+/// A secret goes through all backends, as at the first login. The other credentials cannot change
+/// while the connection is open.
+///
+/// # Errors
+/// See [`RenewalError`].
+pub fn log_in_again(
+    client: &mut ClientSession,
+    credentials: &Credentials,
+    used: &[(Name, Permission)],
+) -> Result<Vec<Name>, RenewalError> {
+    if !client.has_renewed {
+        if let Credentials::Secret(user, secret) = credentials {
+            client.verify_again(user, secret)?;
+        }
+        client.adopt_login();
+    }
+    let refused = client.check_renewed(|client, topology| {
+        let actor = Actor::new(&client.session.user, client.id);
+        let refused = used.iter().filter(|(name, needed)| {
+            let queue = Resource::queue(&client.session.vhost, name);
+            topology.check_permission(&actor, queue, *needed).is_err()
+        });
+        refused.map(|(name, _)| name.clone()).collect()
+    });
+    refused.map_err(RenewalError::Vhost)
+}
