@@ -216,7 +216,8 @@ impl MetadataLease {
         up.retain(|node| view.hears(*node));
         let may_restore = self.is_waited_for(&up, asked_ms);
         if let Some(age_ms) = view.led_since().filter(|_| may_restore) {
-            let since_ms = self.limit_to_answers(view, asked_ms.saturating_sub(age_ms));
+            let applied = view.index().load(Ordering::Acquire);
+            let since_ms = self.limit_to_answers(view, asked_ms.saturating_sub(age_ms), applied);
             self.record_leader_index(since_ms, 0, view.index());
         }
         (
@@ -253,17 +254,24 @@ impl MetadataLease {
         let applied = view.index().load(Ordering::Acquire);
         self.record_progress((view.id(), &voters), progress, applied, view.now_ms());
         if leads && may_restore {
-            self.record_leader_index(self.limit_to_answers(view, asked_ms), index, view.index());
+            let since_ms = self.limit_to_answers(view, asked_ms, index.max(applied));
+            self.record_leader_index(since_ms, index, view.index());
         }
     }
 
-    /// Limits the start of a lease to the last poll that a majority has answered. Peers wait for
-    /// this node because of its polls. A leader's Raft lease says nothing about that: the leader
-    /// may be cut off, and peers start an election at once if their connections to it are refused.
-    fn limit_to_answers(&self, view: &impl ClusterView, since_ms: u64) -> u64 {
+    /// Limits the start of a lease to the last poll that a majority has answered with at most
+    /// `index`. Peers wait for this node because of its polls. A leader's Raft lease says nothing
+    /// about that, or about later changes: the leader may be cut off, and peers start an election
+    /// at once if their connections to it are refused.
+    fn limit_to_answers(&self, view: &impl ClusterView, since_ms: u64, index: u64) -> u64 {
         let voters = view.voters();
-        let answered_ms =
-            majority_time(&self.inner.lock().answered, (view.id(), &voters), since_ms);
+        let inner = self.inner.lock();
+        let mut covered = inner.reached.clone();
+        for progress in inner.ahead.iter().filter(|ahead| ahead.index <= index) {
+            let last = covered.entry(progress.node).or_default();
+            *last = progress.asked_ms.max(*last);
+        }
+        let answered_ms = majority_time(&covered, (view.id(), &voters), since_ms);
         answered_ms.map_or(since_ms, |ms| ms.min(since_ms))
     }
 

@@ -284,6 +284,25 @@ fn leader_does_not_extend_its_own_lease_without_answers_to_its_polls() {
     assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
 }
 
+/// The peers have elected another leader while the old one's leader lease runs.
+#[test]
+fn deposed_leader_does_not_restore_a_lease_while_the_majority_is_ahead() {
+    let mut seen = Seen::new(5, PeerState::Up);
+    seen.rest = PeerState::Silent;
+    let lease = MetadataLease::default();
+    let mut poll = |now_ms, applied| {
+        seen.now_ms = now_ms;
+        seen.index.store(applied, Ordering::Relaxed);
+        let (round, _) = lease.start_poll(&seen);
+        for (node, index, leads) in [(3, 8, false), (2, 7, true)] {
+            lease.record_response(&seen, round, node, PollResponse { index, leads });
+        }
+        lease.is_valid(now_ms)
+    };
+    let valid = [poll(9_950, 7), poll(10_000, 7), poll(10_050, 8)];
+    assert_eq!(valid, [false, false, true]);
+}
+
 /// The majority side of a partition keeps its leases, but may not know of the last commit.
 #[test]
 fn node_in_a_minority_waits_for_peers_that_timed_out() {
