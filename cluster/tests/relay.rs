@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_cluster::internal::{DataFeature, needs_reverse_connection};
 use leveret_cluster::peers::{
     Handlers, Inbound, PeerState, Peers, PeersConfig, RequestError, Timing,
 };
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::nodes::*;
 
@@ -144,4 +145,41 @@ async fn failing_relay_is_abandoned() {
     whole.store(true, Ordering::Relaxed);
     asks(&first).await;
     assert_eq!(first.state(3).1.expect("a peer").boot, me.boot);
+}
+
+/// Node 3 connects to node 1, whose connections to node 3 are refused. There is no other node.
+async fn reverse_connections_carry_requests(tls: Option<&Certificates>) {
+    let handlers = Handlers {
+        session: Arc::new(Serve(echo)),
+        ..Handlers::default()
+    };
+    let (first, first_port) = node(impatient(1, tls), Handlers::default()).await;
+    let (third, third_port) = node(impatient(3, tls), handlers).await;
+    let closed = TcpSocket::new_v4().expect("a socket");
+    closed.bind(local(0)).expect("a port");
+    let closed_port = closed.local_addr().expect("an address").port();
+    first.set_peers([peer(3, closed_port)]);
+    third.set_peers([peer(1, first_port), peer(3, third_port)]);
+    all_up(&third).await;
+    assert!(!needs_reverse_connection(&first, 3), "before the finalize");
+    for peers in [&first, &third] {
+        peers.set_data_version(DataFeature::ReverseConnections.since());
+    }
+    until("a refusal is seen", || needs_reverse_connection(&first, 3)).await;
+    first.reach_through(3, 3);
+    asks(&first).await;
+    assert_eq!(first.through(3), Some(3));
+    third.stop().await;
+    until("it is gone", || first.state(3).0 == PeerState::Gone).await;
+    until("it is not asked", || !needs_reverse_connection(&first, 3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peer_whose_port_refuses_connections_opens_them_itself() {
+    reverse_connections_carry_requests(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reverse_connection_carries_tls() {
+    reverse_connections_carry_requests(Some(&Certificates::new(&["127.0.0.1"]))).await;
 }

@@ -15,7 +15,9 @@ use super::exits::{SUSPECT_REDIAL_MAX, is_suspected};
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
 use super::repeats::Repeats;
-use super::{ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
+use super::{
+    ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, reverse, slot,
+};
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
 use crate::wire::handshake::{self, HandshakeError};
@@ -64,10 +66,10 @@ pub enum DialError {
     TimedOut,
 }
 
-struct Connected {
+pub(super) struct Connected {
     hello: Hello,
-    read: ReadHalf,
-    write: WriteHalf,
+    pub(super) read: ReadHalf,
+    pub(super) write: WriteHalf,
 }
 
 /// Calls `dial` with each of the node's cookies, for as long as the peer refuses them.
@@ -124,7 +126,7 @@ async fn connect(
 
 /// Connects to a peer at its last working port, then at its other known ports. Returns the first
 /// error if all fail.
-async fn connect_to(
+pub(super) async fn connect_to(
     inner: &Inner,
     entry: &Entry,
     purpose: Purpose,
@@ -151,7 +153,7 @@ async fn connect_to(
     Err(failed.unwrap_or(DialError::TimedOut))
 }
 
-/// Connects to a peer through the relay `third`.
+/// Connects to a peer through the relay `third`, or by a reverse connection if that is the peer.
 async fn connect_through(
     inner: &Inner,
     third: NodeId,
@@ -166,16 +168,22 @@ async fn connect_through(
         third,
         reason,
     };
-    let entry = inner.entry(third);
-    let entry = entry.ok_or_else(|| failed("the relay is not a member of the cluster".into()))?;
-    let relay = connect_to(inner, &entry, Purpose::Relay, &mut None).await;
-    let mut relay = relay.map_err(|error| failed(error.to_string()))?;
-    let asked = relay::ask(inner, &mut relay.read, &mut relay.write, peer.node).await;
-    asked.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused => DialError::Nobody(address.clone()),
-        _ => failed(error.to_string()),
-    })?;
-    let stream = (relay.read, relay.write);
+    let stream = if third == peer.node {
+        let opened = reverse::request(inner, wanted).await;
+        opened.map_err(|error| failed(format!("the peer opened no connection: {error}")))?
+    } else {
+        let entry = inner.entry(third);
+        let entry =
+            entry.ok_or_else(|| failed("the relay is not a member of the cluster".into()))?;
+        let relay = connect_to(inner, &entry, Purpose::Relay, &mut None).await;
+        let mut relay = relay.map_err(|error| failed(error.to_string()))?;
+        let asked = relay::ask(inner, &mut relay.read, &mut relay.write, peer.node).await;
+        asked.map_err(|error| match error.kind() {
+            io::ErrorKind::ConnectionRefused => DialError::Nobody(address.clone()),
+            _ => failed(error.to_string()),
+        })?;
+        (relay.read, relay.write)
+    };
     let stream = tls::connected_over(stream, &address.host, inner.tls.as_deref());
     let judge = |hello: &Hello| fits(inner, peer, purpose, hello);
     shake(inner, stream, purpose, cookie, judge).await
@@ -287,7 +295,12 @@ pub(super) async fn keep(
                 let dial = |cookie| connect_through(&inner, third, &entry, purpose, cookie);
                 with_each_cookie(&inner, dial).await
             }
-            (None, None) => connect_to(&inner, &entry, purpose, &mut known).await,
+            (None, None) => {
+                let was_connected = reverse::is_connected(&inner, &entry);
+                let dialled = connect_to(&inner, &entry, purpose, &mut known).await;
+                (entry.reverse).record_attempt(was_connected, dialled.as_ref().err());
+                dialled
+            }
         };
         if purpose == Purpose::Raft {
             entry.rejection.lock().record(dialled.as_ref().err());

@@ -40,6 +40,7 @@ pub(super) struct Entry {
     pub(super) release: Mutex<Option<Release>>,
     pub(super) measured: Mutex<pulse::Measured>,
     pub(super) rejection: Mutex<super::Rejection>,
+    pub(super) reverse: super::reverse::Reverse,
 }
 
 impl Entry {

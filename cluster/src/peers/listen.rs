@@ -119,7 +119,14 @@ async fn shake(
 ) -> Result<(Hello, ReadHalf, WriteHalf), HandshakeError> {
     // The purpose is not known yet. Replies are short, so the default send buffer will do.
     dial::configure(&socket, inner, Purpose::Session)?;
-    let (mut read, mut write) = tls::accepted(socket, inner.tls.as_deref()).await?;
+    shake_over(inner, tls::accepted(socket, inner.tls.as_deref()).await?).await
+}
+
+/// Runs the accepting side of the handshake.
+pub(super) async fn shake_over(
+    inner: &Inner,
+    (mut read, mut write): (ReadHalf, WriteHalf),
+) -> Result<(Hello, ReadHalf, WriteHalf), HandshakeError> {
     let me = |hello: &Hello| -> io::Result<Hello> { inner.hello(hello.purpose) };
     let judge = |hello: &Hello| inner.judge(hello);
     let hello = handshake::accept(&mut read, &mut write, me, &inner.cookie, judge).await?;
@@ -127,7 +134,7 @@ async fn shake(
 }
 
 /// Gives a connection to its handler.
-fn admit(
+pub(super) fn admit(
     inner: Arc<Inner>,
     address: std::net::SocketAddr,
     hello: Hello,
@@ -145,10 +152,13 @@ fn admit(
         },
     };
     if let (Purpose::Relay, Some(entry)) = (purpose, &entry) {
-        let task = leveret_host::spawn(relay::serve(inner, read, write));
+        let task = leveret_host::spawn(relay::serve(inner, Arc::clone(entry), read, write));
         return entry.keep(task.abort_handle());
     }
     let (sender, writer) = FrameSender::new(write, inner.bounds);
+    if let (Purpose::Raft, Some(entry)) = (purpose, &entry) {
+        entry.reverse.set_inbound(sender.clone());
+    }
     let contact = ContactRecorder {
         inner: Arc::clone(&inner),
         entry: entry.clone(),

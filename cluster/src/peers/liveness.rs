@@ -71,6 +71,11 @@ impl ContactRecorder {
                 self.inner.board.set_status(self.peer.node, status);
             }
             kind::GOODBYE => self.inner.board.set(PeerState::Gone, &self.peer),
+            kind::REVERSE => {
+                if let Some(entry) = &self.entry {
+                    super::reverse::answer(&self.inner, entry);
+                }
+            }
             kind::RELEASE => {
                 if let Some(entry) = &self.entry {
                     entry.record_release(self.peer.boot, &frame.body);

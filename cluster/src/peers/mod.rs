@@ -52,6 +52,7 @@ mod pulse;
 mod rejection;
 mod relay;
 pub(crate) mod repeats;
+pub(crate) mod reverse;
 mod versions;
 
 pub use config::{Me, Peer, PeersConfig, Timing};
@@ -84,6 +85,8 @@ pub(crate) mod kind {
     pub const LISTENS: u8 = 242;
     /// The sender's version range and build, on `raft` connections. Release 0.1.0 ignores it.
     pub const RELEASE: u8 = 243;
+    /// Asks the dialler of a `raft` connection for a reverse connection, from data version 9.
+    pub const REVERSE: u8 = 244;
     /// The sender's measurements, on `stream` connections, from data version 3.
     pub const PULSE: u8 = 248;
     /// The reply to a pulse.
@@ -293,6 +296,7 @@ impl Peers {
                 release: Mutex::default(),
                 measured: Mutex::default(),
                 rejection: Mutex::default(),
+                reverse: reverse::Reverse::default(),
             });
             entries.insert(node, Arc::clone(&entry));
             entry.dial(&self.0, None);
@@ -360,9 +364,18 @@ impl Peers {
 
     /// Closes the connections to `node` and redials them through the relay `third`. Relaying ends
     /// when the relay cannot reach the peer, the relay becomes unreachable, or the direct link
-    /// recovers.
+    /// recovers. If `third` is `node` itself, that node is asked to open the connections.
     pub fn reach_through(&self, node: NodeId, third: NodeId) {
-        if let Some(entry) = self.0.entry(node) {
+        let Some(entry) = self.0.entry(node) else {
+            return;
+        };
+        if third == node {
+            tracing::warn!(
+                peer = %entry.address(),
+                "cannot connect to a running peer; asking it to open the connections, and no \
+                 message is lost. Check the firewall and that peer's inter-node address"
+            );
+        } else {
             let relay = self.0.entry(third);
             tracing::warn!(
                 peer = %entry.peer.address.name,
@@ -370,8 +383,8 @@ impl Peers {
                 "direct link to a peer is broken; relaying through another node, and no message \
                  is lost. Repair the link"
             );
-            entry.dial(&self.0, Some(third));
         }
+        entry.dial(&self.0, Some(third));
     }
 
     /// The relay in use for a peer, if any.

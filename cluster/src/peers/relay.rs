@@ -16,9 +16,9 @@ use leveret_host::net::TcpStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::time::timeout;
 
-use super::Inner;
 use super::dial::configure;
 use super::open::open;
+use super::{Entry, Inner};
 use crate::wire::hello::{NodeId, Purpose};
 use crate::wire::{ReadHalf, WriteHalf};
 
@@ -63,11 +63,21 @@ pub(super) async fn ask(
     }
 }
 
-/// Relays one connection until either end closes it.
-pub(super) async fn serve(inner: Arc<Inner>, mut read: ReadHalf, mut write: WriteHalf) {
+/// Relays one connection of the peer `from` until either end closes it. A peer that names itself
+/// has opened a [reverse connection](super::reverse).
+pub(super) async fn serve(
+    inner: Arc<Inner>,
+    from: Arc<Entry>,
+    mut read: ReadHalf,
+    mut write: WriteHalf,
+) {
     let place = Arc::clone(&inner.relays).try_acquire_owned();
     let served = async {
         let wanted = timeout(inner.timing.handshake, read.read_u64_le()).await??;
+        if wanted == from.peer.node {
+            from.reverse.accept((read, write));
+            return Ok((0, 0));
+        }
         let reached = match &place {
             Ok(_) => reach(&inner, wanted).await,
             Err(_) => Err(io::ErrorKind::ResourceBusy.into()),

@@ -154,7 +154,10 @@ impl Tls {
         self.0.reload(true).unwrap_or(Ok(()))
     }
 
-    async fn accept(&self, socket: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
+    async fn accept(
+        &self,
+        socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> io::Result<(ReadHalf, WriteHalf)> {
         let config = Arc::clone(&self.0.current().server);
         let stream = TlsAcceptor::from(config).accept(socket).await;
         let (read, write) = tokio::io::split(stream.map_err(explained)?);
@@ -184,8 +187,19 @@ pub async fn accepted(
     tls: Option<&Tls>,
 ) -> io::Result<(ReadHalf, WriteHalf)> {
     match tls {
-        Some(tls) => tls.accept(socket.into()).await,
+        Some(tls) => tls.accept(Into::<TcpStream>::into(socket)).await,
         None => Ok(plain(socket.into())),
+    }
+}
+
+/// Like [`accepted`], over a reverse connection.
+pub(crate) async fn accepted_over(
+    (read, write): (ReadHalf, WriteHalf),
+    tls: Option<&Tls>,
+) -> io::Result<(ReadHalf, WriteHalf)> {
+    match tls {
+        Some(tls) => tls.accept(tokio::io::join(read, write)).await,
+        None => Ok((read, write)),
     }
 }
 

@@ -230,5 +230,7 @@ features! {
         /// A frame may leave out the bodies that its connection has carried for another group, and
         /// a snapshot may have more than eight chunks in flight.
         DistantLinks = 8,
+        /// A node opens connections for a peer that cannot connect to it.
+        ReverseConnections = 9,
     }
 }

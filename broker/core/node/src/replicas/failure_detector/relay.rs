@@ -1,4 +1,5 @@
 //! Chooses a relay when the network between two nodes is broken and a third node reaches both.
+//! A node that can still connect to this one is also its own relay, by reverse connections.
 //!
 //! Relaying is transparent to the rest of the node, with one exception: no leadership is
 //! transferred to a node that needs a relay to reach a peer.
@@ -6,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::internal::needs_reverse_connection;
 use leveret_cluster::peers::Peers;
 
 use crate::replicas::failure_detector::FailureDetector;
@@ -74,7 +76,8 @@ impl RelaySelector {
 }
 
 impl FailureDetector {
-    /// Routes each unreachable node through a peer that reaches it directly.
+    /// Routes each unreachable node through a peer that reaches it directly, or else by reverse
+    /// connections.
     pub(crate) fn select_relays(&self, peers: &Peers, relays: &mut RelaySelector) {
         let up = self.up_nodes();
         if up.len() <= peers.nodes().len() {
@@ -87,7 +90,14 @@ impl FailureDetector {
                 let is_near = **relay != self.groups.id() && peers.through(**relay).is_none();
                 is_near && self.direct_reach(**relay).contains(&node)
             };
-            let candidates = || up.iter().filter(leads_there).copied().collect();
+            let candidates = || {
+                let itself = needs_reverse_connection(peers, node).then_some(node);
+                up.iter()
+                    .filter(leads_there)
+                    .copied()
+                    .chain(itself)
+                    .collect()
+            };
             if let Some(relay) =
                 relays.next_relay(node, up.contains(&node), candidates, leveret_host::now())
             {
