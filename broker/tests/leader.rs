@@ -66,6 +66,8 @@ struct World {
     dead: Mutex<Vec<Seq>>,
     /// The leader has no valid lease.
     lacks_lease: AtomicBool,
+    /// The confirmations of the leadership that were asked for. With `None`, none is needed.
+    confirmations: Mutex<Option<usize>>,
     /// Unreachable nodes may have a delivery lease.
     peers_have_lease: AtomicBool,
     /// The node proposes in rounds.
@@ -104,6 +106,12 @@ impl LeaderHost for World {
 
     fn has_leader_lease(&self, _: GroupId) -> bool {
         !self.lacks_lease.load(Ordering::Relaxed)
+    }
+
+    fn confirm_leadership(&self, _: GroupId, _: Leader) -> bool {
+        let mut confirmations = self.confirmations.lock();
+        *confirmations = confirmations.map(|count| count + 1);
+        confirmations.is_some()
     }
 
     fn may_hold_lease(&self, _: u64) -> bool {
@@ -1052,6 +1060,118 @@ fn no_stream_reader_starts_without_a_leader_lease() {
     group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert!(is_told());
+}
+
+impl Group {
+    /// A leader with a valid lease, whose reads need a confirmation.
+    fn with_followers() -> (Group, SessionId) {
+        let (group, session) = claimed();
+        group.world.told.lock().clear();
+        *group.world.confirmations.lock() = Some(0);
+        (group, session)
+    }
+
+    fn take_replies(&self) -> usize {
+        std::mem::take(&mut *self.world.told.lock()).len()
+    }
+
+    fn confirm(&self) {
+        self.group.leadership_confirmed(self.leader, NOW_MS);
+    }
+}
+
+fn attach_to_stream() -> ToLeader {
+    let attach = Attach {
+        queue: STREAM,
+        start: Some(Start::From(9)),
+        ..consumer(7)
+    };
+    ToLeader::Attach { request: 1, attach }
+}
+
+/// Followers whose connections are refused elect another leader while the lease is valid.
+#[test]
+fn no_read_is_answered_by_the_lease_alone() {
+    use internal::ToLeader::{Backlog, Counts, Get, Purge};
+    use leveret_queue::internal::StreamQuery;
+    let (request, queue, holder, key, touch) = (1, QUEUE, None, 7, false);
+    let of_stream = |query| internal::ToLeader::StreamQuery {
+        request,
+        queue: STREAM,
+        query,
+    };
+    let reads = [
+        Get {
+            request,
+            queue,
+            holder,
+        },
+        Counts {
+            request,
+            queue,
+            touch,
+        },
+        Backlog {
+            request,
+            queue,
+            key,
+        },
+        Purge { request, queue },
+        of_stream(StreamQuery::Stats),
+        of_stream(StreamQuery::Offset("reader".into())),
+        of_stream(StreamQuery::Sequence("publisher".into())),
+        attach_to_stream().into(),
+    ];
+    for read in reads {
+        let (group, session) = Group::with_followers();
+        (group.group).handle_message(session, group.leader, read.clone(), NOW_MS);
+        group.commit();
+        assert_eq!(group.take_replies(), 0, "{read:?}");
+        group.confirm();
+        assert_eq!(group.take_replies(), 1, "{read:?}");
+    }
+}
+
+#[test]
+fn reads_share_a_confirmation_that_began_after_them_and_delay_no_delivery() {
+    let (group, session) = Group::with_followers();
+    group.consumes(session, 7, QUEUE);
+    for _ in 0..4 {
+        group.hears(session, counts());
+    }
+    group.publishes(session, 1);
+    group.commit();
+    assert_eq!(group.delivered(), [(session, 1)]);
+    group.confirm();
+    assert_eq!(group.take_replies(), 1);
+    group.confirm();
+    assert_eq!(group.take_replies(), 3);
+    assert_eq!(*group.world.confirmations.lock(), Some(2));
+}
+
+#[test]
+fn confirmation_of_an_earlier_era_answers_no_read() {
+    let (mut group, session) = Group::with_followers();
+    let earlier = group.leader;
+    group.leads(&[2]);
+    group.claims(session, 0, Vec::new());
+    group.commit();
+    group.take_replies();
+    group.hears(session, counts());
+    group.group.leadership_confirmed(earlier, NOW_MS);
+    assert_eq!(group.take_replies(), 0);
+    group.confirm();
+    assert_eq!(group.take_replies(), 1);
+}
+
+#[test]
+fn stream_reader_that_leaves_before_its_confirmation_is_not_left_behind() {
+    let (group, session) = Group::with_followers();
+    group.hears(session, attach_to_stream());
+    group.hears(session, ToLeader::Release { key: 7 });
+    group.confirm();
+    let view = group.group.view(STREAM).expect("it leads");
+    assert_eq!(view.depth.consumers, 0);
 }
 
 /// Other consumers receive the message.

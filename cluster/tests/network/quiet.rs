@@ -1,5 +1,6 @@
 //! Idle groups, whose leases the nodes extend. The tests drive the clock.
 
+use leveret_cluster::internal::confirm_leadership;
 use leveret_cluster::peers::{Handler, Inbound};
 use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
 use leveret_cluster::ticks::next_beat;
@@ -205,4 +206,19 @@ async fn lost_member_wakes_a_quiet_leader() {
     let idle = Idle::at(V6).await;
     idle.disconnect(idle.follower()).await;
     assert!(idle.sends_heartbeats().await);
+}
+
+#[tokio::test]
+async fn leader_with_a_valid_lease_is_confirmed_only_by_a_majority() {
+    let idle = Idle::at(V6).await;
+    let confirm = async |term| {
+        let confirmed = confirm_leadership(&idle.leader, term);
+        tokio::join!(confirmed, pass(1000)).0
+    };
+    assert!(confirm(idle.term).await);
+    assert!(idle.members().all(|member| member.is_quiet()));
+    assert!(!confirm(idle.term - 1).await);
+    idle.disconnect(&idle.leader).await;
+    assert!(idle.leader.quorum_age().unwrap() < LEADER_LEASE);
+    assert!(!confirm(idle.term).await);
 }

@@ -213,7 +213,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
     /// The time since this leader sent the latest request that a majority answered. `None` if it is
     /// not the leader, has no such reply, or has begun a transfer, whose target waits for no lease.
-    /// No other leader can exist while this is below the election timeout. It is zero for a sole voter.
+    /// No other leader can exist while this is below the election timeout, unless the followers
+    /// have taken this member for exited. It is zero for a sole voter.
     pub fn quorum_age(&self) -> Option<Duration> {
         let vote = self.raft.server_metrics().borrow_watched().vote;
         self.reply_age()

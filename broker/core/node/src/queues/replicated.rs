@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::internal::confirm_leadership;
+use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
@@ -23,6 +25,8 @@ use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a blocking read waits for a majority, before its caller looks for the leader again.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
@@ -57,9 +61,20 @@ impl<'a> GroupMember<'a> {
         (!self.is_cut_off()).then_some(leader.node)
     }
 
-    /// Whether no other node can lead the group now.
-    pub(crate) fn has_leader_lease(self) -> bool {
-        self.cluster.groups.has_leader_lease(self.member)
+    /// Whether a majority confirms that this node leads the group. It blocks for a round trip, so
+    /// runtime threads must not call it.
+    pub(crate) fn is_confirmed_leader(self) -> bool {
+        let (Some(runtime), Some(raft)) = (self.cluster.rpc.runtime(), self.member.raft.get())
+        else {
+            return false;
+        };
+        let term = raft_term(self.replica().leader_term());
+        let (sender, outcome) = crossbeam_channel::bounded(1);
+        leveret_host::spawn_on(runtime, async move {
+            // The caller may have timed out.
+            let _ = sender.send(confirm_leadership(&raft, term).await);
+        });
+        leveret_host::sync::receive(&outcome, CONFIRMATION_TIMEOUT) == Some(true)
     }
 
     /// Whether this node lacks the majority of the metadata group or of this group.

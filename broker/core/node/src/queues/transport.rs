@@ -5,7 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use leveret_bytes::internal::DataFeature;
+use leveret_cluster::internal::confirm_leadership;
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
+use leveret_cluster::ticks::next_tick;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
@@ -126,6 +130,10 @@ impl ClusterTransport {
         ends.rpc
             .push_in_sequence(to.node, kind::FROM_LEADER, (group, sequence), parts, false);
     }
+}
+
+fn has_other_voters(raft: &NodeGroup) -> bool {
+    raft.with_membership(|members| members.voter_ids().any(|id| id != raft.member()))
 }
 
 impl GroupTransport for ClusterTransport {}
@@ -306,6 +314,32 @@ impl LeaderHost for ClusterTransport {
             ends.groups.lease_expired.notify_one();
         }
         has_lease
+    }
+
+    fn confirm_leadership(&self, group: GroupId, leader: Leader) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
+        else {
+            return false;
+        };
+        let Some(raft) = mirrored.raft.get().filter(|raft| has_other_voters(raft)) else {
+            return false;
+        };
+        let (state, base) = (Arc::clone(&mirrored.group), Arc::clone(&ends.base));
+        let term = raft_term(leader.term);
+        leveret_host::spawn_on(runtime, async move {
+            while !confirm_leadership(&raft, term).await {
+                // The sessions resend their reads to the next leader.
+                if raft.role() == Role::Stopped || state.leader() != Some(leader) {
+                    return;
+                }
+                tokio::time::sleep_until(next_tick()).await;
+            }
+            state.leadership_confirmed(leader, base.now_ms());
+        });
+        true
     }
 
     fn has_queue(&self, queue: QueueId) -> bool {

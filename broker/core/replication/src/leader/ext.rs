@@ -26,6 +26,9 @@ pub trait GroupExt {
     /// Handles a message that a local or remote session addressed to `leader`.
     fn handle_message(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64);
 
+    /// Answers the reads that waited for [`LeaderHost::confirm_leadership`].
+    fn leadership_confirmed(&self, leader: Leader, now_ms: u64);
+
     /// Like [`ReplicatedGroup::prepare_delete`], but keeps a pinned queue that is merely unused.
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep;
 
@@ -51,6 +54,10 @@ impl GroupExt for ReplicatedGroup {
     #[inline]
     fn handle_message(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
         self.receive_message(session, leader, msg, now_ms);
+    }
+
+    fn leadership_confirmed(&self, leader: Leader, now_ms: u64) {
+        self.answer_reads(leader, now_ms);
     }
 
     fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {

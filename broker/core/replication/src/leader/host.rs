@@ -50,8 +50,14 @@ pub trait LeaderHost: Send + Sync {
         false
     }
 
-    /// Whether the leader lease is valid, so that no other node can be leading.
+    /// Whether the leader lease is valid, so that no other node delivers this leader's messages.
     fn has_leader_lease(&self, group: GroupId) -> bool;
+    /// Asks a majority whether it still follows `leader`, and calls `leadership_confirmed` on the
+    /// group once it does. Returns `false` if no other node can lead, and nothing is asked. Called
+    /// with the group's lock held.
+    fn confirm_leadership(&self, _group: GroupId, _leader: Leader) -> bool {
+        false
+    }
     /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
     /// with the group's lock held.
     fn may_hold_lease(&self, _node: u64) -> bool {

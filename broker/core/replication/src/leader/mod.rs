@@ -41,6 +41,7 @@ mod pending_delete;
 mod pool;
 mod publish;
 mod raft;
+mod reads;
 mod reattach;
 mod receive;
 mod refusals;

@@ -158,7 +158,7 @@ impl ReplicatedGroup {
                 ready,
                 consumers,
             };
-            return self.send(leading, session, reply);
+            return self.answer_read(leading, session, reply);
         }
         let pending = PendingDelete {
             reply_to: Some((requester, messages)),

@@ -251,6 +251,7 @@ impl ReplicatedGroup {
             awaited: reachable().into_iter().collect(),
             until_ms: u64::MAX,
             suspects: Default::default(),
+            reads: Default::default(),
             load_due_ms: u64::MAX,
             boots: lives
                 .iter()

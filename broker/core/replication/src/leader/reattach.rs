@@ -135,6 +135,7 @@ impl ReplicatedGroup {
         // Drop its pending requests: replies have no receiver, and a delivery would have no holder.
         leading.deferred.retain(|(owner, _)| *owner != session);
         leading.suspects.forget(session);
+        leading.reads.forget(session);
         leading
             .unadmitted
             .retain(|waiting| waiting.session != session);

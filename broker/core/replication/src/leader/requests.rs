@@ -144,7 +144,8 @@ impl ReplicatedGroup {
         }
         let store = &*self.store;
         let msg = leading.park_if_deleting(session, msg);
-        let Some(msg) = msg.and_then(|msg| leading.suspects.park(session, msg)) else {
+        let msg = msg.and_then(|msg| leading.suspects.park(session, msg));
+        let Some(msg) = msg.and_then(|msg| self.hold_stream_attach(leading, session, msg)) else {
             return;
         };
         match msg {
@@ -171,7 +172,15 @@ impl ReplicatedGroup {
                     },
                     None => FromLeader::Ended { request },
                 };
-                self.send(leading, session, reply);
+                if let FromLeader::Attached {
+                    is_accepted: false, ..
+                } = reply
+                {
+                    // The exclusive consumer may have left under a later leader.
+                    self.answer_read(leading, session, reply);
+                } else {
+                    self.send(leading, session, reply);
+                }
                 leading
                     .machine
                     .run(attach.queue, now_ms, store, &mut leading.effects);
@@ -268,7 +277,7 @@ impl ReplicatedGroup {
                     },
                     None => FromLeader::Empty { request },
                 };
-                self.send(leading, session, reply);
+                self.answer_read(leading, session, reply);
             }
             ToLeader::LeaseProbe { request } => {
                 self.send(leading, session, FromLeader::Empty { request });
@@ -278,7 +287,7 @@ impl ReplicatedGroup {
                 let messages = leading.machine.purge(queue, now_ms, store, effects);
                 // Reply after the commit, so that a failover cannot bring the messages back.
                 let reply = FromLeader::Removed { request, messages };
-                self.when_committed(leading, session, AfterCommit::Send(reply), now_ms);
+                self.when_committed(leading, session, AfterCommit::Answer(reply), now_ms);
             }
             ToLeader::Counts {
                 request,
@@ -303,7 +312,7 @@ impl ReplicatedGroup {
                     ready,
                     consumers,
                 };
-                self.send(leading, session, reply);
+                self.answer_read(leading, session, reply);
             }
             ToLeader::Delete {
                 request,
@@ -329,9 +338,10 @@ impl ReplicatedGroup {
                 let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                 let answer = machine.query_stream(queue, &query, now_ms, store, effects);
                 let reply = FromLeader::StreamAnswer { request, answer };
-                match query.awaits_commit() {
-                    true => self.when_committed(leading, session, AfterCommit::Send(reply), now_ms),
-                    false => self.send(leading, session, reply),
+                if query.awaits_commit() {
+                    self.when_committed(leading, session, AfterCommit::Answer(reply), now_ms);
+                } else {
+                    self.answer_read(leading, session, reply);
                 }
             }
             ToLeader::Replayed { key, seqs } => {
@@ -402,7 +412,7 @@ impl ReplicatedGroup {
             return;
         }
         let Some(got) = got else {
-            return self.send(leading, session, FromLeader::Empty { request });
+            return self.answer_read(leading, session, FromLeader::Empty { request });
         };
         let source = leading.machine.queue(queue);
         let is_known = source.is_none_or(|queue| queue.may_have_delivered(got.seq));
@@ -475,6 +485,7 @@ impl ReplicatedGroup {
     ) {
         match step {
             AfterCommit::Send(reply) => self.send(leading, session, reply),
+            AfterCommit::Answer(reply) => self.answer_read(leading, session, reply),
             AfterCommit::Release(barrier) => drop(barrier),
             AfterCommit::Run(msg) => self.run_request(leading, session, msg, now_ms),
         }

@@ -81,6 +81,8 @@ pub(super) struct Batch {
 pub(super) enum AfterCommit {
     /// Send this reply.
     Send(FromLeader),
+    /// Send this reply once the leadership is confirmed. There may have been nothing to commit.
+    Answer(FromLeader),
     /// Run this request.
     Run(ToLeader),
     /// Drop this reference, which another task watches.
@@ -128,6 +130,7 @@ pub(super) struct LeaderState {
     /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
     pub(super) suspects: super::suspects::Suspects,
+    pub(super) reads: super::reads::Reads,
     /// When the sessions' `loading` continues, or `u64::MAX` if none has any.
     pub(super) load_due_ms: u64,
     /// The latest known boot number of each node.

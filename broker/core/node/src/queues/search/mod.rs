@@ -159,7 +159,7 @@ impl Finder {
         if self
             .queues
             .replicated_group(queue.group)
-            .is_some_and(|group| !group.has_leader_lease())
+            .is_some_and(|group| !group.is_confirmed_leader())
         {
             return None;
         }

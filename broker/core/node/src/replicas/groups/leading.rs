@@ -40,8 +40,9 @@ impl Groups {
         }
     }
 
-    /// Whether this node's leader lease for the group is valid. No other node can then lead it,
-    /// unless the followers' connections to this node are refused.
+    /// Whether this node's leader lease for the group is valid. No other node then delivers the
+    /// same messages. A read needs more, because followers whose connections are refused elect
+    /// another leader at once.
     pub(crate) fn has_leader_lease(&self, mirrored: &Mirrored) -> bool {
         let now_ms = self.started.age().as_millis() as u64;
         if now_ms < mirrored.lease_until_ms.load(Ordering::Relaxed) {
