@@ -10,12 +10,15 @@ pub use crate::entry::in_place::{shared_body, visit_messages};
 pub use crate::entry::restored::{restore_keys, restore_rates};
 pub use crate::entry::tracking::{NamedPublish, TrackingCommands, has_named_publishes};
 pub use crate::handover::GroupNotes;
+pub use crate::holds::{Hold, observe_holds};
 pub use crate::machine::activity::{QueueMeasures, totals_of};
 pub use crate::machine::backup::skip_numbers;
 pub use crate::machine::bounds::{BoundLog, withdraw_bounds};
 pub use crate::machine::changes::{BacklogBytes, ChangedQueues};
 pub use crate::machine::ext::MachineExt;
-pub use crate::machine::handover::{ConsumerNames, Handover, allow_notes, backup_pieces_of};
+pub use crate::machine::handover::{
+    ConsumerNames, Handover, allow_notes, backup_pieces_of, report_pause,
+};
 pub use crate::machine::late_reattach::LateReattach;
 pub use crate::machine::streams::StreamMachine;
 pub use crate::message_state::MessageState;

@@ -31,6 +31,7 @@ pub mod fuzzing;
 mod handover;
 #[doc(hidden)]
 pub mod history;
+mod holds;
 #[doc(hidden)]
 pub mod internal;
 mod limiter;

@@ -247,6 +247,8 @@ pub(crate) struct History {
     pub(crate) policy_changes: Vec<PolicyChange>,
     /// The requests to purge a queue or to delete chosen messages.
     pub(crate) purges: Vec<Period>,
+    /// The `basic.get`s that found no message, from request to reply, in the order of the replies.
+    pub(crate) empty_gets: Vec<Period>,
     /// The requests to delete a queue.
     pub(crate) deletes: Vec<Period>,
     /// The periods in which a queue or its binding was missing.
@@ -256,7 +258,7 @@ pub(crate) struct History {
     /// The move jobs that did not finish. Such a job may leave messages in both queues, and returns
     /// its last batch after consumers have got later messages.
     pub(crate) failed_moves: Vec<Period>,
-    /// The queues in which a job may have reserved messages. After a fault, those return late.
+    /// The queues in which a job may have reserved messages.
     pub(crate) reserved: BTreeSet<QueueId>,
 }
 

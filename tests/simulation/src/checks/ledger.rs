@@ -5,10 +5,12 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::account::Reason;
 use leveret_queue::history::{self, Event};
+use leveret_queue::internal::{Hold, observe_holds};
 use leveret_queue::{Message, Seq};
 
 use super::MessageId;
@@ -41,6 +43,8 @@ pub(super) struct MessageCopy {
     pub(super) deliveries: Vec<u64>,
     /// When it was requeued.
     pub(super) returns: Vec<u64>,
+    /// When it was in the batch of a job.
+    pub(super) reservations: Vec<Reservation>,
     /// When and why a rule first removed it.
     pub(super) discard: Option<(u64, Reason)>,
     pub(super) left_ms: Option<u64>,
@@ -49,12 +53,26 @@ pub(super) struct MessageCopy {
     pub(super) is_passed_on: bool,
 }
 
+/// A time for which one machine kept a copy from its consumers, because a job had it.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    pub(super) from_ms: u64,
+    /// The number of the machine.
+    machine: usize,
+    /// The indexes into [`Ledger::transitions`] of that time. It has no end if the machine never
+    /// returned the copy.
+    transitions: Range<usize>,
+}
+
 /// A queue from its declaration to its deletion.
 #[derive(Debug)]
 pub(super) struct Lifetime {
     pub(super) stage: Stage,
     pub(super) declared_ms: u64,
     pub(super) deleted_ms: Option<u64>,
+    /// The times from one machine's last service to the next one's first, as in a move. A pause
+    /// that has not ended lasts until `u64::MAX`.
+    pub(super) pauses_ms: Vec<RangeInclusive<u64>>,
     /// A standalone node has started with the queue after its deletion.
     is_back: bool,
     /// A leader may reuse the numbers of entries that an earlier one did not commit.
@@ -174,12 +192,19 @@ pub(crate) struct Ledger {
 /// Starts to record the events of all nodes.
 pub(crate) fn install() {
     history::observe(|queue, event| {
-        let node = Process::current().machine;
-        LEDGER.with_borrow_mut(|ledger| {
-            if node != OUTSIDE && !ledger.is_closed {
-                ledger.record(kernel::now_ms(), node, queue, event);
-            }
-        });
+        when_open(|ledger, node| ledger.record(kernel::now_ms(), node, queue, event));
+    });
+    observe_holds(|queue, hold| {
+        when_open(|ledger, node| ledger.record_hold(kernel::now_ms(), node, queue, hold));
+    });
+}
+
+fn when_open(record: impl FnOnce(&mut Ledger, NodeId)) {
+    let node = Process::current().machine;
+    LEDGER.with_borrow_mut(|ledger| {
+        if node != OUTSIDE && !ledger.is_closed {
+            record(ledger, node);
+        }
     });
 }
 
@@ -350,6 +375,64 @@ impl Ledger {
         self.machines.insert((node, queue), machine);
     }
 
+    pub(super) fn record_hold(&mut self, at_ms: u64, node: NodeId, queue: u64, hold: Hold) {
+        let (Some(&lifetime), Some(machine)) =
+            (self.ids.get(&queue), self.machines.get(&(node, queue)))
+        else {
+            return;
+        };
+        let Lifetime {
+            stage, pauses_ms, ..
+        } = &mut self.lifetimes[lifetime];
+        tracing::debug!(target: "leveret_simulation", queue, "{stage:?}: {hold:?}");
+        let (Hold::Reserved(seq) | Hold::Unreserved(seq)) = hold else {
+            // A deposed leader pauses nothing.
+            if self.newest_machines.get(stage) == Some(&machine.number) {
+                let open = pauses_ms.last_mut().filter(|last| *last.end() == u64::MAX);
+                match (hold, open) {
+                    (Hold::Paused, None) => pauses_ms.push(at_ms..=u64::MAX),
+                    (Hold::Resumed, Some(open)) => *open = *open.start()..=at_ms,
+                    _ => {}
+                }
+            }
+            return;
+        };
+        let Some(&(copy, _)) = machine.live.get(&seq) else {
+            return;
+        };
+        let (reservations, now) = (&mut self.copies[copy].reservations, self.transitions.len());
+        let open = reservations
+            .iter_mut()
+            .find(|known| known.machine == machine.number && known.transitions.end == usize::MAX);
+        match (hold, open) {
+            (Hold::Reserved(_), None) => reservations.push(Reservation {
+                from_ms: at_ms,
+                machine: machine.number,
+                transitions: now..usize::MAX,
+            }),
+            (Hold::Unreserved(_), Some(open)) => open.transitions.end = now,
+            _ => {}
+        }
+    }
+
+    /// Whether the machine of a reservation of `copy` delivered or removed the message `later`
+    /// while that reservation lasted.
+    pub(super) fn has_passed(
+        &self,
+        later: MessageId,
+        copy: &MessageCopy,
+        reservation: &Reservation,
+    ) -> bool {
+        let Range { start, end } = reservation.transitions;
+        let during = &self.transitions[start..end.min(self.transitions.len())];
+        during.iter().any(|transition| {
+            let other = &self.copies[transition.copy];
+            matches!(transition.action, Action::Delivered | Action::Removed)
+                && transition.machine == reservation.machine
+                && (other.message, other.lifetime) == (Some(later), copy.lifetime)
+        })
+    }
+
     /// A standalone node uses an id again if it crashed before it had stored the declaration.
     fn declare(&mut self, declared_ms: u64, queue: u64, stage: Option<Stage>) {
         if self.ids.get(&queue).map(|&it| self.lifetimes[it].stage) == stage {
@@ -362,6 +445,7 @@ impl Ledger {
                 stage,
                 declared_ms,
                 deleted_ms: None,
+                pauses_ms: Vec::new(),
                 is_back: false,
                 copies: BTreeMap::new(),
             });
@@ -493,6 +577,7 @@ impl Change<'_> {
             machine: self.machine.number,
             deliveries: Vec::new(),
             returns: Vec::new(),
+            reservations: Vec::new(),
             discard: is_passed_on.then_some((self.at_ms, Reason::MaxLen)),
             is_passed_on,
             left_ms: None,

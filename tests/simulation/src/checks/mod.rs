@@ -15,6 +15,7 @@ mod order;
 pub(crate) mod raft;
 mod rates;
 mod readiness;
+mod reads;
 mod removals;
 mod repeats;
 mod service;
@@ -81,6 +82,7 @@ impl Checker<'_> {
         self.check_streams()?;
         self.check_repeats()?;
         self.check_order()?;
+        self.check_empty_gets()?;
         self.check_keys()?;
         self.check_key_holders()?;
         self.check_rates()?;

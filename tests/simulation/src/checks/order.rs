@@ -1,15 +1,15 @@
 //! The first deliveries of one publisher's messages keep their order, within a priority.
 //! Behind a queue whose keys can pass each other, they keep it within a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Check, Checked, Checker, Delivery};
+use super::{Check, Checked, Checker, Delivery, MessageId};
 use crate::workload::rules::KeyRules;
 use crate::workload::topology::{Entry, Inlet, Outlet, Queue, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_order(&self) -> Checked {
-        let mut latest = BTreeMap::new();
+        let mut flows: BTreeMap<_, BTreeSet<MessageId>> = BTreeMap::new();
         for delivery in self
             .history
             .deliveries
@@ -37,13 +37,36 @@ impl Checker<'_> {
                 priority,
                 keys,
             );
-            if let Some(before) = latest.insert(flow, delivery.message) {
-                let ids = [delivery.message, before];
-                let judged = Check::Order.judge(before <= delivery.message);
-                judged.map_err(|check| self.violation(check, delivery.queue, &ids))?;
-            }
+            let delivered = flows.entry(flow).or_default();
+            let mut later = delivered.range(delivery.message + 1..);
+            let passer = later.find(|later| !self.has_passed_batch(**later, delivery));
+            Check::Order.judge(passer.is_none()).map_err(|check| {
+                let ids = Vec::from_iter([delivery.message].into_iter().chain(passer.copied()));
+                self.violation(check, delivery.queue, &ids)
+            })?;
+            delivered.insert(delivery.message);
         }
         Ok(())
+    }
+
+    /// Whether the message `later` left a queue while the delivery's message was in the batch of a
+    /// job. Only a failure of that job, or a fault, may return the batch.
+    fn has_passed_batch(&self, later: MessageId, delivery: &Delivery) -> bool {
+        let published_ms = self.history.messages[delivery.message].published_ms();
+        let is_calm = self.faults.is_calm(published_ms, delivery.at_ms);
+        (self.topology.locate(delivery.queue).1.start..=delivery.queue).any(|queue| {
+            let may_return = |at_ms| {
+                let mut failed = self.history.failed_moves_of(queue);
+                !is_calm || failed.any(|job| job.overlaps(at_ms, at_ms))
+            };
+            let mut copies = self.ledger.copies_of(delivery.message, Stage::Queue(queue));
+            copies.any(|copy| {
+                copy.reservations.iter().any(|reservation| {
+                    may_return(reservation.from_ms)
+                        && self.ledger.has_passed(later, copy, reservation)
+                })
+            })
+        })
     }
 
     /// Whether each step from the publisher to this delivery keeps the order.
@@ -80,13 +103,7 @@ impl Checker<'_> {
                     Outlet::Federation { .. } | Outlet::Worker | Outlet::Job => false,
                 }
             });
-            let mut failed_moves = self.history.failed_moves_of(id);
-            let stays = (is_calm || !self.history.reserved.contains(&id))
-                && !failed_moves.any(|job| job.overlaps(message.published_ms(), delivery.at_ms));
-            enters
-                && arrives
-                && stays
-                && queue.outlet != Some(Outlet::Federation { both_ways: true })
+            enters && arrives && queue.outlet != Some(Outlet::Federation { both_ways: true })
         };
         !delivery.is_redelivered
             && message.publishes.len() == 1

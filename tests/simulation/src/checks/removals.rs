@@ -179,31 +179,27 @@ impl Checker<'_> {
     }
 
     /// A TTL counts from the publish. A message that the broker hands on starts again with the
-    /// attempt that brings it into the queue. Only a fault, a large message or the pause of a
-    /// handover can keep that attempt in flight. A new leader admits an attempt again if its
-    /// predecessor did not store it.
+    /// attempt that brings it into the queue. Only a fault, a large message or a pause of the queue
+    /// can keep that attempt in flight. A new leader admits an attempt again if its predecessor did
+    /// not store it.
     fn ttl_start_ms(&self, id: MessageId, copy: &MessageCopy) -> u64 {
         let mut copies = self.ledger.copies_of(id, copy.stage);
         let first = copies.find(|it| it.stored_ms.is_none() && it.admitted_ms < copy.admitted_ms);
         let copy = first.unwrap_or(copy);
         let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms)
             && !self.follows_large_message(copy);
-        let handovers = self.handovers(id, copy.stage).into_iter();
-        let sent = handovers.filter(|it| it.is_publish || !is_calm);
+        let handovers = self.handovers(id, copy.stage);
+        let sent = handovers.iter().filter(|it| it.is_publish || !is_calm);
         let first_ms = sent.map(|it| it.from_ms).min();
         let published_ms = (!is_calm).then(|| self.history.messages[id].published_ms());
-        let sent_ms = match self.follows_takeover(copy) {
-            true => copy.admitted_ms.saturating_sub(TRANSIT_MS),
-            false => copy.admitted_ms,
-        };
+        // A leader admits the attempts that have waited for it before its pause ends.
+        let mut pauses = self.ledger.lifetimes[copy.lifetime].pauses_ms.iter();
+        let pause = pauses.find(|pause| pause.contains(&copy.admitted_ms));
+        let offered_ms = handovers.iter().map(|handover| handover.from_ms).min();
+        let sent_ms = pause.map_or(copy.admitted_ms, |pause| {
+            (offered_ms.unwrap_or(0)).clamp(*pause.start(), copy.admitted_ms)
+        });
         (first_ms.or(published_ms)).map_or(sent_ms, |ms| ms.min(sent_ms))
-    }
-
-    /// Whether the copy may have waited for a new leader or group of its queue.
-    fn follows_takeover(&self, copy: &MessageCopy) -> bool {
-        let recent_ms = copy.admitted_ms.saturating_sub(TRANSIT_MS)..=copy.admitted_ms;
-        let mut takeovers = self.ledger.takeovers.iter();
-        takeovers.any(|(stage, ms)| *stage == copy.stage && recent_ms.contains(ms))
     }
 
     /// Whether the copy, or one that any queue admitted in the second before it, has over 100 kB.

@@ -1,8 +1,13 @@
 //! Faults of the network.
 
+use leveret_cluster::internal::DataFeature;
+use serde_json::Value;
+
 use super::Fault;
+use crate::checks::Check;
 use crate::network::{self, Link};
-use crate::world::{CLIENTS, DisturbanceKind, Disturbing};
+use crate::operator::ctl;
+use crate::world::{CLIENTS, DisturbanceKind, Disturbing, Role};
 
 /// The links that a fault affects.
 #[derive(Clone, Copy, Debug)]
@@ -115,15 +120,61 @@ impl Fault {
     /// Resets connections and refuses new ones, so that running nodes look as if they had exited.
     pub(super) async fn reject(&mut self) {
         let any = self.random.choose(Shape::ALL);
-        let shape = self.random.choose([Shape::Isolated, any]);
+        let shape =
+            self.random
+                .choose([Shape::Isolated, Shape::Isolated, Shape::Inbound, any, any]);
         let links = self.links(shape);
         let _clients = self.disturb_clients(shape);
         self.world.note(format_args!("fault: rejects {links:?}"));
         change(&links, |link| link.rejects += 1);
         network::with(|network| network.reset_links(&links));
+        let version = DataFeature::ReverseConnections.since();
+        if matches!(shape, Shape::Inbound) && self.world.plan().starts_with(version) {
+            self.await_reverse_connections().await;
+        }
         self.last().await;
         change(&links, |link| link.rejects -= 1);
         self.world.note(format_args!("fault: accepts {links:?}"));
+    }
+
+    /// Waits until the peers reach the fault's node, whose port refuses them. Only another fault or
+    /// an operation may prevent that.
+    async fn await_reverse_connections(&self) {
+        const POLL_MS: u64 = 1000;
+        const TIMEOUT_MS: u64 = 8000;
+        let (world, since_ms) = (&self.world, self.world.now_ms());
+        let name = Value::from(world.name(self.node));
+        loop {
+            self.wait(POLL_MS).await;
+            let members = world.with_roles(&[Role::Member]);
+            if world.has_faults_ended() || members.len() < 2 || !members.contains(&self.node) {
+                return;
+            }
+            let mut cut_off = Vec::new();
+            for peer in members.into_iter().filter(|peer| *peer != self.node) {
+                let status = ctl(world, peer, &["cluster_status", "--formatter", "json"]).await;
+                let status: Value =
+                    serde_json::from_str(&status.unwrap_or_default()).unwrap_or_default();
+                let running = status["running_nodes"].as_array();
+                if !running.is_some_and(|running| running.contains(&name)) {
+                    cut_off.push(peer);
+                }
+            }
+            let disturbances = world.disturbances();
+            // One of them is this fault.
+            if (disturbances
+                .iter()
+                .filter(|other| other.until_ms >= since_ms))
+            .count()
+                > 1
+            {
+                return;
+            }
+            if cut_off.is_empty() || world.now_ms() > since_ms + TIMEOUT_MS {
+                let detail = || format!("{cut_off:?} do not reach n{}", self.node);
+                return Check::OneWayLink.enforce(cut_off.is_empty(), detail);
+            }
+        }
     }
 
     pub(super) async fn slow_link(&mut self) {

@@ -68,6 +68,19 @@ pub(crate) fn expected() -> Vec<String> {
     [&kinds[..], &shapes, &damages].concat()
 }
 
+/// Whether a fault may have left a node with a message that it cannot read, or with an older copy
+/// of a queue. A `basic.get` then rightly finds nothing.
+pub(crate) fn may_have_failed_reads() -> bool {
+    [
+        Kind::FailingDisk,
+        Kind::LostDisk,
+        Kind::OlderCopy,
+        Kind::Damage,
+    ]
+    .iter()
+    .any(|kind| trace::has_reached(&format!("fault: {}", kind.name())))
+}
+
 /// The faults of one seed.
 #[derive(Debug)]
 pub(crate) struct Faults {

@@ -299,9 +299,17 @@ impl Consumer<'_> {
                 no_ack: self.habits.auto_ack,
             };
             self.expects_deliveries = true;
+            let from_ms = self.cx.now();
             let reply = self.connection.call(get).await?;
             self.expects_deliveries = false;
             if reply.content.is_none() {
+                if !crate::faults::may_have_failed_reads() {
+                    self.cx.history().empty_gets.push(Period {
+                        stage: Stage::Queue(self.id),
+                        from_ms,
+                        until_ms: self.cx.now(),
+                    });
+                }
                 break;
             }
             self.accept(self.cx.now(), reply);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
-use leveret_queue::internal::Handover;
+use leveret_queue::internal::{Handover, report_pause};
 use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -276,6 +276,9 @@ impl ReplicatedGroup {
         self.unreadable.store(false, Ordering::Release);
         let mut consuming = Vec::new();
         if let Some(leading) = state.leading.take() {
+            if !leading.is_frozen {
+                report_pause(&leading.machine);
+            }
             let leader = self.leader_of(leading.epoch);
             let remote = (leading.peers.iter()).filter(|(session, peer)| {
                 session.node != leader.node && !peer.consumers.is_empty()

@@ -8,6 +8,7 @@ use rustc_hash::FxHashMap;
 use super::{Effects, Lead, Machine};
 use crate::checkpoint::Sections;
 use crate::handover::{GroupNotes, Notes, records};
+use crate::holds::{self, Hold};
 use crate::{ConsumerSlot, EntryBuilder, EntryError, QueueId, Replica, Store};
 
 /// A group logs the counters of at most [`COUNTED_QUEUES_MAX`] queues in this time.
@@ -16,6 +17,11 @@ const COUNTED_QUEUES_MAX: usize = 32;
 
 /// Gives a consumer a number that is the same under every leader.
 pub type ConsumerNames<'a> = &'a dyn Fn(QueueId, ConsumerSlot) -> Option<u64>;
+
+/// Tells the simulation's observer that a leader stops serving its queues.
+pub fn report_pause(machine: &Machine) {
+    holds::report(machine.queues.keys().map(|id| (*id, Hold::Paused)));
+}
 
 /// A group's state for the logging of notes.
 #[derive(Debug, Default)]
@@ -133,6 +139,7 @@ impl Handover for Machine {
                 .for_each(|queue| queue.used(now_ms));
         }
         effects.notes.is_frozen = true;
+        report_pause(self);
         self.queues
             .values()
             .filter(|queue| queue.has_notes())

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use leveret_protocol::BasicProperties;
 use leveret_queue::account::Reason;
 use leveret_queue::history::Event;
+use leveret_queue::internal::Hold;
 use leveret_queue::{EntryBuilder, NewMessage, entry::EntryReader};
 
 use super::*;
@@ -51,6 +52,10 @@ impl Run {
 
     pub(super) fn event(&mut self, at_ms: u64, queue: QueueId, event: Event<'_>) {
         self.ledger.record(at_ms, 1, queue as u64, event);
+    }
+
+    fn hold(&mut self, at_ms: u64, queue: QueueId, hold: Hold) {
+        self.ledger.record_hold(at_ms, 1, queue as u64, hold);
     }
 
     fn declare(&mut self, queue: QueueId, name: &str) {
@@ -140,6 +145,99 @@ fn ttl_of_a_dead_letter_counts_from_an_admission_that_was_not_stored() {
             true => run.passes(),
             false => run.fails("expires early"),
         }
+    }
+}
+
+#[test]
+fn ttl_of_a_dead_letter_runs_only_while_it_waits_for_the_pause_of_its_target() {
+    // The letter leaves its source at 1000 ms, and has a TTL of 1000 ms in its target.
+    let expires = |pause_ms: std::ops::Range<u64>, admitted_ms, expired_ms| {
+        let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(1000)));
+        run.topology.queues[1].arguments = ttl(1000);
+        run.discard(1000, 0, Reason::Expired);
+        run.hold(pause_ms.start, 1, Hold::Paused);
+        run.event(pause_ms.end - 10, 1, Event::Began);
+        run.hold(pause_ms.end, 1, Hold::Resumed);
+        run.enqueue(admitted_ms, 1, 0);
+        run.event(expired_ms, 1, Event::Discarded(1, Reason::Expired));
+        run.event(expired_ms, 1, Event::Left(1..2, Reason::Expired));
+        run
+    };
+    expires(900..1600, 1600, 2000).passes();
+    expires(1400..1600, 1600, 2400).passes();
+    // The TTL starts neither before the letter was sent, nor before a short pause.
+    expires(500..1100, 1100, 1900).fails("expires early");
+    expires(1580..1600, 1600, 2400).fails("expires early");
+    // This attempt came after the pause.
+    expires(900..1600, 1700, 2500).fails("expires early");
+}
+
+/// Three messages that a consumer gets in the order 1, 0, 2. A job has `batch` in the period
+/// `batch_ms`, and message 1 is delivered at 200 ms.
+fn passed_batch(batch: MessageId, batch_ms: std::ops::Range<u64>) -> Run {
+    let mut run = Run::filled(&[], 3, Rules::default());
+    let seq = batch as u64 + 1;
+    for at_ms in 0..400 {
+        if at_ms == batch_ms.start {
+            run.hold(at_ms, 0, Hold::Reserved(seq));
+        } else if at_ms == batch_ms.end {
+            run.hold(at_ms, 0, Hold::Unreserved(seq));
+        } else if at_ms == 200 {
+            run.event(at_ms, 0, Event::Delivered(2));
+        }
+    }
+    for id in [1, 0, 2] {
+        run.ack(id);
+    }
+    run.history.reserved.insert(0);
+    run
+}
+
+#[test]
+fn only_the_batch_of_a_failed_job_is_passed_and_only_while_it_is_reserved() {
+    for (batch, batch_ms, is_allowed) in [
+        (0, 100..300, true),
+        (0, 100..150, false),
+        (0, 250..300, false),
+        (2, 100..300, false),
+    ] {
+        let mut run = passed_batch(batch, batch_ms.clone());
+        assert!(run.checker().check_order().is_err(), "no job has failed");
+        (run.history.failed_moves).push(period(Stage::Queue(0), 50, 350));
+        assert_eq!(run.checker().check_order().is_ok(), is_allowed);
+        let mut run = passed_batch(batch, batch_ms);
+        run.disturb(DisturbanceKind::Exit, 3);
+        assert_eq!(run.checker().check_order().is_ok(), is_allowed);
+    }
+}
+
+#[test]
+fn batch_that_ends_with_its_leader_excuses_no_delivery_of_the_next_one() {
+    for is_by_next_leader in [false, true] {
+        let mut run = Run::filled(&[], 2, Rules::default());
+        run.disturb(DisturbanceKind::Exit, 3);
+        run.hold(100, 0, Hold::Reserved(1));
+        if is_by_next_leader {
+            run.event(150, 0, Event::Began);
+            run.event(150, 0, Event::Restored(1..3));
+        }
+        run.event(200, 0, Event::Delivered(2));
+        run.ack(1);
+        run.ack(0);
+        assert_eq!(run.checker().check_order().is_err(), is_by_next_leader);
+    }
+}
+
+#[test]
+fn get_finds_a_message_that_waits_from_its_request_to_its_reply_under_any_fault() {
+    for (from_ms, until_ms, is_allowed) in [(200, 210, false), (100, 210, true), (200, 400, true)] {
+        let mut run = Run::filled(&[], 0, Rules::default());
+        run.history.messages = Run::new(&[], 1).history.messages;
+        run.disturb(DisturbanceKind::Other, 1);
+        run.enqueue(100, 0, 0);
+        run.event(400, 0, Event::Delivered(1));
+        (run.history.empty_gets).push(period(Stage::Queue(0), from_ms, until_ms));
+        assert_eq!(run.checker().check_empty_gets().is_ok(), is_allowed);
     }
 }
 
