@@ -212,12 +212,47 @@ def test_bridge_copies_streams_with_their_offsets(old, new, name, tmp_path):
     check_bridge(old, new, name, tmp_path)
 
 
-def test_bridge_says_when_a_binding_ends_a_copy(old, new, name, tmp_path):
-    with closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge, open_orders(old, name):
+def end_copy_by_binding(bridge, old, new, name):
+    """Leaves the message `uncopied` and a stored offset at the source."""
+    with open_orders(old, name) as client:
+        client.publish(b"copied", ids=[1])
         bridge.start("--vhost", name)
         bridge.expect(f"{name}/orders is up to date")
         new.api.post(f"/bindings/{name}/e/amq.direct/q/orders", {})
         bridge.expect(f"the copy of stream {name}/orders has ended")
+        bridge.stop()
+        client.publish(b"uncopied", ids=[2])
+        client.store_offset("orders", "billing", 1)
+        old.api.eventually(f"/stream/{name}/orders/tracking", lambda found: found["offsets"])
+
+
+def test_finish_fails_while_a_binding_has_left_a_copy_incomplete(old, new, name, tmp_path, migrate):
+    with closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge:
+        end_copy_by_binding(bridge, old, new, name)
+    with amqp_channel(new, name).connection as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish("amq.direct", "", b"routed")
+    output = migrate(old, new, "--live", "--finish", code=1)
+    assert f"{name}/orders: a binding has ended its copy" in output
+    assert old.api.get(f"/queues/{name}/leveret-migrate.tap.orders").status == 200
+
+
+@pytest.mark.parametrize("deleted_at", [None, "destination", "source"])
+def test_finish_completes_a_copy_that_a_binding_has_ended(old, new, name, tmp_path, migrate, deleted_at):
+    with closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge:
+        end_copy_by_binding(bridge, old, new, name)
+    if deleted_at:
+        with stream_client(new.server, name) as client:
+            client.declare_publisher("orders")
+            client.publish(b"too early")
+        (old if deleted_at == "source" else new).api.delete(f"/queues/{name}/orders")
+    migrate(old, new, "--live", "--finish")
+    if deleted_at == "source":
+        assert read(new, name, 2) == [(0, b"copied"), (1, b"too early")]
+    else:
+        assert read(new, name, 2) == [(0, b"copied"), (1, b"uncopied")]
+        assert new.api.get(f"/stream/{name}/orders/tracking").json["offsets"]["billing"] == 1
 
 
 @pytest.mark.timeout(900)

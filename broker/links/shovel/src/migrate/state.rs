@@ -32,6 +32,9 @@ pub struct Created {
     pub exchanges: BTreeSet<String>,
     /// Bindings at the source.
     pub bindings: BTreeSet<Binding>,
+    /// The source's streams whose copy has begun. The finish must complete each of these copies.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub copies: BTreeSet<String>,
 }
 
 /// The interval between saves while messages move.

@@ -158,6 +158,7 @@ impl Bridge {
             finishes,
         };
         let mut created = state.created(&self.vhost);
+        self.copier.record(&mut created.copies, &sides[OLD]);
         view.update(&mut self.paired, &mut created);
         let changes = [OLD, NEW].map(|side| view.changes(side, &self.paired, &created));
         for (side, changes) in changes.iter().enumerate() {

@@ -112,10 +112,17 @@ impl Copier {
             line(&format!(
                 "Warning: the copy of stream {vhost}/{name} has ended, because the stream has got a \
                  binding. The bridge now carries only its routed messages, and neither stored \
-                 offsets nor the messages of stream clients."
+                 offsets nor the messages of stream clients. `--finish` fails unless it can \
+                 complete the copy."
             ));
         }
         Ok(chosen)
+    }
+
+    /// Adds the running copies to `begun`, and removes the streams that the source has deleted.
+    pub fn record(&self, begun: &mut BTreeSet<String>, old: &Listing) {
+        begun.retain(|name| old.queues.get(name).is_some_and(Object::is_stream));
+        begun.extend(self.shared.wanted.borrow().iter().cloned());
     }
 
     pub fn copies(&self, stream: &str) -> bool {

@@ -17,7 +17,7 @@ use super::control::Counts;
 use super::listing::{Listing, binding_method};
 use super::{NEW, OLD, PAUSE};
 use crate::migrate::leftovers::Survey;
-use crate::migrate::mover::Mover;
+use crate::migrate::mover::{Mover, Outcome};
 use crate::migrate::progress::Progress;
 use crate::migrate::queues::{self, OWN_PREFIX, Queue, SPARE_PREFIX, TAP_PREFIX};
 use crate::migrate::state::{Created, State};
@@ -107,10 +107,15 @@ pub async fn finish(
     let mut listed = queues::list_current(&source, vhost).await?;
     listed.retain(|queue| !queue.name.starts_with(OWN_PREFIX));
     let (queues, mut skipped): (Vec<_>, Vec<_>) = listed.into_iter().partition(covers);
+    // A copy that a binding has ended is still owed: no tap carries the messages of stream clients.
+    let begun = bridges
+        .keys()
+        .map(|vhost| (vhost, state.created(vhost).copies));
+    let begun = BTreeMap::from_iter(begun);
     let is_copied = |queue: &mut Queue| {
-        bridges
+        begun
             .get(&queue.vhost)
-            .is_some_and(|bridge| bridge.copier.copies(&queue.name))
+            .is_some_and(|names| names.contains(&queue.name))
     };
     let (mut copied, destination) = (
         skipped.extract_if(.., is_copied).collect(),
@@ -142,6 +147,7 @@ pub async fn finish(
     let mut outcome = move_all(mover, &queues, &survey).await?;
     if let Some(streams) = streams {
         streams.finish(&mut outcome).await;
+        explain_ended_copies(&streams, bridges, &mut outcome);
     }
     if let Some(queue) = outcome.served.keys().next() {
         return Err(format!(
@@ -159,6 +165,25 @@ pub async fn finish(
         println!("The objects of the bridge are removed.");
     }
     Ok(summary(state, (&queues, &skipped), &outcome))
+}
+
+/// Adds the cause and the way out to the failure of each stream whose copy a binding has ended.
+fn explain_ended_copies(
+    streams: &Streams<'_>,
+    bridges: &BTreeMap<String, Bridge>,
+    outcome: &mut Outcome,
+) {
+    for stream in &streams.list {
+        let bridge = bridges.get(&stream.vhost);
+        if bridge.is_some_and(|bridge| !bridge.copier.copies(&stream.name))
+            && let Some(failure) = outcome.failures.get_mut(&stream.to_string())
+        {
+            *failure = format!(
+                "a binding has ended its copy, so messages and stored offsets may be missing: \
+                 {failure}. To finish without them, delete the stream at the source instead"
+            );
+        }
+    }
 }
 
 async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Result<(), Closed> {
