@@ -18,8 +18,8 @@ fn address(url: &str) -> &str {
     authority.rsplit('@').next().unwrap()
 }
 
-/// Sends a request to the HTTP API as `guest`, and returns the status.
-fn http(broker: &Broker, request: &str, body: &str) -> u16 {
+/// Sends a request to the HTTP API as `guest`.
+fn send(broker: &Broker, request: &str, body: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address(broker.listener_url("http").unwrap())).unwrap();
     let request = format!(
         "{request} HTTP/1.1\r\nhost: test\r\nauthorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n\
@@ -27,8 +27,15 @@ fn http(broker: &Broker, request: &str, body: &str) -> u16 {
         body.len()
     );
     socket.write_all(request.as_bytes()).unwrap();
+    socket
+}
+
+/// Returns the status of a request to the HTTP API.
+fn http(broker: &Broker, request: &str, body: &str) -> u16 {
     let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
+    send(broker, request, body)
+        .read_to_string(&mut response)
+        .unwrap();
     response.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
@@ -101,6 +108,74 @@ async fn data_directory_keeps_an_unacknowledged_message_for_the_next_broker() {
     let _consumer = consume.await.unwrap();
     broker.stop().unwrap();
     assert_eq!(declare(&options.start().unwrap()).await.2, 1);
+}
+
+#[test]
+fn stop_with_requests_in_flight_does_not_panic() {
+    if !is_isolated("embedded::stop_with_requests_in_flight_does_not_panic") {
+        return;
+    }
+    let (on_panic, panics) = std::sync::mpsc::channel();
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let _ = on_panic.send(panic.to_string());
+        print(panic);
+    }));
+    let dir = tempfile::tempdir().unwrap();
+    let options = Broker::builder()
+        .data_dir(dir.path())
+        .set("journal.segment_size_bytes", 1 << 20)
+        .set("leveret.shutdown_timeout", 0);
+    let broker = options.clone().start().unwrap();
+    let durable = r#"{"durable": true}"#;
+    assert_eq!(http(&broker, "PUT /api/queues/%2F/jobs", durable), 201);
+    let publish = "POST /api/exchanges/%2F/amq.default/publish";
+    let message = |bytes| {
+        let payload = "x".repeat(bytes);
+        let rest = r#""routing_key": "jobs", "properties": {}, "payload_encoding": "string""#;
+        format!(r#"{{"payload": "{payload}", {rest}}}"#)
+    };
+    for _ in 0..40 {
+        assert_eq!(http(&broker, publish, &message(100_000)), 200);
+    }
+    let mut backup = Command::new(env!("CARGO_BIN_EXE_leveret"))
+        .args(["backup", "-", "--data-dir"])
+        .arg(broker.data_dir())
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let output = backup.stdout.as_mut().unwrap();
+    output.read_exact(&mut vec![0; 100_000]).unwrap();
+    let job = r#"{"action": "delete", "rate": 1}"#;
+    assert!(http(&broker, "POST /api/queues/%2F/jobs/messages/jobs", job) < 300);
+    let trace = r##"{"format": "json", "pattern": "#"}"##;
+    assert_eq!(http(&broker, "PUT /api/traces/%2F/all", trace), 201);
+
+    // The listing exceeds a socket's buffer, and its client does not read it.
+    for number in 0..8 {
+        let binding = format!(
+            r#"{{"arguments": {{"{number}": "{}"}}}}"#,
+            "x".repeat(60_000)
+        );
+        let request = "POST /api/bindings/%2F/e/amq.fanout/q/jobs";
+        assert_eq!(http(&broker, request, &binding), 201);
+    }
+    let socket = broker.data_dir().join(leveret_ctl::protocol::SOCKET_NAME);
+    let mut control = std::os::unix::net::UnixStream::connect(socket).unwrap();
+    let listing = r#"{"v": 1, "verb": "list_bindings", "args": [], "options": {}}"#;
+    writeln!(control, "{listing}").unwrap();
+    control.read_exact(&mut [0]).unwrap();
+
+    let mut publishers = Vec::from_iter((0..32).map(|_| send(&broker, publish, &message(1))));
+    publishers[0].read_exact(&mut [0]).unwrap();
+
+    let stopped = broker.stop();
+    backup.kill().unwrap();
+    backup.wait().unwrap();
+    stopped.unwrap();
+    let broker = options.start().unwrap();
+    assert_eq!(http(&broker, "GET /api/queues/%2F/jobs", ""), 200);
+    assert_eq!(Vec::from_iter(panics.try_iter()), [""; 0]);
 }
 
 #[test]

@@ -195,8 +195,7 @@ async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Noti
         && let Some(output) = handled.stream.take()
     {
         let name = std::mem::take(name);
-        let write = move || read_only(|| write_streamed(stream, &node, &name, output));
-        if !matches!(leveret_host::spawn_blocking(write).await, Ok(Ok(()))) {
+        if send_streamed(stream, node, name, output).await.is_err() {
             tracing::debug!("a client of the control socket did not take its reply");
         }
         return;
@@ -217,15 +216,38 @@ async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Noti
     }
 }
 
+/// Shuts a socket down when it is dropped.
+struct ShutdownOnDrop(net::UnixStream);
+
+impl Drop for ShutdownOnDrop {
+    fn drop(&mut self) {
+        // The client may have closed the socket.
+        let _ = self.0.shutdown(std::net::Shutdown::Both);
+    }
+}
+
+/// Runs [`write_streamed`] on a blocking thread. A stopping node drops this future, which releases
+/// that thread even if the client does not read.
+async fn send_streamed(
+    stream: UnixStream,
+    node: Arc<Node>,
+    name: String,
+    output: Stream,
+) -> std::io::Result<()> {
+    let stream = stream.into_std()?;
+    let _shutdown = ShutdownOnDrop(stream.try_clone()?);
+    let write = move || read_only(|| write_streamed(stream, &node, &name, output));
+    leveret_host::spawn_blocking(write).await?
+}
+
 /// Writes the line of a successful [`Reply`] around a streamed output. Blocks.
 fn write_streamed(
-    stream: UnixStream,
+    stream: net::UnixStream,
     node: &Node,
     name: &str,
     output: Stream,
 ) -> std::io::Result<()> {
     use std::io::Write;
-    let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     let mut out = std::io::BufWriter::with_capacity(64 << 10, stream);
@@ -276,6 +298,9 @@ async fn answer(
         audit::run(&node, &request, origin, || dispatch::run(&node, &request))
     });
     handled.await.map_err(|error| {
+        if error.is_cancelled() {
+            return Failure::new(exit::UNAVAILABLE, "the node is stopping; nothing was done");
+        }
         tracing::error!(
             verb,
             %error,

@@ -12,11 +12,11 @@ use std::time::Duration;
 use broker::NodeBroker;
 use leveret_management::internal::{
     set_activity_source, set_call_source, set_command_sink, set_command_stream,
-    set_connection_source, set_queue_source, set_stream_source,
+    set_connection_source, set_needed_nodes, set_queue_source, set_stream_source, stop_api,
 };
 use leveret_management::{Api, Http};
 use leveret_node::Node;
-use leveret_node::internal::{Configured, calls_of};
+use leveret_node::internal::{Configured, calls_of, needed_nodes};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
@@ -41,14 +41,26 @@ pub struct Management {
     /// Dropping this closes the listeners.
     listeners: Option<Arc<HttpListeners>>,
     /// Kept alive even without a local listener, because peers query it too.
-    _api: Arc<Api>,
+    api: Arc<Api>,
+}
+
+impl Management {
+    /// Closes the listeners, and gives the requests in flight up to `grace` to finish.
+    pub(crate) async fn stop(mut self, grace: Duration) {
+        self.listeners = None;
+        stop_api(&self.api, grace).await;
+    }
 }
 
 impl Drop for Management {
     fn drop(&mut self) {
         self.listeners = None;
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            let (api, handle) = (Arc::clone(&self.api), runtime.handle().clone());
+            leveret_host::spawn_on(&handle, async move {
+                stop_api(&api, Duration::ZERO).await;
+                runtime.shutdown_background();
+            });
         }
     }
 }
@@ -84,6 +96,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));
+    let source = Arc::clone(node);
+    set_needed_nodes(&api, Box::new(move || needed_nodes(source.admin())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
     set_queue_source(&api, Box::new(status::selected::Leaders(Arc::clone(node))));
     let source = Arc::clone(node);
@@ -96,7 +110,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let mut management = Management {
         runtime,
         listeners: None,
-        _api: Arc::clone(&api),
+        api: Arc::clone(&api),
     };
     let (config, restrictions) = (node.configuration(), node.rules().restrictions());
     let endpoints = [

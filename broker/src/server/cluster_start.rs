@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::internal::Configuration;
-use leveret_node::internal::{open_listed, open_member};
-use leveret_node::{Node, Presence, StartReport, external_commands};
+use leveret_node::internal::{cancel_blocked_threads, open_listed, open_member};
+use leveret_node::{Member, Node, Presence, StartReport, external_commands};
 use leveret_shovel::registry::check_import;
 
 use super::{Frontend, Signals};
@@ -39,7 +39,10 @@ pub(super) async fn start(
     frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
     if let Some(node) = open_listed(&config, memory_bytes)? {
-        return convert(Arc::new(node), presence, signals, frontend).await;
+        let stop = Arc::clone(node.stop());
+        let begun = convert(Arc::new(node), presence, signals, frontend).await;
+        cancel_blocked_threads(&stop).await;
+        return begun;
     }
     let opened = open_member(config, memory_bytes, join_targets, presence, check_import);
     let (member, report) = tokio::select! {
@@ -47,6 +50,21 @@ pub(super) async fn start(
         opened = opened => opened?,
         signal = &mut signals => return signal.map(|_| Begun::Ended),
     };
+    let stop = Arc::clone(member.node().stop());
+    let begun = take_part(member, report, signals, frontend).await;
+    if !matches!(begun, Ok(Begun::Serves(..))) {
+        cancel_blocked_threads(&stop).await;
+    }
+    begun
+}
+
+/// Waits until an opened member can serve, or must stop.
+async fn take_part(
+    member: Member,
+    report: StartReport,
+    mut signals: Signals,
+    frontend: &dyn Frontend,
+) -> Result<Begun, String> {
     let node = Arc::clone(member.node());
     crate::admin::register(&node);
     // Start the control socket early, so that operators can ask why the node waits, and stop it.

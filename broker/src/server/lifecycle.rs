@@ -8,8 +8,8 @@ use leveret_config::internal::Configuration;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
 use leveret_node::internal::{
-    Configured, apply_join_file, finish_conversion, may_be_member, start_standalone,
-    wait_before_first_start,
+    Configured, apply_join_file, cancel_blocked_threads, finish_conversion, may_be_member,
+    start_standalone, wait_before_first_start,
 };
 use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
@@ -75,7 +75,8 @@ impl Exit {
     }
 }
 
-/// Runs a node, with its tasks on `runtime`, until a signal or a command stops it. Blocks.
+/// Runs a node, with its tasks on `runtime`, until a signal or a command stops it. Blocks. When
+/// this returns, no thread blocks on `runtime`, so the caller can shut it down.
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
@@ -127,8 +128,9 @@ pub(super) fn run(
             return Ok(Exit::Restart(presence));
         }
         if let Some(why) = node.formation().refusal()? {
-            block_on(runtime, serve_control_only(&node, why, signals, frontend))?;
-            return Ok(Exit::after(node.stop()));
+            let served = block_on(runtime, serve_control_only(&node, why, signals, frontend));
+            block_on(runtime, cancel_blocked_threads(node.stop()));
+            return served.map(|()| Exit::after(node.stop()));
         }
         (node, report, None, signals)
     } else {
@@ -144,8 +146,9 @@ pub(super) fn run(
     };
     log_recovery(&node, &report, started.age());
     let stop = Arc::clone(node.stop());
-    block_on(runtime, serve(node, ctl, signals, frontend))?;
-    Ok(Exit::after(&stop))
+    let served = block_on(runtime, serve(node, ctl, signals, frontend));
+    block_on(runtime, cancel_blocked_threads(&stop));
+    served.map(|()| Exit::after(&stop))
 }
 
 fn log_recovery(node: &Node, report: &StartReport, took: Duration) {

@@ -13,7 +13,7 @@ use crate::management;
 /// and recovers at the next start.
 ///
 /// A panic is not fatal in these cases:
-/// - During a graceful shutdown, because using a runtime that is shut down panics.
+/// - During a graceful shutdown, so that the node still closes its store.
 /// - In an HTTP request. Most are read-only, and the client gets a 500.
 /// - In a read-only query from a peer or operator, because one HTTP request queries all nodes.
 /// - In a message trace.

@@ -179,13 +179,18 @@ pub(super) async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     jobs.abort();
-    drop((ctl, management, shovels));
+    drop((ctl, shovels));
     optional::close(&node).await;
     if let Some(serving) = serving {
         serving.stop().await;
     }
-    node.connections().close_all(STOPPED);
     let timeout = Duration::from_millis(node.configuration().node.shutdown_timeout_ms);
+    // HTTP requests and traces need their in-process connections, and a node that has not failed.
+    if let Some(management) = management {
+        let grace = failure.as_ref().map_or(timeout, |_| Duration::ZERO);
+        management.stop(grace).await;
+    }
+    node.connections().close_all(STOPPED);
     let until = tokio::time::Instant::now() + timeout;
     while !node.connections().is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;

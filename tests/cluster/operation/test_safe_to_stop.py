@@ -82,6 +82,21 @@ def test_drained_or_paused_peer_fails_every_check_with_the_queues(pytestconfig, 
         cluster.close()
 
 
+def test_node_listing_counts_no_peer_that_has_just_hung(pytestconfig, tmp_path):
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path, **FEW_GROUPS)
+    one, _, three = cluster.nodes
+    one.settings["management.tcp.port"] = free_port()
+    api = Api(one.settings["management.tcp.port"])
+    try:
+        cluster.start()
+        api.eventually("/nodes", lambda nodes: [node.get("safe_to_stop") for node in nodes] == [True] * 3)
+        three.signal(signal.SIGSTOP)
+        assert [node.get("safe_to_stop") for node in api.get("/nodes").json] == [False, False, None]
+    finally:
+        cluster.kill()
+        cluster.close()
+
+
 def test_dry_runs_of_a_standalone_node_count_messages_and_change_nothing(launch):
     with launch("standalone") as node:
         _, channel = opened(node.start())

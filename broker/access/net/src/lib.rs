@@ -25,6 +25,7 @@ pub mod proxy;
 mod stats;
 mod stream;
 pub mod tls;
+mod work_tracker;
 pub mod worker;
 
 pub use bind::{BindError, bind, listen};

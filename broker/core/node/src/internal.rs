@@ -6,15 +6,20 @@ pub use crate::admin::leaders::{hand_over_leadership, keep_leadership};
 pub use crate::admin::moves::{PlannedMove, QueueMoves};
 pub use crate::admin::peers::PeerCalls;
 pub use crate::admin::queues::check_delete;
-pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
+pub use crate::admin::redundancy::{
+    MirrorReport, await_stop_risk, check_mirrors, needed_nodes, synchronise,
+};
+pub use crate::admin::serving::prepare_stop;
 pub use crate::base::Configured;
 pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::readiness::StartObstacles;
 pub use crate::base::scaling::worker_threads;
+pub use crate::base::stop::cancel_blocked_threads;
 pub use crate::clients::connections::service_of;
 pub use crate::clients::connections::streams::{
     ListedPublisher, ListedSubscription, StreamClients,
 };
+pub use crate::membership::drain::StopClearance;
 pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;

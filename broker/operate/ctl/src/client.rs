@@ -187,6 +187,7 @@ fn execute(
             return crate::doctor::show(&request, reply, invocation, format, console);
         }
         "check_liveness" => crate::liveness::check(&target, invocation, limit),
+        "prepare_stop" => crate::timeouts::poll_while_refused(&target, request.clone(), limit),
         "log_tail_stream" => return crate::log_stream::run(&target, &request, console),
         name if describe(name).is(Property::Polled) => poll_until_ready(&target, &request, limit),
         _ => send(&target, &request, limit),

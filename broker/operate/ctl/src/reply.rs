@@ -96,7 +96,9 @@ fn format_failure(request: &Request, failure: Failure, format: Format, node: &st
                 );
                 return Failure::new(exit::SOFTWARE, text);
             }
-            "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
+            "await_online_quorum_plus_one"
+            | "await_online_synchronized_mirror"
+            | "prepare_stop" => {
                 let text = format!("timed out; the node cannot be stopped safely: {reason}");
                 return Failure::new(exit::UNAVAILABLE, text);
             }

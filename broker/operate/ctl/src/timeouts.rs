@@ -71,3 +71,27 @@ pub(crate) fn poll_until_ready(
         std::thread::sleep(STARTUP_POLL.min(left));
     }
 }
+
+/// Repeats the request until `limit` while the node reports a temporary failure. It gives up on a
+/// node that does not answer, so that a stop hook does not keep a hung node alive.
+pub(crate) fn poll_while_refused(
+    target: &Target,
+    mut request: Request,
+    limit: Duration,
+) -> Result<Reply, NoReply> {
+    /// Longer than a poll that waits a minute for a commit.
+    const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(90);
+    let started = Instant::now();
+    loop {
+        let left = limit.saturating_sub(started.elapsed());
+        let timeout = left.clamp(POLL_TIMEOUT_MIN, POLL_TIMEOUT_MAX);
+        let reply = send(target, &request, timeout)?;
+        let is_refused = matches!(&reply.result, Answer::Error(f) if f.code == exit::TEMPORARY);
+        if !is_refused || started.elapsed() >= limit {
+            return Ok(reply);
+        }
+        // The audit trail omits the further polls.
+        request.options.insert("after".to_owned(), "1".to_owned());
+        std::thread::sleep(STARTUP_POLL);
+    }
+}

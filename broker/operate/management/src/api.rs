@@ -1,8 +1,10 @@
 //! The state that all HTTP requests of a node share.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_net::internal::WorkTracker;
 use leveret_stats::INTERVAL_MS;
 use leveret_stats::internal::ConnectionStatus;
 use leveret_topology::Refusal;
@@ -80,9 +82,31 @@ pub fn set_stream_source(api: &Api, source: Box<dyn StreamSource>) {
     api.stream_source.get_or_init(|| source);
 }
 
+/// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
+pub type NeededNodes = Box<dyn Fn() -> BTreeMap<String, String> + Send + Sync>;
+
+/// Makes an API call a node safe to stop only if `source` agrees.
+pub fn set_needed_nodes(api: &Api, source: NeededNodes) {
+    api.needed_nodes.get_or_init(|| source);
+}
+
+/// Ends the traces, and gives the requests in flight up to `grace` to finish. After this, the
+/// runtimes that the API has used can shut down.
+pub async fn stop_api(api: &Api, grace: Duration) {
+    /// Only a stalled disk delays a cancelled thread.
+    const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
+    api.clients.cancel(grace).await;
+    api.blocked.cancel(CANCEL_TIMEOUT).await;
+}
+
 /// The state that all HTTP requests of a node share.
 pub struct Api {
-    broker: Arc<dyn Broker>,
+    /// The open connections and the running traces.
+    pub(crate) clients: WorkTracker,
+    /// The threads that block on a runtime.
+    pub(crate) blocked: WorkTracker,
+    pub(crate) needed_nodes: std::sync::OnceLock<NeededNodes>,
+    pub(crate) broker: Arc<dyn Broker>,
     samples: Mutex<Samples>,
     pub(crate) queue_source: std::sync::OnceLock<Box<dyn QueueSource>>,
     pub(crate) command_stream: std::sync::OnceLock<CommandStream>,
@@ -98,7 +122,7 @@ pub struct Api {
     pub(crate) seats: Seats,
     pub(crate) activity: std::sync::OnceLock<Box<dyn ActivitySource>>,
     /// The highest term that a scrape has seen of each group, including removed ones.
-    pub(crate) terms: Mutex<std::collections::BTreeMap<u32, u64>>,
+    pub(crate) terms: Mutex<BTreeMap<u32, u64>>,
     /// The node's start time in seconds since 1970, from its first scrape on.
     pub(crate) started_s: std::sync::OnceLock<u64>,
 }
@@ -113,6 +137,9 @@ impl Api {
     /// Creates the state for a broker.
     pub fn new(broker: Arc<dyn Broker>) -> Arc<Api> {
         Arc::new(Api {
+            clients: WorkTracker::default(),
+            blocked: WorkTracker::default(),
+            needed_nodes: Default::default(),
             broker,
             samples: Mutex::default(),
             queue_source: Default::default(),
@@ -217,7 +244,7 @@ impl Traces {
     /// # Errors
     /// A trace could not be started.
     pub fn answer(api: &Arc<Api>, request: TraceRequest) -> Result<Value, String> {
-        api.traces.handle(&api.broker, request)
+        api.traces.handle(api, request)
     }
 }
 

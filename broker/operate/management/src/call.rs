@@ -231,7 +231,7 @@ impl Call {
     /// The errors of `work`, 401 if the user cannot access the virtual host, and 503 on a timeout.
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
         let login = Login::User(&self.caller.login_name, &self.caller.password);
-        leveret_host::block_on(&self.runtime, async {
+        let result = self.api.blocked.block_on(&self.runtime, async {
             let caller = Some(self.caller.peer);
             let opened = Channel::open(self.broker(), caller, login, self.vhost()).await;
             let mut channel = opened.map_err(|closed| match closed {
@@ -244,6 +244,13 @@ impl Call {
                 channel.close().await;
             }
             done
+        });
+        result.unwrap_or_else(|| {
+            Err(Failure::new(
+                503,
+                "service_unavailable",
+                "the node is stopping",
+            ))
         })
     }
 }

@@ -3,9 +3,9 @@
 
 pub use crate::activity::ActivitySource;
 pub use crate::api::{
-    CommandSink, CommandStream, ConnectionSource, set_activity_source, set_call_source,
-    set_command_sink, set_command_stream, set_connection_source, set_queue_source,
-    set_stream_source,
+    CommandSink, CommandStream, ConnectionSource, NeededNodes, set_activity_source,
+    set_call_source, set_command_sink, set_command_stream, set_connection_source, set_needed_nodes,
+    set_queue_source, set_stream_source, stop_api,
 };
 pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;

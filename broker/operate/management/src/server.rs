@@ -4,6 +4,7 @@ mod scrape;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
 use leveret_config::ApiRestrictions;
 use leveret_config::internal::CorsSettings;
+use leveret_net::internal::WorkTracker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -55,6 +57,7 @@ pub struct Http {
     /// Decides the headers of every response.
     rules: Arc<ApiRestrictions>,
     pub(crate) cors: Arc<CorsSettings>,
+    clients: WorkTracker,
 }
 
 impl Http {
@@ -111,6 +114,7 @@ impl Http {
             router: router.fallback(missing),
             cors: Arc::default(),
             rules,
+            clients: api.clients.clone(),
         }
     }
 
@@ -133,10 +137,12 @@ impl Http {
             router: router.fallback(missing),
             cors: Arc::default(),
             rules: Arc::default(),
+            clients: api.clients.clone(),
         }
     }
 
-    /// Serves a connection until it is over.
+    /// Serves a connection until it is over. When the node stops, the connection closes after the
+    /// response to its request in flight.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
         let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
         let (seat, cors) = (Arc::<Seat>::default(), Arc::clone(&self.cors));
@@ -155,14 +161,23 @@ impl Http {
                 Ok::<_, Infallible>(response)
             }
         });
-        let served = http1::Builder::new()
+        let mut work = self.clients.begin();
+        let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             // hyper reads the date from the operating system.
             .auto_date_header(!leveret_host::is_simulated())
             .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(io), service)
-            .await;
+            .serve_connection(TokioIo::new(io), service);
+        let mut connection = pin!(connection);
+        let served = tokio::select! {
+            biased;
+            served = connection.as_mut() => served,
+            () = work.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
         if let Err(error) = served {
             tracing::debug!(%peer, %error, "HTTP connection ended");
         }

@@ -95,6 +95,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "force_standalone_boot" => |node, _| cluster::force_standalone(node),
         "dry_run" => dry_run::run,
         "drain" => serving::drain,
+        "prepare_stop" => |node, _| serving::prepare_stop(node),
         "revive" | "start_app" => |node, _| done(node.admin().revive()),
         "stop_app" => |node, _| done(node.admin().stop_serving()),
         "suspend_listeners" => |node, _| done(node.admin().suspend_listeners()),

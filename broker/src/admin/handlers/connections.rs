@@ -206,7 +206,7 @@ pub fn close_all(node: &Node, request: &Request) -> Result {
     let delay = close_delay(request);
     let paced = wanted.enumerate().map(|(earlier, connection)| {
         let mut left = if earlier == 0 { Duration::ZERO } else { delay };
-        while !left.is_zero() && node.serving_state().is_listening() {
+        while !left.is_zero() && node.serving_state().is_listening() && !node.stop().is_exiting() {
             leveret_host::thread::sleep(left.min(STOP_POLL));
             left = left.saturating_sub(STOP_POLL);
         }

@@ -1,9 +1,9 @@
-//! `drain`, and the commands that query the serving state.
+//! `drain`, `prepare_stop`, and the commands that query the serving state.
 
 use std::collections::BTreeSet;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::internal::{DryRun, name_queues};
+use leveret_node::internal::{DryRun, StopClearance, name_queues};
 use leveret_node::{Node, Presence};
 use serde_json::json;
 
@@ -32,6 +32,23 @@ pub fn drain(node: &Node, request: &Request) -> Result {
     };
     let text = format!("Node {} is drained: {text}", node.name());
     Ok(Output::Message(text).into())
+}
+
+/// `prepare_stop`: one attempt. The client polls, so every failure is temporary: after any other,
+/// a stop hook would end and its supervisor would stop the node.
+pub fn prepare_stop(node: &Node) -> Result {
+    let clearance = leveret_node::internal::prepare_stop(node.admin())
+        .map_err(|error| Failure::new(exit::TEMPORARY, error.to_string()))?;
+    let why = match clearance {
+        StopClearance::Drained => {
+            "it is drained, and every queue with three or more replicas keeps its majority"
+        }
+        StopClearance::NoMember => "it is not part of a running cluster",
+        StopClearance::Starting => "it is starting, and the other nodes do not need it",
+        StopClearance::NoMajority => "it has already lost its majority",
+        StopClearance::AllStopping => "all running nodes of the cluster are stopping",
+    };
+    Ok(Output::Message(format!("Node {} can stop: {why}", node.name())).into())
 }
 
 /// Lists the queues of a standalone node that a stop would take messages from.

@@ -17,7 +17,6 @@ pub fn keep_leadership(admin: &Admin, group: GroupId) {
 pub fn hand_over_leadership(admin: &Admin, group: GroupId, to: u64) -> bool {
     admin.mode.member().is_some_and(|cluster| {
         let transfer = cluster.leadership.transfer_to_chosen(group, to);
-        let runtime = cluster.rpc.runtime();
-        runtime.is_some_and(|runtime| leveret_host::block_on(runtime, transfer))
+        cluster.rpc.block_on(transfer).unwrap_or(false)
     })
 }

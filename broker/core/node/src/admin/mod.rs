@@ -20,7 +20,7 @@ mod overview;
 pub(crate) mod peers;
 pub(crate) mod queues;
 pub(crate) mod redundancy;
-mod serving;
+pub(crate) mod serving;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

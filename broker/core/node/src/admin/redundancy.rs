@@ -7,7 +7,6 @@ use leveret_cluster::GroupId;
 use leveret_host::Age;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
-use crate::replicas::group_majorities::risk::Protect;
 
 /// The result of [`check_mirrors`].
 #[derive(Debug, Default)]
@@ -33,7 +32,7 @@ pub fn check_mirrors(admin: &Admin, timeout: Duration) -> Option<MirrorReport> {
     if !are_equal(&report.groups) {
         return Some(report);
     }
-    let (incomplete, views) = majorities.await_synchronised(|_| true, left());
+    let (incomplete, mut views) = majorities.await_synchronised(|_| true, left());
     if !incomplete.is_empty() {
         report.incomplete = incomplete;
         return Some(report);
@@ -45,13 +44,17 @@ pub fn check_mirrors(admin: &Admin, timeout: Duration) -> Option<MirrorReport> {
     });
     if has_new_voters {
         report.groups = cluster.mirror_check.compare(left());
+        // A peer may have hung during the comparison.
+        (report.incomplete, views) = majorities.await_synchronised(|_| true, left());
     }
-    for node in admin.overview.nodes() {
-        let risk = majorities.risk(&views, node.id, Protect::AllQueues);
-        let needed = risk.map(|risk| (node.name, risk.reason));
-        report.needed_nodes.extend(needed);
-    }
+    report.needed_nodes = majorities.needed_nodes(&views);
     Some(report)
+}
+
+/// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
+pub fn needed_nodes(admin: &Admin) -> BTreeMap<String, String> {
+    let majorities = admin.mode.member().map(|cluster| &cluster.majorities);
+    majorities.map_or_else(BTreeMap::new, |majorities| majorities.survey_needed_nodes())
 }
 
 /// Waits up to `timeout` until a group has all its replicas, and those on reachable nodes are

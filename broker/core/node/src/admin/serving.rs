@@ -4,25 +4,41 @@ use std::time::Duration;
 
 use super::{Admin, AdminError};
 use crate::Presence;
+use crate::membership::drain::StopClearance;
 
 /// Timeout for clients to disconnect, leadership to move, or listeners to reopen.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of the awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Polls until `done` holds. Returns `None` on timeout.
-fn wait_until(done: impl Fn() -> bool) -> Option<()> {
-    let end = leveret_host::now() + TIMEOUT;
-    while !done() {
-        if leveret_host::now() >= end {
-            return None;
-        }
-        leveret_host::thread::sleep(POLL_INTERVAL);
+/// Runs one attempt of `prepare_stop`: drains the node if it can stop.
+///
+/// # Errors
+/// Returns the reason why the stop must wait.
+pub fn prepare_stop(admin: &Admin) -> Result<StopClearance, AdminError> {
+    let Some(drainer) = (admin.drainer)() else {
+        return Ok(StopClearance::NoMember);
+    };
+    if let Some(clearance) = drainer.await_turn()? {
+        return Ok(clearance);
     }
-    Some(())
+    let _guard = admin.begin("drain")?;
+    Ok(drainer.reserve_stop()?)
 }
 
 impl Admin {
+    /// Polls until `done` holds. Returns `None` on timeout, or if the node is stopping.
+    fn wait_until(&self, done: impl Fn() -> bool) -> Option<()> {
+        let end = leveret_host::now() + TIMEOUT;
+        while !done() {
+            if leveret_host::now() >= end || self.base.stop().is_exiting() {
+                return None;
+            }
+            leveret_host::thread::sleep(POLL_INTERVAL);
+        }
+        Some(())
+    }
+
     /// Disconnects the clients and transfers the leaderships, so that the node is safe to stop.
     /// `timeout` shortens the two minutes that a cluster member may take.
     ///
@@ -63,7 +79,7 @@ impl Admin {
         // node that is still looking for its cluster.
         let starting = || self.base.readiness().not_ready_reason();
         let is_cut_off = || starting().is_none() && self.overview.missing_majority().is_some();
-        wait_until(|| state.is_listening() || is_cut_off())
+        self.wait_until(|| state.is_listening() || is_cut_off())
             .ok_or_else(|| starting().map_or(AdminError::ListenersClosed, AdminError::Starting))
     }
 
@@ -74,7 +90,8 @@ impl Admin {
     pub fn suspend_listeners(&self) -> Result<(), AdminError> {
         let state = self.base.serving_state();
         state.suspend(true);
-        wait_until(|| !state.is_listening()).ok_or(AdminError::ListenersOpen)
+        self.wait_until(|| !state.is_listening())
+            .ok_or(AdminError::ListenersOpen)
     }
 
     /// Ends a suspension. A node that is drained, stopped or in a minority still does not listen.
@@ -85,12 +102,13 @@ impl Admin {
         let (state, view) = (self.base.serving_state(), &self.overview);
         state.suspend(false);
         let stays_closed = || view.is_under_maintenance() || view.missing_majority().is_some();
-        wait_until(|| state.is_listening() || stays_closed()).ok_or(AdminError::ListenersClosed)
+        self.wait_until(|| state.is_listening() || stays_closed())
+            .ok_or(AdminError::ListenersClosed)
     }
 
     pub(super) fn await_disconnects(&self) -> Result<(), AdminError> {
         let clients = self.base.connections();
-        wait_until(|| !self.base.serving_state().is_listening() && clients.is_empty())
+        self.wait_until(|| !self.base.serving_state().is_listening() && clients.is_empty())
             .ok_or_else(|| AdminError::ClientsConnected(clients.len()))
     }
 }

@@ -1,9 +1,16 @@
 //! The request to stop the node, and whether the process then exits or restarts.
 
+use std::time::Duration;
+
+use leveret_net::internal::WorkTracker;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::Presence;
+
+/// How long a stopped node waits for a cancelled thread. Only a stalled disk delays one.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The signal that tells the server to stop the node.
 #[derive(Debug, Default)]
@@ -13,6 +20,8 @@ pub struct Stop {
     next: Mutex<Next>,
     conversion: Notify,
     rejoin: Notify,
+    /// The threads that block on the node's runtime.
+    blocked: WorkTracker,
 }
 
 /// What the process does after the node has stopped.
@@ -28,7 +37,22 @@ struct Next {
     rejoin: bool,
 }
 
+/// Releases the threads that block on a stopped node's runtime, so that it can shut down.
+pub async fn cancel_blocked_threads(stop: &Stop) {
+    stop.blocked.cancel(CANCEL_TIMEOUT).await;
+}
+
 impl Stop {
+    /// Blocks until `future` completes. Returns `None` if the node has stopped first. Use this and
+    /// not `leveret_host::block_on`, which panics once `runtime` is shut down.
+    pub(crate) fn block_on<T>(
+        &self,
+        runtime: &Handle,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.blocked.block_on(runtime, future)
+    }
+
     /// Requests a stop. Only the first reason is kept.
     pub fn request(&self, reason: &str) {
         self.reason.lock().get_or_insert_with(|| reason.to_owned());

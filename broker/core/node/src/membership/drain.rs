@@ -20,12 +20,30 @@ use leveret_topology::{OtherVoters, Refusal, SetMaintenance};
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
 use crate::replicas::group_majorities::risk::{Protect, Risk, name_queues};
+use crate::replicas::group_majorities::stop_verdict::StopVerdict;
 use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::leadership::Leadership;
 use crate::{Base, MetadataLog};
 
 /// Poll interval while a drain is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long `prepare_stop` waits for clients and leaderships to leave. The stop ends the rest.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why `prepare_stop` lets a node stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopClearance {
+    /// The node is drained, and every group of three or more replicas keeps its majority.
+    Drained,
+    /// The node is standalone, or has not found its cluster.
+    NoMember,
+    /// The node is starting, and its peers do not count on it.
+    Starting,
+    /// The node is part of no majority.
+    NoMajority,
+    /// Every reachable node is waiting to stop.
+    AllStopping,
+}
 
 /// Why a node was not drained or revived.
 #[derive(Debug, thiserror::Error)]
@@ -98,14 +116,7 @@ impl Drainer {
         if let Some(reason) = self.obstacle(timeout / 2) {
             return Err(DrainError::NoMajority(reason));
         }
-        let (voters, up) = (self.groups.voters(), self.detector.up_nodes());
-        let reachable = voters.intersection(&up).copied();
-        // The metadata group discounts voters that are drained, because they will be stopped too.
-        let beside = OtherVoters {
-            heard: reachable.filter(|id| *id != self.groups.id()).collect(),
-            of: voters.len() as u64,
-        };
-        self.set_maintenance(true, Some(beside))?;
+        self.mark_drained()?;
         self.wait_until_drained(timeout.saturating_sub(begun.age()), is_only)?;
         // Another node may have failed meanwhile.
         match self.obstacle(timeout.saturating_sub(begun.age())) {
@@ -116,19 +127,59 @@ impl Drainer {
         }
     }
 
+    /// Marks this node as drained. Of two nodes that need each other, only one succeeds.
+    fn mark_drained(&self) -> Result<(), DrainError> {
+        let (voters, up) = (self.groups.voters(), self.detector.up_nodes());
+        let reachable = voters.intersection(&up).copied();
+        // The metadata group discounts voters that are drained, because they will be stopped too.
+        let beside = OtherVoters {
+            heard: reachable.filter(|id| *id != self.groups.id()).collect(),
+            of: voters.len() as u64,
+        };
+        self.set_maintenance(true, Some(beside))
+    }
+
+    /// The first step of `prepare_stop`. Returns `None` if the cluster can spare this node, which
+    /// must then call [`Self::reserve_stop`]. Blocks: do not call on a runtime thread.
+    pub(crate) fn await_turn(&self) -> Result<Option<StopClearance>, DrainError> {
+        match self.majorities.stop_verdict() {
+            StopVerdict::Spared => Ok((!self.groups.is_ready()).then_some(StopClearance::Starting)),
+            StopVerdict::NoMajority => Ok(Some(StopClearance::NoMajority)),
+            StopVerdict::AllStopping => Ok(Some(StopClearance::AllStopping)),
+            StopVerdict::Needed(risk) => Err(DrainError::NoMajority(self.describe(risk))),
+        }
+    }
+
+    /// The second step of `prepare_stop`: drains this node, and asks the peers again. If one has
+    /// failed meanwhile, this node serves clients again while it waits.
+    pub(crate) fn reserve_stop(&self) -> Result<StopClearance, DrainError> {
+        let was_drained = self.holders.is_drained_node(self.groups.id());
+        self.mark_drained()?;
+        let _ = self.wait_until_drained(HANDOVER_TIMEOUT, true);
+        let clearance = self.await_turn();
+        if clearance.is_err() && !was_drained {
+            self.revive()?;
+        }
+        Ok(clearance?.unwrap_or(StopClearance::Drained))
+    }
+
     /// The reason why this node cannot stop, with the queues that need it. Waits up to `timeout`
     /// for peers that are catching up.
     fn obstacle(&self, timeout: Duration) -> Option<String> {
         if self.majorities.is_only_node() {
             return None;
         }
-        let Risk { reason, groups } = self
+        let risk = self
             .majorities
             .stop_risk(Protect::ReplicatedQueues, timeout)?;
+        Some(self.describe(risk))
+    }
+
+    fn describe(&self, Risk { reason, groups }: Risk) -> String {
         let queues = name_queues(&self.base.topology(), |queue| {
             groups.as_ref().is_none_or(|ids| ids.contains(&queue.group))
         });
-        Some(reason + &queues)
+        reason + &queues
     }
 
     /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a

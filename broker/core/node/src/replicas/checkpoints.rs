@@ -68,8 +68,7 @@ impl Checkpoints {
         relocate_bytes_max: u64,
         log_keep_bytes: u64,
     ) -> Result<usize, CheckpointError> {
-        let (Some(runtime), Some(metadata)) = (self.rpc.runtime(), self.groups.metadata_raft())
-        else {
+        let (Some(_), Some(metadata)) = (self.rpc.runtime(), self.groups.metadata_raft()) else {
             return Ok(0);
         };
         if self.groups.generations().is_switching() {
@@ -97,7 +96,12 @@ impl Checkpoints {
             true => CONCURRENT_CHECKPOINTS,
             false => concurrency(objects, rafts.len(), leveret_host::machine::cores()),
         };
-        let covered: Vec<_> = leveret_host::block_on(runtime, covered.buffered(limit).collect());
+        let Some(covered) = self
+            .rpc
+            .block_on(covered.buffered(limit).collect::<Vec<_>>())
+        else {
+            return Ok(0);
+        };
         for (raft, covered) in rafts.iter().zip(covered) {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.

@@ -97,7 +97,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(0, TIME_MS_MAX, "milliseconds", |c, ms| {
             c.node.shutdown_timeout_ms = ms
         }),
-        "How long a stop waits for clients to take their close.",
+        "How long a stop waits for HTTP requests in flight, and then for clients to take their close.",
     ),
     KeySpec::used(
         "leveret.memory_budget",

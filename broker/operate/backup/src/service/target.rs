@@ -316,7 +316,7 @@ pub(super) fn write(
             .iter()
             .any(|queue| node.backup().is_group_blocked(queue.group))
     {
-        if leveret_host::now() >= deadline {
+        if leveret_host::now() >= deadline || node.stop().is_exiting() {
             return Err(temporary(
                 "the target blocks publishers: it has a memory or disk alarm, or no majority",
             ));

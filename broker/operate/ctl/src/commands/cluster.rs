@@ -166,6 +166,14 @@ pub(super) const MAINTENANCE: &[Command] = &[
              client traffic!",
         )
         .examples(&["-n leveret@node2"]),
+    command("prepare_stop")
+        .about("Waits until a stop takes no majority, and drains the node; for stop hooks")
+        .usage("[--timeout <timeout>]")
+        .tools(&[Upgrade])
+        .properties(&[SocketOnly, WhileStarting, AuditsFirstPoll])
+        .timeout_s(120)
+        .banner("Will wait for {timeout=120} seconds until node {node} can stop ...")
+        .examples(&["--timeout 600"]),
     command("revive")
         .about("Puts a drained node back into service")
         .tools(&[Upgrade])

@@ -342,7 +342,16 @@ fn put_details(out: &mut Map<String, Value>, details: &NodeDetails) {
 /// The reports of all nodes, and the details of those that answer.
 fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
     let broker = call.broker();
-    (broker.nodes(), broker.node_details(Reach::Everywhere, true))
+    let (mut nodes, details) = (broker.nodes(), broker.node_details(Reach::Everywhere, true));
+    // A node's own report misses a peer that has just hung. Ask last, so that the answer is fresh.
+    let source = call.api.needed_nodes.get();
+    if let Some(source) = source.filter(|_| !call.is_set("disable_stats")) {
+        let mut needed = source();
+        for node in nodes.iter_mut().filter(|node| node.critical.is_none()) {
+            node.critical = needed.remove(&node.name);
+        }
+    }
+    (nodes, details)
 }
 
 pub fn nodes(call: &Call) -> Result {

@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::amqp::{Channel, Closed, Content, Login};
+use crate::api::Api;
 use crate::broker::Broker;
 use crate::operations::{ApiBackend, Operations};
 use crate::text::timestamp;
@@ -207,10 +208,10 @@ impl Traces {
     /// A trace could not be started.
     pub(crate) fn handle(
         self: &Arc<Self>,
-        shared: &Arc<dyn Broker>,
+        api: &Api,
         request: TraceRequest,
     ) -> Result<Value, String> {
-        let broker = &**shared;
+        let broker = api.broker();
         Ok(match request {
             TraceRequest::List(vhost) => {
                 let running = self.running.lock();
@@ -220,7 +221,7 @@ impl Traces {
                     .collect()
             }
             TraceRequest::Start(spec) => {
-                self.start(shared, &Handle::current(), spec)?;
+                self.start(api, &Handle::current(), spec)?;
                 Value::Null
             }
             TraceRequest::Stop(vhost, name) => json!(self.stop(&vhost, &name)),
@@ -234,19 +235,18 @@ impl Traces {
     }
 
     /// Starts a trace. Every message that the firehose publishes after this returns is recorded.
-    fn start(
-        self: &Arc<Self>,
-        broker: &Arc<dyn Broker>,
-        runtime: &Handle,
-        spec: TraceSpec,
-    ) -> Result<(), String> {
+    fn start(self: &Arc<Self>, api: &Api, runtime: &Handle, spec: TraceSpec) -> Result<(), String> {
+        let (broker, blocked) = (&api.broker, api.blocked.clone());
+        // A stopping node waits until the trace has turned the firehose off.
+        let mut in_flight = api.clients.begin();
         let key = (spec.vhost.clone(), spec.name.clone());
         let mut running = self.running.lock();
         if running.contains_key(&key) {
             return Err("a trace of this name runs already".to_owned());
         }
         let file = open(&**broker, &spec.name).map_err(|error| error.to_string())?;
-        let consumer = runtime.block_on(consume(&**broker, &spec));
+        let consumer = blocked.block_on(runtime, consume(&**broker, &spec));
+        let consumer = consumer.ok_or("the node is stopping")?;
         let (mut channel, queue) = consumer.map_err(|closed| closed.explanation().to_owned())?;
         set_firehose(&**broker, &spec.vhost, &queue, true)?;
         let stop = Arc::new(Notify::new());
@@ -259,12 +259,13 @@ impl Traces {
                 let written = async {
                     tokio::select! {
                         () = stop.notified() => {}
+                        () = in_flight.cancelled() => {}
                         () = write(&*broker, &mut channel, &spec, file) => {}
                     }
                 };
                 // The records come from clients' messages, so a panic stops only the trace, not the
                 // node.
-                let _ = catch_unwind(AssertUnwindSafe(|| runtime.block_on(written)));
+                let _ = catch_unwind(AssertUnwindSafe(|| blocked.block_on(&runtime, written)));
                 if let Err(error) = set_firehose(&*broker, &spec.vhost, &queue, false) {
                     tracing::warn!(
                         vhost = spec.vhost,

@@ -37,7 +37,8 @@ pub(super) fn contact(base: &Base, addresses: Vec<NodeAddress>) -> Result<Target
     let name = NodeName::parse(base.name())?;
     let me = Me::without_cluster(name)?;
     let config = peers_config(&base.config, me)?;
-    leveret_host::block_on(&tokio::runtime::Handle::current(), async {
+    let runtime = tokio::runtime::Handle::current();
+    let contacted = base.stop().block_on(&runtime, async {
         let mut contact = Contact {
             peers: Peers::new(config, Handlers::default()),
             addresses,
@@ -47,7 +48,8 @@ pub(super) fn contact(base: &Base, addresses: Vec<NodeAddress>) -> Result<Target
         let target = contact.run(base).await;
         contact.peers.stop().await;
         target
-    })
+    });
+    contacted.unwrap_or_else(|| Err(JoinError::Stopped("the node has stopped".to_owned())))
 }
 
 /// Why an attempt did not find a member.

@@ -172,7 +172,7 @@ impl Membership {
     /// The name of a member that has already formed a new cluster, if one says so. Clients must not
     /// be served by two clusters.
     fn already_standalone(&self) -> Option<String> {
-        let (runtime, connections) = (self.rpc.runtime()?, self.rpc.peers()?);
+        let connections = self.rpc.peers()?;
         let own = connections.me().cluster;
         let members = self.directory.peers(&self.base.topology());
         let others = members.iter().filter(|peer| peer.node != self.groups.id());
@@ -185,7 +185,7 @@ impl Membership {
                 _ => None,
             }
         });
-        let recovered = leveret_host::block_on(runtime, join_all(asked));
+        let recovered = self.rpc.block_on(join_all(asked))?;
         recovered.into_iter().flatten().next()
     }
 

@@ -99,7 +99,7 @@ impl Membership {
 
     /// Proposes this node's removal and waits until it is complete.
     fn request_removal(&self, forget: &Command, until: Instant) -> Result<(), MembershipError> {
-        let runtime = self.rpc.runtime().ok_or(MembershipError::Starting)?;
+        self.rpc.runtime().ok_or(MembershipError::Starting)?;
         let (sender, outcome) = crossbeam_channel::bounded(1);
         let on_done = move |result: Result<_, leveret_topology::Refusal>| {
             // The caller may have timed out.
@@ -114,7 +114,7 @@ impl Membership {
                 return Ok(());
             }
             // A node that is out of all groups sees no more commits, so it must ask.
-            leveret_host::block_on(runtime, self.ask_whether_forgotten());
+            self.rpc.block_on(self.ask_whether_forgotten());
             if self.was_forgotten() {
                 return Ok(());
             }
@@ -125,18 +125,21 @@ impl Membership {
     /// Withdraws the removal. Returns an error with the reason `why`, unless the node has been
     /// removed in the meantime.
     fn withdraw_removal(&self, why: MembershipError) -> Result<(), MembershipError> {
-        let runtime = self.rpc.runtime().ok_or(MembershipError::Starting)?;
+        self.rpc.runtime().ok_or(MembershipError::Starting)?;
         let keep = Command::KeepNode(ChangeNode {
             node: self.groups.id(),
         });
-        let kept = leveret_host::block_on(runtime, self.groups.submit(&keep, WITHDRAW_TIMEOUT));
-        if kept.is_err() {
-            leveret_host::block_on(runtime, self.ask_whether_forgotten());
+        let kept = self
+            .rpc
+            .block_on(self.groups.submit(&keep, WITHDRAW_TIMEOUT));
+        let kept = kept.and_then(Result::ok);
+        if kept.is_none() {
+            self.rpc.block_on(self.ask_whether_forgotten());
         }
         match kept {
             _ if self.was_forgotten() => Ok(()),
-            Ok(_) => Err(MembershipError::LeaveWithdrawn(Box::new(why))),
-            Err(_) => Err(MembershipError::LeaveUncertain(Box::new(why))),
+            Some(_) => Err(MembershipError::LeaveWithdrawn(Box::new(why))),
+            None => Err(MembershipError::LeaveUncertain(Box::new(why))),
         }
     }
 }

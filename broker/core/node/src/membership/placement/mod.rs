@@ -86,16 +86,16 @@ impl Placement {
     /// # Errors
     /// The cluster version is too low, the table refuses the change, or no majority commits it.
     pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
-        let Some(runtime) = self.rpc.runtime() else {
-            return Err(Refusal::precondition("this node is not running"));
-        };
+        let not_running = || Refusal::precondition("this node is not running");
+        self.rpc.runtime().ok_or_else(not_running)?;
         self.base
             .require_version(ClusterFeature::Placement.since(), "placing replicas")?;
         if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }
-        let outcome =
-            leveret_host::block_on(runtime, self.groups.submit(&change.into(), CHANGE_TIMEOUT));
-        outcome.map(drop)
+        let outcome = self
+            .rpc
+            .block_on(self.groups.submit(&change.into(), CHANGE_TIMEOUT));
+        outcome.ok_or_else(not_running)?.map(drop)
     }
 }

@@ -26,13 +26,13 @@ pub(super) type Member = (GroupId, MemberId);
 pub(super) struct Recent<K>(Mutex<BTreeMap<K, Instant>>);
 
 impl<K: Ord> Recent<K> {
-    fn record(&self, key: K) {
+    pub(super) fn record(&self, key: K) {
         let mut reports = self.0.lock();
         reports.retain(|_, at| at.age() < REPORT_TTL);
         reports.insert(key, leveret_host::now());
     }
 
-    fn has(&self, key: K) -> bool {
+    pub(super) fn has(&self, key: K) -> bool {
         let reports = self.0.lock();
         reports.get(&key).is_some_and(|at| at.age() < REPORT_TTL)
     }

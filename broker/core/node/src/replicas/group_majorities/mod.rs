@@ -3,6 +3,7 @@
 
 pub(crate) mod lag;
 pub(crate) mod risk;
+pub(crate) mod stop_verdict;
 pub(crate) mod survey;
 pub(crate) mod view;
 
@@ -58,6 +59,8 @@ pub struct Majorities {
     lagging: lag::Recent<lag::Member>,
     /// The peers that were unreachable a moment ago.
     unreachable: lag::Recent<u64>,
+    /// The nodes that were waiting in `prepare_stop` a moment ago, including this one.
+    stopping: lag::Recent<u64>,
 }
 
 impl Majorities {
@@ -77,6 +80,7 @@ impl Majorities {
             waiting: Mutex::default(),
             lagging: lag::Recent::default(),
             unreachable: lag::Recent::default(),
+            stopping: lag::Recent::default(),
         })
     }
 

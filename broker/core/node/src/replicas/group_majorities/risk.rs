@@ -1,6 +1,6 @@
 //! Explains to an operator why a node cannot stop, and which queues are affected.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
@@ -12,6 +12,8 @@ use super::view::{GroupView, Obstacle, Shortfall};
 
 /// How long a check waits for replicas that are catching up.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a listing of all nodes, which monitoring polls.
+const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Limit on the queues that a text names.
 const NAMED_QUEUES_MAX: usize = 20;
 
@@ -21,6 +23,8 @@ pub(crate) enum Protect {
     AllQueues,
     /// A queue that asked for one replica may wait while its node is stopped.
     ReplicatedQueues,
+    /// A queue that cannot have more than two replicas may wait too: it never has one to spare.
+    RedundantQueues,
 }
 
 /// Why a node cannot stop.
@@ -49,7 +53,13 @@ pub fn name_queues(topology: &Topology, is_selected: impl Fn(&QueueInfo) -> bool
 }
 
 fn shortfalls(views: &[GroupView], node: u64, protect: Protect) -> Vec<Shortfall<'_>> {
-    let is_protected = |view: &&GroupView| protect == Protect::AllQueues || !view.is_unreplicated;
+    let is_protected = |view: &&GroupView| match protect {
+        Protect::AllQueues => true,
+        Protect::ReplicatedQueues => !view.is_unreplicated,
+        Protect::RedundantQueues => {
+            view.wanted > 2 || view.configs.iter().any(|voters| voters.len() > 2)
+        }
+    };
     let views = views.iter().filter(is_protected);
     Vec::from_iter(views.filter_map(|view| view.shortfall_without(node)))
 }
@@ -99,6 +109,26 @@ impl Majorities {
             is_refused || found.iter().all(|shortfall| !shortfall.is_transient)
         });
         self.risk(&views, own, protect)
+    }
+
+    /// Surveys the peers, and returns the nodes that cannot stop, by name, with the reason. Blocks:
+    /// do not call on a runtime thread.
+    pub(crate) fn survey_needed_nodes(&self) -> BTreeMap<String, String> {
+        let views = self.survey(LISTING_TIMEOUT, |views| {
+            let are_current = |view: &GroupView| view.is_unused || view.behind.is_empty();
+            views.iter().all(are_current)
+        });
+        self.needed_nodes(&views)
+    }
+
+    /// The nodes that cannot stop, by name, with the reason.
+    pub(crate) fn needed_nodes(&self, views: &[GroupView]) -> BTreeMap<String, String> {
+        let ids = Vec::from_iter(self.base.topology().nodes().map(|node| node.id));
+        let needed = ids.into_iter().filter_map(|id| {
+            let risk = self.risk(views, id, Protect::AllQueues)?;
+            Some((self.rpc.name_of(id), risk.reason))
+        });
+        needed.collect()
     }
 
     /// Waits up to `timeout` until the selected groups are synchronised. Returns the groups that

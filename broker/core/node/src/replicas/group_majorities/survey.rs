@@ -45,6 +45,9 @@ impl Progress {
 struct Answer {
     /// The replicas that can vote. `None` from a release without surveys.
     replicas: Option<BTreeMap<GroupId, Progress>>,
+    /// The node is waiting in `prepare_stop`. Earlier releases omit and ignore this field.
+    #[serde(default)]
+    is_stopping: bool,
 }
 
 /// The answers of the last round by node, and each group's mark.
@@ -148,7 +151,11 @@ impl Majorities {
             (raft.group(), progress)
         });
         let replicas = Some(replicas.collect());
-        Answer { replicas }
+        let is_stopping = self.stopping.has(self.groups.id());
+        Answer {
+            replicas,
+            is_stopping,
+        }
     }
 
     /// Answers a peer's survey.
@@ -173,6 +180,11 @@ impl Majorities {
                 .filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)))
                 .chain([(self.groups.id(), self.own_answer())])
                 .collect();
+            for (node, answer) in &survey.answers {
+                if answer.is_stopping && *node != self.groups.id() {
+                    self.stopping.record(*node);
+                }
+            }
             for group in self.group_ids() {
                 if let Some(mark) = survey.foremost(group).map(Progress::position) {
                     survey.marks.entry(group).or_insert(mark);

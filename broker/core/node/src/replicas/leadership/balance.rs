@@ -327,7 +327,7 @@ impl Leadership {
 
     /// Handles [`PeerRequest::BalanceLeaders`]. Blocks: do not call on a runtime thread.
     pub(crate) fn handle_balance_request(&self) -> Option<Vec<u8>> {
-        let response = leveret_host::block_on(self.rpc.runtime()?, self.balance_and_wait());
+        let response = self.rpc.block_on(self.balance_and_wait())?;
         Some(vec![response as u8])
     }
 

@@ -85,6 +85,11 @@ impl PeerRpc {
         self.network.get().map(|network| &network.runtime)
     }
 
+    /// Blocks until `future` completes. Returns `None` before the node's start and after its stop.
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        self.base.stop().block_on(self.runtime()?, future)
+    }
+
     pub(crate) fn requests(&self) -> &PendingRequests {
         &self.requests
     }
