@@ -48,7 +48,7 @@ class Pod:
     def __init__(self, folder, tools, net, ordinal):
         self.name, self.address = f"mq-leveret-{ordinal}", net.addresses[ordinal]
         self.root, self.tools, self.namespace = folder / self.name, tools, net.namespaces[ordinal]
-        self.process = None
+        self.process = self.hook = None
         for path in ("etc/rabbitmq", "var/lib/rabbitmq"):
             (self.root / path).mkdir(parents=True)
         names = (f"{address} mq-leveret-{n}.mq-leveret-nodes.apps.svc.cluster.local\n" for n, address in enumerate(net.addresses))
@@ -89,14 +89,24 @@ class Pod:
         until(lambda: self.passes("readinessProbe"), f"{self.name} is not ready")
 
     def stop(self):
-        if hook := self.container.get("lifecycle"):
-            done = self.run(*hook["preStop"]["exec"]["command"])
-            assert done.returncode == 0, done.stdout + done.stderr
-            assert "drained" in done.stdout
+        self.finish_stop(self.begin_stop(), "it is drained")
+
+    def begin_stop(self):
+        """Starts the stop hook."""
+        hook = self.inside(self.container["lifecycle"]["preStop"]["exec"]["command"])
+        self.hook = subprocess.Popen(hook, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True)
+        return self.hook
+
+    def finish_stop(self, hook, text="can stop"):
+        output = hook.communicate(timeout=DEADLINE_S)[0]
+        assert hook.returncode == 0 and text in output, output
         self.process.send_signal(signal.SIGTERM)
         assert self.process.wait(DEADLINE_S) == 0
 
     def kill(self):
+        if self.hook and self.hook.poll() is None:
+            os.killpg(self.hook.pid, signal.SIGKILL)
+            self.hook.wait()
         if self.process:
             self.process.kill()
             self.process.wait()
@@ -160,7 +170,7 @@ def test_only_a_changed_configuration_restarts_the_pods():
     def pod(value):
         return render(value)["StatefulSet", "mq-leveret"]["spec"]["template"]
 
-    assert pod("replicas=5") == pod("replicas=3") != pod("config=heartbeat = 7")
+    assert pod("replicas=5") == pod("replicas=3") == pod("replicas=2") != pod("config=heartbeat = 7")
 
 
 def test_pods_form_a_cluster_and_survive_a_rolling_update(pods):
@@ -195,6 +205,24 @@ def test_pods_form_a_cluster_and_survive_a_rolling_update(pods):
     command = [*probe["exec"]["command"], "--timeout", str(probe["timeoutSeconds"])]
     until(lambda: pods[0].run(*command).returncode == 75, "a stopped pod passes its liveness probe")
     assert probe["failureThreshold"] * probe["periodSeconds"] + probe["terminationGracePeriodSeconds"] < 10
+
+
+def test_stop_hook_keeps_the_majority_until_all_pods_stop(pods):
+    objects = render(*SECRETS)
+    assert objects["StatefulSet", "mq-leveret"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] > 7 * 24 * 3600
+    for pod in pods:
+        pod.start(objects)
+    for pod in pods:
+        pod.await_ready()
+    pods[0].kill()
+    hook = pods[2].begin_stop()
+    assert "--timeout 604800" in hook.args[-1]
+    until(lambda: "prepare_stop" in (pods[2].root / "log").read_text(), "the hook does not ask")
+    with pytest.raises(subprocess.TimeoutExpired):
+        hook.wait(5)
+    pods[1].publish(b"served")
+    pods[1].finish_stop(pods[1].begin_stop())
+    pods[2].finish_stop(hook)
 
 
 def test_one_replica_grows_to_three_with_its_messages(pods):

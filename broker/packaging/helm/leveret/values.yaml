@@ -34,8 +34,8 @@ resources:
   limits:
     memory: 1Gi
 
-# A stopping pod waits this long for the others to be a majority without it, and then this long for its drain.
-stopTimeoutSeconds: 60
+# A stopping pod waits this long (a week) while the other pods need it for their majority. Then it stops anyway.
+stopTimeoutSeconds: 604800
 
 # Kubernetes kills a node after this many failed liveness probes in a row. It probes every 2 s.
 livenessFailures: 3

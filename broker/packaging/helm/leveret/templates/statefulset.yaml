@@ -21,7 +21,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ add (mul 2 $timeout) 30 }}
+      terminationGracePeriodSeconds: {{ add $timeout 180 }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 999
@@ -73,6 +73,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 900
+            terminationGracePeriodSeconds: 1
           livenessProbe:
             exec: {command: [rabbitmq-diagnostics, -q, check_liveness]}
             periodSeconds: 2
@@ -85,15 +86,17 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 2
-          {{- if gt (int .Values.replicas) 2 }}
+          # The kubelet stops the node when this hook ends, even if it fails.
           lifecycle:
             preStop:
               exec:
                 command:
                   - /bin/sh
                   - -c
-                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout {{ $timeout }} && rabbitmq-upgrade drain --timeout {{ $timeout }}
-          {{- end }}
+                  # An image before 0.6.0 lacks prepare_stop, and exits with 64.
+                  - >-
+                    rabbitmq-upgrade prepare_stop --timeout {{ $timeout }} ||
+                    { [ $? -eq 64 ] && rabbitmq-upgrade await_online_quorum_plus_one --timeout {{ $timeout }} && rabbitmq-upgrade drain; }
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/rabbitmq}
