@@ -226,6 +226,18 @@ def test_the_lower_of_argument_and_policy(master, names, policy, argument, wante
     assert count(master, name) == wanted
 
 
+@pytest.mark.parametrize("operator", [False, True])
+def test_policy_enlarges_a_stream(master, names, policy, operator):
+    name = names.unique()
+    master.declare(name, durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": 3000, "x-max-age": "1h"})
+    policy(f"^{name}$", {"max-length-bytes": 10**9}, operator=operator)
+    master.confirm()
+    master.put(name, *[bytes(1000)] * 10)
+    master.qos(1)
+    master.consume(name, arguments={"x-stream-offset": "first"})
+    assert master.deliveries(1)[0].headers["x-stream-offset"] == 0
+
+
 def test_argument_wins_where_there_is_no_lower(master, names, policy):
     """Names and modes: the argument counts, not the policy."""
     by_argument, by_policy = (master.declare(names.unique()).queue for _ in range(2))

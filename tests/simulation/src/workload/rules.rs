@@ -88,10 +88,10 @@ pub(crate) enum Overflow {
     RejectToDeadLetters,
 }
 
-/// Which side decides a quorum queue's `overflow` and a stream's `max-length-bytes`.
+/// Which side decides a quorum queue's `overflow`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Precedence {
-    /// The argument's overflow applies, and the smaller limit.
+    /// The argument applies.
     #[default]
     Arguments,
     /// The policy applies: the queue is declared with `rabbitmq-4` at cluster version 7.
@@ -157,7 +157,7 @@ impl Rules {
             },
             max_length: smaller(self.max_length, policy.max_length),
             max_bytes: match kind {
-                Kind::Stream if overrides => policy.max_bytes.or(self.max_bytes),
+                Kind::Stream => policy.max_bytes.or(self.max_bytes),
                 _ => smaller(self.max_bytes, policy.max_bytes),
             },
             overflow: match kind {

@@ -337,9 +337,7 @@ impl VHost {
         policies: Effective<'_>,
     ) -> EffectiveQueueSettings {
         let mut settings = policies.queue_settings(arguments);
-        if arguments.marks().has_strict_policies {
-            policies.override_arguments(kind, &mut settings);
-        }
+        policies.override_arguments(kind, arguments, &mut settings);
         if settings.expires_ms.is_some() && self.stored.has_queue(name) {
             settings.expires_ms = policies.queue_settings(&Arguments::new()).expires_ms;
         }

@@ -70,15 +70,18 @@ impl<'a> Effective<'a> {
         }
     }
 
-    /// Applies the keys for which RabbitMQ 4.2 prefers the policy to an argument of this queue type.
+    /// Applies the keys for which a policy takes precedence over an argument of this queue type.
+    ///
+    /// Only a queue's leader acts on a stream's length limit, and the policy's value is never below
+    /// the one that releases up to 0.5.0 use. The rule therefore needs no cluster version.
     pub(crate) fn override_arguments(
         &self,
         kind: QueueType,
+        arguments: &Arguments,
         settings: &mut EffectiveQueueSettings,
     ) {
         match kind {
-            QueueType::Classic => {}
-            QueueType::Quorum => {
+            QueueType::Quorum if arguments.marks().has_strict_policies => {
                 let overflow = self.text("overflow");
                 let overflow = overflow.and_then(|name| Overflow::from_name(&name));
                 settings.overflow = overflow.unwrap_or(settings.overflow);
@@ -87,6 +90,7 @@ impl<'a> Effective<'a> {
                 let limit = self.number("max-length-bytes");
                 settings.max_length_bytes = limit.or(settings.max_length_bytes);
             }
+            QueueType::Classic | QueueType::Quorum => {}
         }
     }
 

@@ -252,3 +252,35 @@ fn master_locators_of_rabbitmq_4_need_version_6() {
         State::new().apply(set);
     }
 }
+
+#[test]
+fn policies_decide_the_retention_of_a_stream_until_they_are_deleted() {
+    let mut state = State::new();
+    let mut stream = queue("s");
+    stream.durable = true;
+    stream.arguments.insert("x-queue-type", "stream");
+    stream.arguments.insert("x-max-length-bytes", 100);
+    stream.arguments.insert("x-max-age", "1s");
+    state.apply(stream);
+    let mut retention_after = |command: Command| {
+        state.apply(command);
+        let restored = crate::Topology::restore(&state.topology.snapshot()).unwrap();
+        let settings = &state.topology.queue("/", "s").unwrap().settings;
+        assert_eq!(*settings, restored.queue("/", "s").unwrap().settings);
+        (settings.max_length_bytes, settings.max_age_ms)
+    };
+    let larger = policy("p", "", json!({"max-length-bytes": 900, "max-age": "9s"}));
+    let cap = SetPolicy {
+        operator: true,
+        ..policy("cap", "", json!({"max-length-bytes": 500}))
+    };
+    let uncap = Command::DeletePolicy(DeletePolicy {
+        vhost: Name::from("/"),
+        name: Name::from("cap"),
+        operator: true,
+    });
+    assert_eq!(retention_after(larger.into()), (Some(900), Some(9000)));
+    assert_eq!(retention_after(cap.into()), (Some(500), Some(9000)));
+    assert_eq!(retention_after(delete("p")), (Some(500), Some(1000)));
+    assert_eq!(retention_after(uncap), (Some(100), Some(1000)));
+}
