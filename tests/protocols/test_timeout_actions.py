@@ -7,7 +7,7 @@ import socket
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pika
 import pytest
@@ -177,8 +177,11 @@ def test_own_timeout_is_never_early_and_counts_as_a_failure(worker):
                          delayed_retry_type="failed", delayed_retry_min=1)
     got, started = worker.consume(queue, consumer_timeout=1500), time.monotonic()
     worker.put(queue, b"a")
-    worker.wait(lambda: len(got) == 2)
+    worker.wait(lambda: got)
+    worker.await_counts(queue, 1, 1)
     assert time.monotonic() - started >= 1.5
+    worker.channel.basic_ack(1)
+    worker.wait(lambda: len(got) == 2)
     worker.await_counts(dead, 1)
     assert time.monotonic() - started >= 3
     worker.await_counts(queue, 0, 1)
@@ -235,7 +238,7 @@ def test_late_consumer_with_a_blocked_publish_is_closed(node, worker):
             ctl(node.server, "set_vm_memory_high_watermark", "0.6")
 
 
-def test_client_that_stops_reading_loses_its_unsent_redelivery(node, worker):
+def test_late_client_that_stops_reading_is_closed(node, worker):
     queue = worker.queue(consumer_timeout=1, consumer_timeout_action="requeue")
     with Stomp(node).wire as wire:
         wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -313,9 +316,15 @@ def test_stomp_ignores_the_late_ack(node, worker, action):
             with pytest.raises(StompError, match=r"Server cancelled subscription.*timed out"):
                 wire.receive()
         else:
-            assert wire.receive().headers["redelivered"] == "true"
+            worker.await_counts(queue, 1, 1)
         wire.call("ACK", id=late.headers["ack"])
+        if action == "requeue":
+            assert wire.receive().headers["redelivered"] == "true"
     worker.await_counts(queue, 1)
+
+
+def ready_in_shared_queue(node, name):
+    return [queue.get("messages_ready") for queue in node.api.get("/queues").json if name in queue["name"] and queue["name"].startswith("mqtt-share-")]
 
 
 def test_mqtt_requeues_only_from_a_shared_subscription(node):
@@ -324,7 +333,7 @@ def test_mqtt_requeues_only_from_a_shared_subscription(node):
     member.publish(name, b"a")
     late = member.receive(ack=False)
     expire(node, name, "requeue")
-    assert member.receive(ack=False).id != late.id
+    until(lambda: ready_in_shared_queue(node, name) == [1], "the message is requeued")
     member.ack(PUBACK, late.id)
     assert member.receive(ack=False).body == b"a"
     assert b"timed out" in single.expect(DISCONNECT)
@@ -333,14 +342,16 @@ def test_mqtt_requeues_only_from_a_shared_subscription(node):
     single.await_close()
 
 
-def test_mqtt_member_whose_window_stays_full_is_disconnected(node):
+def test_sole_late_mqtt_member_gets_nothing_until_its_puback(node):
     name, receive_maximum_1 = uuid.uuid4().hex, b"\x21\0\1"
     member = MqttWire(node.server, name, properties=receive_maximum_1).subscribe(f"$share/g/{name}")
     member.publish(name, b"a")
-    member.receive(ack=False)
+    late = member.receive(ack=False)
     expire(node, name, "requeue")
-    assert b"timed out" in member.expect(DISCONNECT)
-    member.await_close()
+    until(lambda: ready_in_shared_queue(node, name) == [1], "the message is requeued")
+    member.ack(PUBACK, late.id)
+    assert member.receive().body == b"a"
+    member.leave()
 
 
 def take(worker, got, bodies):
@@ -391,6 +402,48 @@ def test_late_consumer_yields_to_a_busy_one_until_it_responds(node, worker, hang
         worker.await_counts(queue, 0, 2)
 
 
+KINDS = {"plain": {}, "single": {"single_active_consumer": True}, "keyed": {"message_key": "routing-key", "key_concurrency": 2}}
+
+
+def test_sole_late_consumer_uses_up_no_further_deliveries(node, worker):
+    cases = [(hang, worker.queue(b"a", b"b", delivery_limit=1, **kind)) for hang in (hung_amqp091, hung_amqp10, hung_stomp) for kind in KINDS.values()]
+    with ExitStack() as stack:
+        responses = [stack.enter_context(hang(node, queue)) for hang, queue in cases]
+        for _, queue in cases:
+            expire(node, queue, "requeue")
+        for (_, queue), respond in zip(cases, responses, strict=True):
+            worker.await_counts(queue, 2, 1)
+            set_policy(node, queue, consumer_timeout=3_600_000)
+            respond()
+            worker.await_counts(queue, 0, 1)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_jobs_wait_for_a_new_worker_while_all_others_are_late(node, worker, kind):
+    queue = worker.queue(b"a", b"b", delivery_limit=3, **KINDS[kind])
+    with hung_amqp091(node, queue), node.connect() as connection:
+        others = Worker(connection)
+        held = [others.consume(queue) for _ in range(2)]
+        expire(node, queue, "requeue")
+        others.wait(lambda: all(held))
+        worker.await_counts(queue, 2, 3)
+        take(worker, worker.consume(queue, consumer_timeout=3_600_000), [b"a", b"b"])
+
+
+def test_late_amqp10_link_with_credit_resumes_at_its_outcome(node, worker):
+    queue = worker.queue(b"a", consumer_timeout_action="requeue")
+    with Client(node.server) as client:
+        receiver = client.receiver(f"/queues/{queue}", options=OwnTimeout())
+        receiver.link.flow(100)
+        client.wait(lambda: receiver.fetcher.has_message)
+        _, delivery = receiver.fetcher.incoming.popleft()
+        client.wait(lambda: delivery.remote_state == Delivery.RELEASED)
+        worker.await_counts(queue, 1, 1)
+        delivery.update(Delivery.ACCEPTED)
+        delivery.settle()
+        client.wait(lambda: receiver.fetcher.has_message)
+
+
 @pytest.mark.parametrize("action", ["requeue", "cancel", "close"])
 def test_late_single_active_consumer_hands_over_in_order(node, worker, action):
     queues = [worker.queue(b"a", b"b", single_active_consumer=True) for _ in range(3)]
@@ -432,6 +485,25 @@ def test_late_consumer_still_yields_under_a_new_leader(pytestconfig, tmp_path):
             leader.kill()
             worker.put(queue, b"c")
             take(worker, got, [b"a", b"b", b"c"])
+
+
+@pytest.mark.parametrize("event", ["failover", "move"])
+def test_sole_late_consumer_gets_nothing_from_a_new_leader(pytestconfig, tmp_path, event):
+    with three_nodes(pytestconfig, tmp_path) as cluster:
+        node, leader = follower_and_leader(cluster.start())
+        with node.connect() as connection, hung_amqp091(node, queue := (worker := Worker(connection)).queue(b"a", b"b")) as respond:
+            expire(node, queue, "requeue")
+            worker.await_counts(queue, 2, 1)
+            set_policy(node, queue, consumer_timeout=3_600_000)
+            if event == "failover":
+                leader.kill()
+            else:
+                set_policy(node, queue, ha_mode="exactly", ha_params=1)
+                node.api.eventually(f"/queues/%2F/{queue}", lambda found: len(found.get("members", ())) == 1)
+            worker.put(queue, b"c")
+            worker.await_counts(queue, 3, 1)
+            respond()
+            worker.await_counts(queue, 1, 1)
 
 
 @pytest.fixture

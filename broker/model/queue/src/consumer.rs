@@ -157,7 +157,7 @@ pub(crate) enum State {
     Awaiting(u64),
     /// Another consumer is the single active one.
     Standby,
-    /// It is late, and leaves the messages to the other consumers.
+    /// It is late, and gets no messages until its client responds.
     Yielding,
     /// It has reached the end of a stream.
     AtEnd,
@@ -197,7 +197,7 @@ pub(crate) struct Consumer {
     pub has_sliced_requeue: bool,
     /// While its queue logs the delivery counts again: the deliveries below this number are left.
     pub stale_counts_below: u64,
-    /// It is late, and must neither get messages nor become the single active consumer.
+    /// It is late: it gets no messages, and is the last choice for the single active role.
     yields: bool,
     pace: Pace,
     neighbours: Neighbours,
@@ -449,8 +449,6 @@ pub(crate) struct Consumers {
     /// A consumer has arrived whose priority may exceed that of the single active one.
     pub has_newcomer: bool,
     late: Option<Box<LateConsumers>>,
-    /// The time of the last `basic.get`, or 0.
-    pub polled_ms: u64,
 }
 
 impl Consumers {
@@ -551,13 +549,16 @@ impl Consumers {
         Some(consumer)
     }
 
-    /// Puts a consumer at the end of its round.
+    /// Puts a consumer at the end of its round, unless it is late.
     pub fn activate(&mut self, index: u32) {
         let Some(consumer) = self.get(index) else {
             return;
         };
         if consumer.state == State::Active {
             return;
+        }
+        if consumer.yields {
+            return self.deactivate(index, State::Yielding);
         }
         let was = std::mem::replace(&mut consumer.state, State::Active);
         let priority = consumer.spec.priority;

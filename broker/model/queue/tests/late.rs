@@ -1,4 +1,4 @@
-//! Late consumers yield to the others.
+//! Late consumers get no messages.
 
 use std::sync::Arc;
 
@@ -83,6 +83,13 @@ impl Workers {
         self.after(0)
     }
 
+    fn respond(&mut self, consumer: usize) -> Vec<(u64, Seq)> {
+        let slot = self.slots[consumer];
+        self.node
+            .call(|m, now, s, e| m.set_late(Q, slot, None, now, s, e));
+        self.after(0)
+    }
+
     fn cancel(&mut self, consumer: usize) -> Vec<(u64, Seq)> {
         let slot = self.slots[consumer];
         self.node.call(|m, now, s, e| m.cancel(Q, slot, now, s, e));
@@ -91,28 +98,43 @@ impl Workers {
 }
 
 #[test]
-fn late_consumer_is_served_only_without_others() {
-    let mut workers = Workers::new(false);
-    assert_eq!(workers.time_out(0, 1), [(0, 1)]);
-    workers.consume();
-    assert_eq!(workers.time_out(0, 2), []);
-    assert_eq!(workers.cancel(1), [(0, 2)]);
+fn sole_late_consumer_gets_nothing_until_it_responds() {
+    for single_active_consumer in [false, true] {
+        let mut workers = Workers::new(single_active_consumer);
+        assert_eq!(workers.time_out(0, 1), []);
+        assert_eq!(workers.time_out(0, 2), []);
+        assert_eq!(workers.after(10 * TIMEOUT_MS), []);
+        assert_eq!(workers.respond(0), [(0, 1), (0, 2)]);
+    }
 }
 
 #[test]
-fn most_recent_of_several_late_consumers_yields() {
+fn late_consumer_gets_nothing_when_the_others_leave() {
+    let mut workers = Workers::new(false);
+    workers.consume();
+    assert_eq!(workers.time_out(0, 2), []);
+    assert_eq!(workers.cancel(1), []);
+}
+
+#[test]
+fn several_late_consumers_get_nothing() {
     let mut workers = Workers::new(false);
     workers.consume();
     assert_eq!(workers.time_out(1, 1), []);
-    assert_eq!(workers.time_out(0, 1), [(1, 1)]);
+    assert_eq!(workers.time_out(0, 1), []);
+    assert_eq!(workers.respond(1), [(1, 1)]);
 }
 
 #[test]
-fn late_consumer_yields_for_one_timeout_after_a_get() {
-    let mut workers = Workers::new(false);
-    workers.node.call(|m, now, s, e| m.get(Q, None, now, s, e));
-    assert_eq!(workers.time_out(0, 1), []);
-    assert_eq!(workers.after(TIMEOUT_MS), [(0, 1)]);
+fn single_active_role_serves_no_late_consumer() {
+    let mut workers = Workers::new(true);
+    workers.consume();
+    workers.time_out(0, 1);
+    assert_eq!(workers.time_out(0, 2), [(1, 1), (1, 2)]);
+    assert_eq!(workers.time_out(1, 1), []);
+    assert_eq!(workers.time_out(1, 2), []);
+    assert_eq!(workers.cancel(1), []);
+    assert_eq!(workers.consume(), [(2, 1), (2, 2)]);
 }
 
 #[test]

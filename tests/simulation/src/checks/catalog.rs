@@ -76,7 +76,7 @@ names! {
     KeyOrder = "a message is delivered before its turn in a queue with keys",
     KeyRate = "a key exceeds its delivery rate",
     KeySettled = "an acked message returns behind the next one of its key",
-    LateYields = "a late consumer gets a message beside a healthy one",
+    LateYields = "a late consumer gets a message before it has responded",
     LeaderOfTerm = "a term has two leaders",
     MetadataVisible = "a node lacks a metadata change after its reply",
     MqttCommandsKept = "an MQTT session loses acknowledged messages",

@@ -39,7 +39,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// A late consumer that still hangs gets nothing while its queue has a healthy consumer.
+    /// A late consumer that still hangs gets nothing.
     pub(super) fn check_hung_workers(&self) -> Checked {
         for hung in &self.history.connections {
             let Some(late_ms) = self.late_since_ms(hung) else {
@@ -51,10 +51,12 @@ impl Checker<'_> {
                 .iter()
                 .map(|&at| &self.history.deliveries[at])
             {
-                if period.contains(&delivery.at_ms)
-                    && self.faults.spares(hung.node, late_ms, delivery.at_ms)
+                if delivery.at_ms < period.end
+                    && self
+                        .faults
+                        .spares(hung.node, late_ms.min(delivery.at_ms), delivery.at_ms)
                 {
-                    let judged = Check::LateYields.judge(!self.has_healthy_consumer(delivery));
+                    let judged = Check::LateYields.judge(delivery.at_ms < period.start);
                     judged.map_err(|check| {
                         self.violation(check, delivery.queue, &[delivery.message])
                     })?;
@@ -87,22 +89,6 @@ impl Checker<'_> {
         self.faults
             .is_calm(hung.opened_ms, late_ms)
             .then_some(late_ms)
-    }
-
-    /// Whether the queue had a consumer that was never late when it sent `delivery`.
-    fn has_healthy_consumer(&self, delivery: &Delivery) -> bool {
-        let at_ms = delivery.at_ms;
-        self.subscribers(delivery.queue)
-            .any(|(_, other, subscription)| {
-                subscription
-                    .started_ms
-                    .is_some_and(|ms| self.faults.settled_ms(ms) < at_ms)
-                    && other.stopped_ms() > self.faults.settled_ms(at_ms)
-                    && !other.cancels_on_failover
-                    && self.faults.spares(other.node, other.opened_ms, at_ms)
-                    && !self.may_be_cancelled(other, at_ms)
-                    && !self.may_be_late(other, at_ms)
-            })
     }
 
     /// Whether the connection's consumer may have exceeded a timeout by `at_ms`.

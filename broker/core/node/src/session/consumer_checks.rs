@@ -25,7 +25,7 @@ pub(super) struct ConsumerChecks {
     due_ms: Option<u64>,
     timer: Option<Timer>,
     next_warning_ms: u64,
-    /// When a check first found deliveries behind a full output. A write clears it.
+    /// When a check first found the output full. A write clears it.
     pub stalled_since_ms: Option<u64>,
     /// The cancellation of a consumer awaits its queue's answer.
     pub is_cancelling: bool,
@@ -91,11 +91,10 @@ impl ClientSession {
         check
     }
 
-    /// Records whether deliveries wait in the outbox because the client does not read.
+    /// Records whether the output is full because the client does not read.
     pub(super) fn note_stall(&mut self, is_output_full: bool) {
-        let is_stalled = is_output_full && self.outbox.queued_bytes() > 0;
         let since_ms = self.checks.stalled_since_ms.unwrap_or(self.now_ms);
-        self.checks.stalled_since_ms = is_stalled.then_some(since_ms);
+        self.checks.stalled_since_ms = is_output_full.then_some(since_ms);
     }
 
     /// Logs that `count` late deliveries were requeued, unless the connection has done so recently.
@@ -112,7 +111,8 @@ impl ClientSession {
                 count,
                 timeout_ms,
                 "requeued deliveries that were not acknowledged in time; they may be processed \
-                 twice. Raise the consumer timeout or lower the prefetch count"
+                 twice. Raise the consumer timeout or lower the prefetch count. A subscribed \
+                 consumer gets no further messages until it acks or rejects these"
             );
         }
     }

@@ -11,7 +11,17 @@ use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
 use crate::leader::moves::switches_of;
-use crate::protocol::{Claim, ConsumerEvent, ConsumerKey, ToLeader};
+use crate::protocol::{Claim, ConsumerEvent, ConsumerKey, InitialCredit, ToLeader};
+
+/// Makes a consumer start without credit. Returns the bytes that it would have had.
+fn withhold(credit: &mut InitialCredit) -> u32 {
+    match credit {
+        InitialCredit::Bytes(bytes) => std::mem::take(bytes),
+        InitialCredit::Pooled { is_stalled, .. } => {
+            u32::from(!std::mem::replace(is_stalled, true)) * CONSUMER_CREDIT_BYTES
+        }
+    }
+}
 
 impl SessionState {
     fn mark_unwritten_deliveries(&self) {
@@ -143,12 +153,16 @@ impl Session {
                 Some(_) => u32::from(consumer.is_stalled) * CONSUMER_CREDIT_BYTES,
                 None => consumer.owed.min(CONSUMER_CREDIT_BYTES),
             };
-            let attach = consumer.attach(key);
-            claims.push(Claim { attach, held });
+            let mut attach = consumer.attach(key);
             if let Some(timeout_ms) = consumer.exceeded_ms {
                 let (queue, event) = (consumer.queue, ConsumerEvent::Late { timeout_ms });
                 late.push(ToLeader::Report { queue, key, event });
+                // A leader that already delivers would serve the consumer before it has the report.
+                if let bytes @ 1.. = withhold(&mut attach.credit) {
+                    late.push(ToLeader::Credit { key, bytes });
+                }
             }
+            claims.push(Claim { attach, held });
         }
         for key in cancelled {
             inner.remove(key);

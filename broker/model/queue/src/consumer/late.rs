@@ -1,16 +1,13 @@
-//! Makes late consumers yield to the others.
+//! Keeps messages from late consumers.
 //!
 //! A consumer is late from its consumer timeout until its client responds. The client's node
-//! reports both. A late consumer gets no messages while the queue has a consumer that is not late,
-//! or a client that polls. If all consumers are late, only the most recent one yields, and a sole
-//! consumer does not.
+//! reports both. A late consumer gets no messages, even if the queue has no other consumer, because
+//! each further timeout would count towards the delivery limit.
 
 use std::collections::BTreeMap;
 
 use super::{ConsumerSlot, Consumers, State};
 
-/// A client counts as polling for one consumer timeout after a `basic.get`, and at least this long.
-const POLLING_MS_MIN: u64 = 10_000;
 /// The time that a timeout may take from a delivery's deadline to its requeue.
 const REQUEUE_MS: u64 = 5000;
 
@@ -19,8 +16,6 @@ const REQUEUE_MS: u64 = 5000;
 pub(super) struct LateConsumers {
     /// The late consumers by [`ConsumerSlot::key`], including cancelled ones that hold messages.
     by_key: BTreeMap<u64, Lateness>,
-    /// The number of timeouts so far.
-    timeouts: u64,
     /// The length of the latest timeout.
     timeout_ms: u64,
     /// The consumers that have lost the single active role with unacked messages, each with the
@@ -30,10 +25,8 @@ pub(super) struct LateConsumers {
     assigned_for: Option<Inputs>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lateness {
-    /// The number of the consumer's latest timeout among those of the queue.
-    number: u64,
     /// Another consumer has the single active role.
     is_replaced: bool,
 }
@@ -44,7 +37,6 @@ struct Inputs {
     generation: u32,
     attached: u32,
     single: Option<u32>,
-    is_polled: bool,
 }
 
 impl Consumers {
@@ -69,31 +61,26 @@ impl Consumers {
         let late = self.late.get_or_insert_default();
         late.assigned_for = None;
         if let Some(timeout_ms) = timeout_ms {
-            late.timeouts += 1;
             late.timeout_ms = timeout_ms;
-            let lateness = Lateness {
-                number: late.timeouts,
-                is_replaced: false,
-            };
-            late.by_key.insert(slot.key(), lateness);
+            late.by_key.insert(slot.key(), Lateness::default());
         } else {
             late.by_key.remove(&slot.key());
-            self.set_yields(slot.index, false);
         }
+        self.set_yields(slot.index, timeout_ms.is_some());
     }
 
-    /// Updates the roles of the late consumers. Returns the time at which to call it again.
+    /// Forgets the late consumers that are gone, and replaces a late single active consumer.
+    /// Returns the time at which to call it again.
     #[cold]
     pub fn follow_late(&mut self, has_single_active: bool, now_ms: u64) -> Option<u64> {
         let mut late = self.late.take()?;
-        let polled_until_ms = (self.polled_ms).saturating_add(late.timeout_ms.max(POLLING_MS_MIN));
-        let is_polled = !has_single_active && self.polled_ms > 0 && now_ms < polled_until_ms;
-        if late.assigned_for != Some(self.inputs(is_polled)) {
-            self.assign_roles(&mut late, is_polled);
+        if late.assigned_for != Some(self.inputs()) {
+            late.by_key
+                .retain(|&key, _| self.peek(ConsumerSlot::from_key(key)).is_some());
             if has_single_active {
                 self.replace_single(&mut late, now_ms);
             }
-            late.assigned_for = Some(self.inputs(is_polled));
+            late.assigned_for = Some(self.inputs());
         }
         late.predecessors.retain(|&(slot, until_ms)| {
             let holds = self
@@ -104,39 +91,15 @@ impl Consumers {
         if late.by_key.is_empty() && late.predecessors.is_empty() {
             return None;
         }
-        let waits = self
-            .late
-            .insert(late)
-            .predecessors
-            .iter()
-            .map(|(_, until_ms)| *until_ms);
-        waits.chain(is_polled.then_some(polled_until_ms)).min()
+        let predecessors = &self.late.insert(late).predecessors;
+        predecessors.iter().map(|(_, until_ms)| *until_ms).min()
     }
 
-    fn inputs(&self, is_polled: bool) -> Inputs {
+    fn inputs(&self) -> Inputs {
         Inputs {
             generation: self.generation,
             attached: self.attached,
             single: self.single,
-            is_polled,
-        }
-    }
-
-    /// Decides which late consumers yield, and forgets those that are gone.
-    fn assign_roles(&mut self, late: &mut LateConsumers, is_polled: bool) {
-        let mut attached = Vec::new();
-        late.by_key.retain(|&key, lateness| {
-            let slot = ConsumerSlot::from_key(key);
-            let state = self.peek(slot).map(|consumer| consumer.state);
-            if state.is_some_and(|state| state != State::Holding) {
-                attached.push((lateness.number, slot.index));
-            }
-            state.is_some()
-        });
-        let has_others = is_polled || attached.len() < self.attached as usize;
-        let most_recent = attached.iter().max().filter(|_| attached.len() > 1);
-        for consumer in &attached {
-            self.set_yields(consumer.1, has_others || most_recent == Some(consumer));
         }
     }
 
@@ -158,10 +121,13 @@ impl Consumers {
         }
     }
 
-    /// Passes on the role of a single active consumer that yields.
+    /// Passes the role of a late single active consumer to one that is not late, if there is one.
     fn replace_single(&mut self, late: &mut LateConsumers, now_ms: u64) {
         let single = self.single.and_then(|index| self.at(index));
-        if single.is_some_and(|consumer| consumer.state == State::Yielding) {
+        let next = self.next_single().and_then(|index| self.at(index));
+        if single.is_some_and(|consumer| consumer.state == State::Yielding)
+            && next.is_some_and(|consumer| !consumer.yields)
+        {
             self.make_single(self.next_single());
         }
         let until_ms = now_ms

@@ -30,7 +30,7 @@ pub trait MachineExt {
         effects: &mut Effects,
     ) -> u64;
 
-    /// Says that a consumer has exceeded `timeout_ms` and yields to the others, or with `None` that
+    /// Says that a consumer has exceeded `timeout_ms` and gets no messages, or with `None` that
     /// its client has responded. The requeue of the late deliveries must follow this call.
     fn set_late(
         &mut self,
@@ -133,7 +133,7 @@ impl MachineExt for Machine {
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.consumers.set_late(slot, timeout_ms);
-            // A run before the requeue could give newer messages to a consumer that stops yielding.
+            // A run before the requeue could give newer messages to the next single active consumer.
             if timeout_ms.is_none() {
                 queue.run(ctx);
             }

@@ -17,8 +17,6 @@ impl Queue {
         now_ms: u64,
     ) -> Result<ConsumerSlot, ()> {
         if spec.passive {
-            // A new leader learns of a client that polls from its reattach.
-            self.consumers.polled_ms = now_ms;
             return Ok(self.consumers.add(spec).1);
         }
         let is_sole_consumer =

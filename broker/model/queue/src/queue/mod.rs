@@ -570,7 +570,6 @@ impl Queue {
             return Ok(None);
         }
         self.used(ctx.now_ms);
-        self.consumers.polled_ms = ctx.now_ms;
         if self.is_paused {
             self.counters.got_empty += 1;
             return Ok(None);

@@ -22,6 +22,10 @@ pub(super) fn has_unsent(session: &Session, tags: &[u64]) -> bool {
 
 /// Gives the deliveries with the ascending `tags` the outcome `released`. With `suspends` they stay
 /// unsettled, and their link gets no messages until the client settles them (RabbitMQ 4.3).
+///
+/// A late link needs a response from its client, and some libraries send none for a settled
+/// delivery. If the link has credit, so that no flow is due either, the last delivery stays
+/// unsettled.
 pub(super) fn release(
     session: &mut Session,
     open: &mut SessionChannel,
@@ -34,11 +38,16 @@ pub(super) fn release(
         if tags.binary_search(tag).is_err() {
             return true;
         }
+        let has_credit = matches!(
+            session.links.get_mut(handle),
+            Some(Link::Outgoing(link)) if link.credit > 0
+        );
+        let awaits_outcome = suspends || has_credit && tags.last() == Some(&*tag);
         let fields = [
             Bool(false),
             Uint(number as u32),
             Null,
-            Bool(!suspends),
+            Bool(!awaits_outcome),
             Encoded(RELEASED),
         ];
         put_frame(out.buffer(), session.channel, DISPOSITION, &fields);
@@ -53,7 +62,8 @@ pub(super) fn release(
     });
 }
 
-/// Handles a disposition of the ids `first..=last` for late deliveries that the broker has settled.
+/// Handles a disposition of the ids `first..=last` for late deliveries of a link that is not
+/// suspended.
 #[cold]
 pub(super) fn note_disposition(
     session: &mut Session,

@@ -225,8 +225,8 @@ impl SessionChannel {
         }
     }
 
-    /// Fails if a client with late deliveries has read nothing for another timeout. Redeliveries
-    /// would otherwise stay in its outbox, where they have no deadline.
+    /// Fails if a client with late deliveries has read nothing for another timeout. Deliveries
+    /// could otherwise stay in its outbox, where they have no deadline.
     pub(in crate::session) fn check_stall(&self, client: &ClientSession) -> Result<(), Fault> {
         match (client.checks.stalled_since_ms, self.deadlines.exceeded_ms) {
             (Some(since_ms), Some(ms))

@@ -1,4 +1,4 @@
-//! Tells the queues which of a channel's consumers are late, so that those yield to others.
+//! Tells the queues which of a channel's consumers are late, so that those get no messages.
 //!
 //! A consumer is late until its client settles the last late delivery, or another one in time. An
 //! earlier late delivery does not count, because the client still has stale work before it.
