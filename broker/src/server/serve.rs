@@ -7,7 +7,7 @@ use std::time::Duration;
 use leveret_net::Listeners;
 use leveret_net::internal::bind_listeners;
 use leveret_node::external_commands;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, finish_dead_letters};
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -202,6 +202,11 @@ pub(super) async fn serve(
     sampler.abort();
     vhost_bytes.abort();
     calls.abort();
+    let _dead_letter_pauses = if failure.is_none() {
+        finish_dead_letters(node.queues()).await
+    } else {
+        Vec::new()
+    };
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;

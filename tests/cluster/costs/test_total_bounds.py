@@ -133,6 +133,42 @@ def test_dead_letters_that_wait_for_a_fanout_survive_their_leader(cluster_of, tm
         seen.add(number_of(channel.deliveries(1, timeout=60)[0]))
 
 
+@pytest.mark.parametrize("source", ["kept", "deleted"])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_dead_letters_that_wait_for_a_fanout_arrive_unflagged_after_a_clean_stop(launch, cluster_of, tmp_path, request, nodes, source):
+    # Half of the letters wait in the pacer. The others wait in their source, unless it is deleted.
+    count = 400
+    settings = {"leveret.dead_letters.targets": 1, "leveret.dead_letters.queue_messages": count // 2 if source == "kept" else count}
+    if nodes == 1:
+        node = launch("node", **settings).start()
+        request.addfinalizer(node.close)
+    else:
+        members = cluster_of(ONE_GROUP | settings).nodes
+        node = members[0]
+    names = fanout(node, tmp_path, 200)
+    if nodes > 1:
+        leader_name = until(lambda: rows(node, "list_queues", "leader")[0]["leader"], "a leader")
+        node = next(member for member in members if name_of(member) == leader_name)
+    channel = channel_of(node)
+    channel.declare("wide", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+    send(channel, "", "wide", count)
+    channel.consume("wide")
+    channel.deliveries(count)
+    channel.nack(count, multiple=True, requeue=False)
+    until(lambda: length(channel, names[0]), "the first dead letter")
+    if source == "deleted":
+        channel.delete("wide")
+    channel.wire.close()
+    node.stop()
+    node.start()
+    reader = channel_of(node)
+    assert source == "deleted" or length(reader, "wide") == 0
+    reader.consume(names[-1], no_ack=True)
+    letters = reader.deliveries(count, timeout=30)
+    assert [number_of(letter) for letter in letters] == list(range(count))
+    assert [number_of(letter) for letter in letters if letter.redelivered] == []
+
+
 def test_refused_publishes_reach_a_fanout(launch, tmp_path):
     with launch("node").start() as node:
         names, count = fanout(node, tmp_path, 200), 200

@@ -25,6 +25,7 @@ pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
 pub use crate::metadata::submit::SubmitCommands;
 pub use crate::queues::amended::count_headers;
+pub use crate::queues::dead_letter::finish_dead_letters;
 pub use crate::queues::reports::activity::ActivityReports;
 pub use crate::queues::reports::contents::{QueueCensus, QueueCounts};
 pub use crate::queues::reports::selected::{ChangedViews, changed_views, queue_rows};

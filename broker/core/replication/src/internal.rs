@@ -4,7 +4,9 @@
 pub use crate::budget::window_growth_limit;
 pub use crate::leader::accounts::group_totals;
 pub use crate::leader::ext::GroupExt;
-pub use crate::leader::handover::{begin_handover, cancel_handover, keeps_notes};
+pub use crate::leader::handover::{
+    begin_handover, cancel_handover, count_unrouted_letter, keeps_notes,
+};
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::moves::{
     GroupMoves, Outgoing, Round, Step, StepState, close_account, is_fenced, offer_step,

@@ -149,6 +149,12 @@ impl ReplicatedGroup {
     }
 }
 
+/// Makes a [`DeadLetterPause`] wait for a dead letter of `group` until the result is dropped, even
+/// if its source is deleted meanwhile.
+pub fn count_unrouted_letter(group: &ReplicatedGroup) -> Arc<()> {
+    Arc::clone(&group.unrouted_letters)
+}
+
 /// Keeps a leader from sending dead letters and due messages until it is dropped.
 #[derive(Debug)]
 pub struct DeadLetterPause {
@@ -178,6 +184,9 @@ impl DeadLetterPause {
         let Some(leading) = state.leading.as_mut() else {
             return 0;
         };
+        if let unrouted @ 1.. = Arc::strong_count(&self.group.unrouted_letters) - 1 {
+            return unrouted + leading.machine.dead_letters_in_flight().unwrap_or(0) + 1;
+        }
         if self.barrier.is_none() {
             if let Some(in_flight @ 1..) = leading.machine.dead_letters_in_flight() {
                 return in_flight + 1;

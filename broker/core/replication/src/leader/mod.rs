@@ -164,6 +164,8 @@ pub struct ReplicatedGroup {
     metadata: AtomicU64,
     /// A session's messages are held back until the metadata advances.
     awaits_metadata: AtomicBool,
+    /// Shared with each dead letter that waits on this node to be routed.
+    unrouted_letters: Arc<()>,
     /// Deliveries, dead letters and deletes are blocked until the leader lease is valid again.
     lease_blocked: AtomicBool,
     /// A message needed for a snapshot could not be read from the local disk.
@@ -220,6 +222,7 @@ impl ReplicatedGroup {
             in_flight: AtomicU64::new(0),
             metadata: AtomicU64::new(0),
             awaits_metadata: AtomicBool::new(false),
+            unrouted_letters: Arc::default(),
             lease_blocked: AtomicBool::new(false),
             unreadable: AtomicBool::new(false),
             lost: Mutex::default(),

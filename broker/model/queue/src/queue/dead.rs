@@ -426,9 +426,8 @@ impl Queue {
         dead.bodies += u64::from(letter.hot.size);
         letter.place = place.unwrap_or(dead.last);
         if place.is_some() || dead.holds_back(self.id, ctx) {
-            if self.settings.sure_dead_letters || ctx.is_mirrored {
-                self.note(&mut letter, TargetFilter::default(), ctx);
-            }
+            // Without the mark, a restart or the next leader would deliver a rejected message.
+            self.note(&mut letter, TargetFilter::default(), ctx);
             self.wait(letter);
         } else {
             self.send(letter, ctx);

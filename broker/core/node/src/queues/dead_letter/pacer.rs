@@ -8,13 +8,16 @@
 //!
 //! Waiting must not change a letter's outcome, and its source may be deleted meanwhile. A cluster
 //! node therefore routes no waiting letter without the metadata lease, and records with each one
-//! whether its targets would have taken it when it arrived.
+//! whether its targets would have taken it when it arrived. A node that stops first routes the
+//! letters that wait, because their sources count them as possibly sent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use leveret_cluster::ticks::next_tick;
+use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId};
 use leveret_replication::session::Leader;
 use leveret_topology::QueueInfo;
@@ -23,6 +26,9 @@ use tokio::sync::Notify;
 
 /// A slice ends after this many letters, or after a quarter of the node's budget of fanout.
 const SLICE_LETTERS: usize = 128;
+/// The longest time for which a stopping node waits for the next letter to be routed or committed.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A letter with its source, which may be deleted while the letter waits.
 pub(super) struct Letter {
@@ -32,6 +38,8 @@ pub(super) struct Letter {
     pub(super) leader: Option<Leader>,
     /// The letter is submitted even to a group that has stalled or lost its leader.
     pub(super) is_admitted: bool,
+    /// Makes a planned change of leader wait for the letter.
+    pub(super) handover_token: Option<Arc<()>>,
 }
 
 #[derive(Default)]
@@ -78,11 +86,14 @@ impl Pacer {
             return Some(letter);
         }
         before_wait(&mut letter);
-        self.waiting
-            .lock()
-            .entry(letter.dead.queue)
-            .or_default()
-            .push_back(letter);
+        let mut waiting = self.waiting.lock();
+        // `finish` may have returned since the check above.
+        if !self.is_running.load(SeqCst) {
+            return Some(letter);
+        }
+        let source = letter.dead.queue;
+        waiting.entry(source).or_default().push_back(letter);
+        drop(waiting);
         self.wakeup.notify_one();
         None
     }
@@ -111,6 +122,34 @@ impl Pacer {
                 }
             }
         }
+    }
+
+    /// Waits until [`Pacer::run`] has routed all letters and their targets have committed them.
+    /// Later letters do not wait. Returns `false` if it gave up after `timeout`, or without progress.
+    pub(super) async fn finish(&self, timeout: Duration) -> bool {
+        let start = leveret_host::now();
+        let (mut last, mut progress_at) = (None, start);
+        while let Some(left) = self.stop_if_idle() {
+            if last.replace(left) != Some(left) {
+                progress_at = leveret_host::now();
+            }
+            if progress_at.age() >= PROGRESS_TIMEOUT || start.age() >= timeout {
+                return false;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    /// Returns the number of waiting letters and the uncommitted fanout, unless there is no work.
+    fn stop_if_idle(&self) -> Option<(usize, usize)> {
+        let waiting = self.waiting.lock();
+        let uncommitted = self.uncommitted.load(SeqCst);
+        if waiting.is_empty() && uncommitted == 0 {
+            self.is_running.store(false, SeqCst);
+            return None;
+        }
+        Some((waiting.values().map(VecDeque::len).sum(), uncommitted))
     }
 
     /// Returns whether it routed a letter. `next` is the lowest id of the source whose turn it is.
