@@ -384,6 +384,18 @@ def test_retained_messages_and_wills_count_and_can_be_cleared(host):
     host.reaches(len("device"), False)
 
 
+def test_stored_sessions_stay_within_the_limit(host):
+    host.limit(300_000)
+    will = Will("gone", delay_s=600, body=bytes(60_000))
+    devices = [host.mqtt(f"device{number}", expiry_s=600, will=will) for number in range(6)]
+    quota_exceeded = 0x97
+    assert [device.code for device in devices] == [0] * 4 + [quota_exceeded] * 2
+    assert host.mqtt("will", will=will).code == quota_exceeded
+    assert host.mqtt("consumer").code == 0
+    devices[0].leave()
+    assert host.mqtt("device0", expiry_s=600).is_resumed
+
+
 def test_wills_wait_while_the_usage_is_far_above_the_limit(full):
     for number in range(50):
         full.declare(f"q{number}")

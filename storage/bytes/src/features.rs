@@ -172,6 +172,8 @@ features! {
         StreamProtocol = 8,
         /// A stored message may keep the routing keys of its `BCC` header.
         HiddenRoutingKeys = 9,
+        /// The state machine refuses a declare in a virtual host with too many ending queues.
+        BoundedEndingQueues = 9,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

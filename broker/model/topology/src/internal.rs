@@ -16,6 +16,7 @@ pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::delay::{belongs_to_exchange, own_queue_of};
 pub use crate::history::{history_of, is_history_queue};
+pub use crate::limits::check_ending_queues;
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};

@@ -193,6 +193,7 @@ impl VHost {
     /// Whether one more queue may be declared.
     pub(crate) fn check_queue_limit(&self, queue: &str) -> Result<(), Refusal> {
         // A queue whose connection has ended must not keep out the one that replaces it.
+        // `check_ending_queues` bounds those queues.
         let declared = || {
             self.queues
                 .iter()
@@ -202,10 +203,75 @@ impl VHost {
         let limit = reached(self.limits().max_queues, self.queues.len() as u64);
         match limit.and_then(|_| reached(self.limits().max_queues, declared() as u64)) {
             None => Ok(()),
-            Some(limit) => Err(Refusal::precondition(format!(
-                "cannot declare queue '{queue}': queue limit in vhost '{}' ({limit}) is reached",
-                self.name
-            ))),
+            Some(limit) => Err(Refusal::precondition(self.queue_limit_text(queue, limit))),
+        }
+    }
+
+    fn queue_limit_text(&self, queue: &str, limit: i64) -> String {
+        format!(
+            "cannot declare queue '{queue}': queue limit in vhost '{}' ({limit}) is reached",
+            self.name
+        )
+    }
+}
+
+/// Checks that `command` creates no queue in a vhost that has twice its `max-queues`, including the
+/// queues that have outlived their owners. That leaves room to replace each queue once.
+///
+/// Earlier releases lack this check, so the state machine makes it only from cluster version 9. A
+/// standalone node makes it before it journals a command, and never in a replay.
+///
+/// # Errors
+/// 406 at the limit.
+pub fn check_ending_queues(topology: &Topology, command: &Command) -> Result<(), Refusal> {
+    let Some((vhost, queue)) = command.declared_queue() else {
+        return Ok(());
+    };
+    let Some(vhost) = topology.vhost(&vhost) else {
+        return Ok(());
+    };
+    let limit = reached(vhost.limits().max_queues, vhost.queues.len() as u64 / 2);
+    let Some(limit) = limit.filter(|_| vhost.queues.get(&queue).is_none()) else {
+        return Ok(());
+    };
+    // The declare has RabbitMQ's refusal, in RabbitMQ's order, if the other queues reach the limit.
+    if vhost.check_queue_limit(&queue).is_err() {
+        return Ok(());
+    }
+    Err(Refusal::precondition(format!(
+        "{}, because its amq.ending.* queues still hold dead letters",
+        vhost.queue_limit_text(&queue, limit)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::command::{CloseConnection, SetVhostLimits};
+    use crate::model::OwnerId;
+    use crate::testing::{State, queue};
+
+    /// A replay of the commands that an earlier release has accepted must give the same queues.
+    #[test]
+    fn state_machine_bounds_ending_queues_from_version_9() {
+        for (version, expected) in [(8, 5), (9, 4)] {
+            let mut state = State::new();
+            state.apply(Command::SetClusterVersion(version));
+            state.apply(Command::SetVhostLimits(SetVhostLimits {
+                vhost: "/".into(),
+                limits: json!({"max-queues": 2}).as_object().unwrap().clone(),
+            }));
+            let accepted = (1..=5).map(OwnerId).filter(|&connection| {
+                let mut inbox = queue("inbox");
+                inbox.exclusive_owner = Some(connection);
+                inbox.arguments.insert("x-dead-letter-exchange", "");
+                let is_accepted = state.try_apply(inbox).is_ok();
+                state.apply(Command::CloseConnection(CloseConnection { connection }));
+                is_accepted
+            });
+            assert_eq!(accepted.count(), expected);
         }
     }
 }

@@ -222,6 +222,27 @@ impl ClientSession {
         })
     }
 
+    /// Checks that the virtual host's `max-bytes` allows `more` bytes of sessions or wills that
+    /// outlive their connection. Queued messages do not count, so a backlog keeps no consumer out.
+    pub(super) fn check_session_max_bytes(&self, more: u64) -> Result<(), Fault> {
+        /// The bytes of sessions that any `max-bytes` allows.
+        const ALLOWED_BYTES_MIN: u64 = 256 << 10;
+        let topology = self.base.topology();
+        if let Some(vhost) = topology.vhost(&self.session.vhost)
+            && let Some(max_bytes) = vhost.all_limits().max_bytes()
+            && more > 0
+            && vhost.stored().session_bytes() + more > max_bytes.max(ALLOWED_BYTES_MIN)
+        {
+            let text = format!(
+                "the stored sessions and wills of vhost '{}' have reached its limit max-bytes \
+                 ({max_bytes})",
+                vhost.name()
+            );
+            return Err(Fault::new(ReplyCode::ResourceError, text));
+        }
+        Ok(())
+    }
+
     /// Like [`ClientSession::check_session_share`], for the progress of transfers. These go on for a
     /// while after the virtual host's new sessions are refused.
     pub(super) fn check_progress_share(&self, more: u64) -> Result<(), Fault> {

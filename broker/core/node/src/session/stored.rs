@@ -234,6 +234,9 @@ impl ClientSession {
         };
         let more = (new_bytes + will_bytes(claim.will.as_ref())).saturating_sub(old_bytes);
         self.check_session_share(more)?;
+        if claim.expiry_s > 0 || claim.will.is_some() {
+            self.check_session_max_bytes(more)?;
+        }
         if !claim.is_clean && previous.is_none_or(|it| it.expiry_s > 0) {
             self.check_inherited_bindings(&claim.queues)?;
         }

@@ -21,6 +21,8 @@ mod vhosts;
 
 pub(crate) use parameters::VHOST_LIMITS;
 
+use leveret_bytes::internal::ClusterFeature;
+
 use crate::codec;
 use crate::command::Command;
 use crate::outcome::Outcome;
@@ -43,6 +45,9 @@ impl Command {
     fn apply_first_step(&self, topology: &mut Topology, index: u64) -> Result<Outcome, Refusal> {
         topology.check_pattern_version(self)?;
         topology.check_plugin_version(self)?;
+        if ClusterFeature::BoundedEndingQueues.is_on(&*topology) {
+            crate::limits::check_ending_queues(topology, self)?;
+        }
         let resolved = codec::parameters::resolve(self, topology)?;
         let outcome = topology.apply_resolved(index, &resolved)?;
         crate::paused_links::forget_deleted(topology, self);
