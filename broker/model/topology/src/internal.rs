@@ -1,6 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::budget::{Budget, Interruption, key_check_steps};
 pub use crate::call_view::has_call_view;
 pub use crate::codec::arguments::client_arguments;
 pub use crate::codec::parameters::{
@@ -16,6 +17,7 @@ pub use crate::defaults::default_commands;
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::delay::{belongs_to_exchange, own_queue_of};
 pub use crate::history::{history_of, is_history_queue};
+pub use crate::like::LikePattern;
 pub use crate::limits::check_ending_queues;
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
@@ -31,7 +33,8 @@ pub use crate::placement::moves::{
     replica_count, requested_replicas,
 };
 pub use crate::placement::queue_count;
-pub use crate::sql::{Operator, Scalar, Wildcard, like, like_pattern};
+pub use crate::routing::Routing;
+pub use crate::sql::{Operator, Scalar};
 pub use crate::streams::{
     DeclareSuperStream, PARTITION_ORDER, SuperStream, partitions_of, stream_arguments, stream_name,
 };

@@ -21,6 +21,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod budget;
 mod call_view;
 mod codec;
 mod command;
@@ -36,6 +37,7 @@ mod history;
 mod incoming;
 #[doc(hidden)]
 pub mod internal;
+mod like;
 mod limits;
 mod lookup;
 mod model;

@@ -11,7 +11,6 @@ use crate::model::{
 };
 use crate::policy::{Effective, Policy, merged_definition};
 use crate::refusal::Refusal;
-use crate::routing::{Publication, walk};
 use crate::state::{ById, Topology, VHost, in_order};
 
 impl Topology {
@@ -116,52 +115,9 @@ impl Topology {
         self.exchange(vhost, name)
             .ok_or_else(|| Refusal::not_found(Resource::exchange(vhost, name)))
     }
-
-    /// Routes a message. Replaces the contents of `out` with the target queues, sorted by id and
-    /// without duplicates. The caller handles direct reply-to (`amq.rabbitmq.reply-to.*`).
-    ///
-    /// Returns whether the route depends only on the routing keys. It may then be cached until
-    /// [`Topology::version`] changes.
-    ///
-    /// # Errors
-    /// 404 NOT_FOUND if the exchange does not exist.
-    pub fn route(
-        &self,
-        vhost: &str,
-        exchange: &str,
-        message: &Publication<'_>,
-        out: &mut Vec<Arc<QueueInfo>>,
-    ) -> Result<bool, Refusal> {
-        out.clear();
-        let found = self.vhosts.get(vhost);
-        let slot = found.and_then(|vhost| vhost.exchanges.slot(exchange));
-        let (Some(found), Some(slot)) = (found, slot) else {
-            return Err(Refusal::not_found(Resource::exchange(vhost, exchange)));
-        };
-        if exchange.is_empty() {
-            found.route_by_name(message.routing_keys, out);
-            Ok(true)
-        } else {
-            Ok(walk(&found.exchanges, &found.queues, slot, message, out))
-        }
-    }
 }
 
 impl VHost {
-    /// The default exchange: every queue is bound by its name
-    /// (AMQP 0-9-1 section 3.1.3.1).
-    fn route_by_name(&self, keys: &[&[u8]], out: &mut Vec<Arc<QueueInfo>>) {
-        for key in keys {
-            let name = std::str::from_utf8(key).ok();
-            let name = name.filter(|name| !crate::delay::belongs_to_exchange(name));
-            out.extend(name.and_then(|name| self.queues.get(name)).cloned());
-        }
-        if out.len() > 1 {
-            out.sort_unstable_by_key(|queue| queue.id);
-            out.dedup_by_key(|queue| queue.id);
-        }
-    }
-
     /// The name.
     pub fn name(&self) -> &Name {
         &self.name

@@ -36,15 +36,6 @@ pub enum Operator {
     Remainder,
 }
 
-/// An element of a `LIKE` pattern.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are those of SQL")]
-pub enum Wildcard {
-    Exactly(char),
-    One,
-    Any,
-}
-
 impl<'a> Scalar<'a> {
     /// Copies borrowed bytes.
     pub fn into_owned(self) -> Scalar<'static> {
@@ -54,6 +45,14 @@ impl<'a> Scalar<'a> {
             Scalar::Integer(n) => Scalar::Integer(n),
             Scalar::Float(n) => Scalar::Float(n),
             Scalar::Bytes(bytes) => Scalar::Bytes(bytes.into_owned().into()),
+        }
+    }
+
+    /// The most bytes that a comparison with `other` reads.
+    pub fn compared_bytes(&self, other: &Scalar<'_>) -> usize {
+        match (self, other) {
+            (Scalar::Bytes(a), Scalar::Bytes(b)) => a.len().min(b.len()),
+            _ => 0,
         }
     }
 
@@ -109,55 +108,5 @@ impl Operator {
             }
             _ => return None,
         })
-    }
-}
-
-/// Parses the pattern of a `LIKE`.
-///
-/// # Errors
-/// The pattern ends with its escape character.
-pub fn like_pattern(text: &str, escape: Option<char>) -> Result<Vec<Wildcard>, &'static str> {
-    let (mut pattern, mut characters) = (Vec::new(), text.chars());
-    while let Some(character) = characters.next() {
-        pattern.push(match character {
-            _ if Some(character) == escape => Wildcard::Exactly(
-                characters
-                    .next()
-                    .ok_or("a pattern ends with its escape character")?,
-            ),
-            '%' => Wildcard::Any,
-            '_' => Wildcard::One,
-            _ => Wildcard::Exactly(character),
-        });
-    }
-    Ok(pattern)
-}
-
-/// Matches greedily. After a mismatch, the last `%` takes one more character. Returns `None` if the
-/// text is not UTF-8, or if the remaining `steps` run out.
-pub fn like(text: &[u8], pattern: &[Wildcard], steps: &mut usize) -> Option<bool> {
-    let (mut text, mut pattern) = (std::str::from_utf8(text).ok()?.chars(), pattern.iter());
-    let mut restart = None;
-    loop {
-        *steps = steps.checked_sub(1)?;
-        let is_match = match pattern.next() {
-            Some(Wildcard::Any) => {
-                restart = Some((text.clone(), pattern.clone()));
-                true
-            }
-            Some(Wildcard::One) => text.next().is_some(),
-            Some(Wildcard::Exactly(wanted)) => text.next() == Some(*wanted),
-            None if text.as_str().is_empty() => return Some(true),
-            None => false,
-        };
-        if !is_match {
-            let Some(next) = restart
-                .as_mut()
-                .and_then(|position| position.0.next().map(|_| position.clone()))
-            else {
-                return Some(false);
-            };
-            (text, pattern) = next;
-        }
     }
 }

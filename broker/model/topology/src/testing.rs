@@ -1,6 +1,6 @@
 //! Test helpers.
 
-use leveret_protocol::FieldValue;
+use leveret_protocol::{FieldTable, FieldValue};
 
 use crate::command::{ChangeBinding, Command, DeclareExchange, DeclareQueue, SetPolicy};
 use crate::defaults::{DefaultContent, default_commands};
@@ -74,6 +74,15 @@ impl State {
             .route("/", exchange, &message, &mut out)
             .unwrap();
         out.iter().map(|queue| queue.name.to_string()).collect()
+    }
+}
+
+/// A message with headers and no other property.
+pub(crate) struct WithHeaders(pub FieldTable);
+
+impl MessageAttributes for WithHeaders {
+    fn headers(&self) -> Option<&FieldTable> {
+        Some(&self.0)
     }
 }
 

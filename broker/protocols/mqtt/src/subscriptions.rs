@@ -190,6 +190,22 @@ impl Subscriptions {
         }
     }
 
+    /// Whether the way of sending a message depends on the subscriptions that it matches.
+    #[inline]
+    fn needs_matches(&self, message: &Envelope<'_>) -> bool {
+        self.has_extras || message.key.starts_with(b"$") || message.qos >= 2
+    }
+
+    /// The most filters that [`Subscriptions::grant`] tests a message against.
+    #[inline]
+    pub fn tested_filters(&self, message: &Envelope<'_>) -> usize {
+        if self.needs_matches(message) {
+            self.wildcards.len()
+        } else {
+            0
+        }
+    }
+
     /// Decides how a message is sent, and appends its subscription identifiers to `properties`.
     /// Returns `None` if the client must not get it.
     #[inline]
@@ -206,10 +222,10 @@ impl Subscriptions {
         };
         let is_system = message.key.starts_with(b"$");
         let (mut grant, mut is_matched) = (None::<Grant>, false);
+        let levels = topic::Levels::of(message.key);
         let mut add = |key: &Name, options: &Options| {
             let key = key.as_bytes();
-            if !topic::matches(key, message.key) || message.retained_for.is_some_and(|it| it != key)
-            {
+            if message.retained_for.is_some_and(|it| it != key) || !levels.match_binding(key) {
                 return;
             }
             is_matched = true;
@@ -224,7 +240,7 @@ impl Subscriptions {
             grant.retain |= plain.retain || options.retain_as_published && message.retain;
         };
         match source {
-            Source::Own(_) if !self.has_extras && !is_system && message.qos < 2 => {}
+            Source::Own(_) if !self.needs_matches(message) => {}
             Source::Own(queue) => {
                 let exact = std::str::from_utf8(message.key)
                     .ok()

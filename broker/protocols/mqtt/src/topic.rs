@@ -3,6 +3,8 @@
 //! `/` and `.` swap places, and so do `+` and `*`. A dot or a star in a topic is therefore an
 //! ordinary character for the topic exchange.
 
+use std::cell::OnceCell;
+
 use leveret_topology::Name;
 use sha2::{Digest, Sha256};
 
@@ -97,11 +99,14 @@ impl Mapping {
 
 /// Whether a binding key matches a routing key by the rules of MQTT.
 pub(crate) fn matches(binding: &[u8], key: &[u8]) -> bool {
+    words_match(binding, key, key.split(|byte| *byte == b'.'))
+}
+
+fn words_match<'a>(binding: &[u8], key: &[u8], mut words: impl Iterator<Item = &'a [u8]>) -> bool {
     if key.starts_with(b"$") && !binding.starts_with(b"$") {
         return false;
     }
-    let mut words = key.split(|it| *it == b'.');
-    for wanted in binding.split(|it| *it == b'.') {
+    for wanted in binding.split(|byte| *byte == b'.') {
         match (wanted, words.next()) {
             (b"#", _) => return true,
             (_, Some(word)) if wanted == b"*" || wanted == word => {}
@@ -109,6 +114,37 @@ pub(crate) fn matches(binding: &[u8], key: &[u8]) -> bool {
         }
     }
     words.next().is_none()
+}
+
+/// A routing key that is tested against many filters. A long one is split only once.
+pub(crate) struct Levels<'a> {
+    key: &'a [u8],
+    words: OnceCell<Vec<&'a [u8]>>,
+}
+
+impl<'a> Levels<'a> {
+    #[inline]
+    pub fn of(key: &'a [u8]) -> Levels<'a> {
+        Levels {
+            key,
+            words: OnceCell::new(),
+        }
+    }
+
+    /// Like [`matches()`].
+    pub fn match_binding(&self, binding: &[u8]) -> bool {
+        /// The length up to which splitting a key again is cheaper than an allocation.
+        const SHORT_KEY_BYTES: usize = 64;
+        if self.key.len() <= SHORT_KEY_BYTES {
+            return matches(binding, self.key);
+        }
+        let split = || self.key.split(|byte| *byte == b'.').collect();
+        words_match(
+            binding,
+            self.key,
+            self.words.get_or_init(split).iter().copied(),
+        )
+    }
 }
 
 /// The start that all keys have which a binding key matches, or `None` if it has no wildcard.

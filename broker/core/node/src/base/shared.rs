@@ -11,7 +11,7 @@ use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
 use leveret_topology::internal::kept_cluster_name;
-use leveret_topology::internal::{Compatibility, QuorumRules};
+use leveret_topology::internal::{Budget, Compatibility, QuorumRules, Routing};
 use leveret_topology::{Refusal, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
@@ -21,6 +21,7 @@ use crate::base::alarms::Blocker;
 use crate::base::call_views::CallViews;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
+use crate::base::long_work::LongWork;
 use crate::base::scheduler::Scheduler;
 use crate::base::topology::SharedTopology;
 use crate::{
@@ -58,6 +59,7 @@ pub struct Base {
     pub(crate) tracing: Arc<Tracing>,
     pub(crate) call_views: CallViews,
     pub(crate) scheduler: Arc<Scheduler>,
+    pub(crate) long_work: LongWork,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
     pub(crate) stop: Arc<Stop>,
@@ -143,6 +145,13 @@ impl Base {
     #[inline]
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
         self.topology.read()
+    }
+
+    /// Completes a routing. Returns `false` if it is over budget. The caller must not hold the
+    /// topology's lock.
+    pub(crate) fn complete_routing(&self, routing: &mut Routing<'_>, budget: &mut Budget) -> bool {
+        let slice = |budget: &mut Budget| routing.resume(&self.topology(), budget);
+        self.long_work.run(budget, slice).is_some()
     }
 
     /// Increases with every metadata change that can invalidate a cached route or permission.

@@ -81,7 +81,10 @@ impl Node {
         extra_keys: &[&[u8]],
         attributes: &Attributes<'_>,
     ) -> Result<(Route, Option<Arc<DuplicateChecks>>, bool), Refusal> {
-        routing::route(&self.base, principal, exchange, key, extra_keys, attributes)
+        let budget = &mut Default::default();
+        routing::route(
+            &self.base, principal, exchange, key, extra_keys, attributes, budget,
+        )
     }
 
     pub fn route_own(

@@ -27,7 +27,6 @@ use self::cycles::Cycles;
 use self::pacer::{Letter, Pacer};
 use super::amended::amended_properties;
 use super::delayed::Delayed;
-use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
 use crate::replicas::groups::Groups;
 use crate::{Attributes, Base, Counts, FollowUp, Queues};
@@ -229,6 +228,7 @@ impl DeadLetters {
             }
             None => self.route_dead(groups, source, dead, &mut attempt, now_ms),
         }
+        self.pacer.count_steps(attempt.steps);
         attempt.charge = self.pacer.charge(attempt.routed);
         attempt
     }
@@ -286,9 +286,7 @@ impl DeadLetters {
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
-        let (mut queues, checks) = attempt.route(groups, || {
-            route_own_checked(&self.base, &source.vhost, &exchange, &key_refs, &attributes)
-        });
+        let (mut queues, checks) = attempt.route(groups, &exchange, &key_refs, &attributes);
         if dead.reason != DeadReason::Rejected {
             let cyclic: Vec<_> = queues
                 .extract_if(.., |queue| {

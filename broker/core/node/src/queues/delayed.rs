@@ -13,7 +13,6 @@ use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
 use super::dead_letter::DeadLetters;
 use super::dead_letter::attempt::Attempt;
-use super::route_own_checked;
 use super::x_death::original_keys;
 use crate::{Attributes, Counts, Queues};
 
@@ -112,10 +111,7 @@ impl DeadLetters {
         let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let encoded = PropertiesRef::new(&properties);
-        let attributes = Attributes::new(&encoded);
-        let (queues, checks) = attempt.route(groups, || {
-            route_own_checked(&self.base, &source.vhost, exchange, &keys, &attributes)
-        });
+        let (queues, checks) = attempt.route(groups, exchange, &keys, &Attributes::new(&encoded));
         if queues.is_empty() && !attempt.is_postponed() {
             let mut counts = Counts::default();
             counts.unroutable(false);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_queue::internal::enqueue_copy;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{Publication, QueueInfo, QueueType};
 
 use crate::{Attributes, Base, DuplicateChecks};
@@ -139,7 +140,8 @@ fn add_op(
     true
 }
 
-/// Routes a message that the broker itself publishes. A missing exchange yields no queues.
+/// Routes a message that the broker itself publishes. A missing exchange yields no queues. A
+/// message that is over budget goes to the queues that were found, and the log says so.
 pub(crate) fn route_own_checked(
     base: &Base,
     vhost: &str,
@@ -147,13 +149,21 @@ pub(crate) fn route_own_checked(
     keys: &[&[u8]],
     attributes: &Attributes<'_>,
 ) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
-    let (mut queues, mut rules) = (Vec::new(), Vec::new());
     let publication = Publication {
         routing_keys: keys,
         attributes,
     };
-    let _ =
-        base.topology()
-            .route_with_rules(vhost, exchange, &publication, &mut queues, &mut rules);
-    (queues, DuplicateChecks::of(base, rules))
+    let mut routing = Routing::new(vhost, exchange, publication);
+    if !base.complete_routing(&mut routing, &mut Budget::default())
+        && base.long_work.is_warning_due(base.now_ms())
+    {
+        tracing::warn!(
+            vhost,
+            exchange,
+            "routing a will, an event, a trace or a copy from a history takes too much work; the \
+             message is lost for some of its queues. Use fewer selectors and wildcards behind \
+             this exchange"
+        );
+    }
+    (routing.queues, DuplicateChecks::of(base, routing.rules))
 }

@@ -6,12 +6,16 @@
 use std::sync::Arc;
 
 use leveret_protocol::FieldTable;
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::{
     Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueType, Resource,
     check_exclusive_access, check_not_default,
 };
 
 use super::{BindingSpec, ClientSession, Fault, QueueSpec};
+
+/// The routing keys whose permissions a worker checks before it hands over its other tasks.
+const INLINE_KEYS_MAX: usize = 128;
 
 /// The exchanges and routing keys of a transaction's messages.
 #[derive(Debug, Default)]
@@ -61,17 +65,24 @@ impl ClientSession {
         keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Result<(), Fault> {
         self.authorized(|client| {
-            let (topology, session) = (client.base.topology(), &client.session);
+            let session = &client.session;
             let client_id = session.client_id.as_deref().map(|id| ("client_id", id));
             let actor = client.actor(client_id.as_slice());
             // An external backend learns of every undecided key in one run.
-            let mut checked = Ok(());
-            for (exchange, key) in keys {
+            let check = |checked: Result<(), _>, (exchange, key): (&[u8], &[u8])| {
                 let name = String::from_utf8_lossy(exchange);
                 let exchange = Resource::exchange(&session.vhost, &name);
-                checked = checked.and(topology.check_routing_key(&actor, exchange, key));
-            }
-            checked
+                checked.and(
+                    client
+                        .base
+                        .topology()
+                        .check_routing_key(&actor, exchange, key),
+                )
+            };
+            let mut keys = keys.into_iter().peekable();
+            let checked = keys.by_ref().take(INLINE_KEYS_MAX).fold(Ok(()), check);
+            let bytes = keys.peek().map_or(0, |_| LONG_BYTES);
+            run_blocking(bytes, || keys.fold(checked, check))
         })
     }
 

@@ -63,6 +63,11 @@ impl ClientSession {
             if out.is_full() {
                 break;
             }
+            if count > 0 && self.should_yield() {
+                // Filters may have excluded all messages, so that no write wakes the task.
+                self.outbox.wake();
+                break;
+            }
             bytes += Outbox::weight(delivery);
             let (number, generation, index) = SessionChannel::split_handle(delivery.handle);
             if let Some(channel) = find_mut(channels, number)

@@ -115,6 +115,9 @@ const REQUEST_FAN_OUT: usize = 64;
 /// The fan-out of one read while this node has quiet clients, or the connection uses the bulk window.
 const LIMITED_FAN_OUT_MAX: usize = 2048;
 
+/// The steps of routing or filtering that cost about as much as one enqueue.
+const STEPS_PER_ENQUEUE: usize = 64;
+
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
 /// The public fields and the hidden methods keep released Rust interfaces. They are for the
@@ -150,7 +153,8 @@ pub struct ClientSession {
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
-    /// with a single destination are not counted. A request counts as `REQUEST_FAN_OUT`.
+    /// with a single destination are not counted. A request counts as `REQUEST_FAN_OUT`, and the
+    /// steps of routing and filters count too.
     pub places: usize,
     bulk: Option<Box<bulk_window::BulkPublisher>>,
     /// The queue of the latest consume or get.
@@ -392,6 +396,12 @@ impl ClientSession {
             && (self.places >= FAN_OUT_MAX
                 || self.bulk.is_some()
                 || self.base.scheduler().has_quiet_clients(self.now_ms))
+    }
+
+    /// Counts steps of routing or filtering as work of this read.
+    #[inline]
+    fn count_steps(&mut self, steps: usize) {
+        self.places += steps / STEPS_PER_ENQUEUE;
     }
 
     /// Whether this read has published a request or a reply, and sent a confirm.

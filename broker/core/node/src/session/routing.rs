@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_topology::internal::{Budget, Routing, key_check_steps};
 use leveret_topology::{
     Actor, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, check_exclusive_access,
 };
@@ -34,7 +35,7 @@ pub(crate) fn queue_to_consume(
 /// may be cached.
 ///
 /// # Errors
-/// Refuses with 403 or 404, as RabbitMQ does.
+/// Refuses with 403 or 404, as RabbitMQ does, and with 406 if the work exceeds `budget`.
 pub(crate) fn route(
     base: &Base,
     principal: &Principal,
@@ -42,6 +43,7 @@ pub(crate) fn route(
     routing_key: &[u8],
     extra_keys: &[&[u8]],
     attributes: &Attributes<'_>,
+    budget: &mut Budget,
 ) -> Result<(Route, Option<Arc<DuplicateChecks>>, bool), Refusal> {
     let exchange = String::from_utf8_lossy(exchange);
     let variables: Vec<(&str, &str)> = principal
@@ -54,16 +56,6 @@ pub(crate) fn route(
         connection: None,
         variables: &variables,
     };
-    let mut queues = Vec::new();
-    let topology = base.topology();
-    let info = topology.check_publish(&actor, &principal.vhost, &exchange, routing_key)?;
-    // An external backend learns of every undecided key in one run, so no refusal ends the loop.
-    let check = |key: &&[u8]| topology.check_topic_permission(&actor, info, key, Permission::Write);
-    let mut checked = Ok(());
-    for key in extra_keys {
-        checked = checked.and(check(key));
-    }
-    checked?;
     let mut keys = Vec::with_capacity(1 + extra_keys.len());
     keys.push(routing_key);
     keys.extend_from_slice(extra_keys);
@@ -71,13 +63,38 @@ pub(crate) fn route(
         routing_keys: &keys,
         attributes,
     };
-    let (vhost, mut rules) = (&principal.vhost, Vec::new());
-    let stable =
-        topology.route_with_rules(vhost, &exchange, &publication, &mut queues, &mut rules)?;
-    drop(topology);
-    let has_rules = !rules.is_empty();
-    let checks = DuplicateChecks::of(base, rules);
+    let vhost = principal.vhost.as_str();
+    let mut routing = Routing::new(vhost, &exchange, publication);
+    let mut unchecked = extra_keys;
+    let mut checked = Ok(());
+    let finished = base.long_work.run(budget, |budget| {
+        let topology = base.topology();
+        let info = match topology.check_publish(&actor, vhost, &exchange, routing_key) {
+            Ok(info) => info,
+            Err(refusal) => {
+                checked = Err(refusal);
+                return Ok(());
+            }
+        };
+        // An external backend learns of every undecided key in one run, so no refusal ends the loop.
+        while let [key, rest @ ..] = unchecked {
+            budget.begin_unit(key_check_steps(&topology, actor.user, info, key))?;
+            let result = topology.check_topic_permission(&actor, info, key, Permission::Write);
+            if checked.is_ok() {
+                checked = result;
+            }
+            unchecked = rest;
+        }
+        if checked.is_ok() {
+            routing.resume(&topology, budget)?;
+        }
+        Ok(())
+    });
+    checked?;
+    finished.ok_or_else(|| Budget::refusal(vhost, &exchange))?;
+    let has_rules = !routing.rules.is_empty();
+    let checks = DuplicateChecks::of(base, routing.rules);
     // Rules without checks wait for the upgrade to be finalized, which empties no route cache.
-    let stable = stable && has_rules == checks.is_some();
-    Ok((queues.into(), checks, stable))
+    let stable = routing.is_stable && has_rules == checks.is_some();
+    Ok((routing.queues.into(), checks, stable))
 }

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use crate::base::alarms::Blocker;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
+use crate::base::long_work::LongWork;
 use crate::base::topology::SharedTopology;
 use crate::base::topology::log::{Metadata, Replayed};
 use crate::queues::local::QueueGroup;
@@ -160,6 +161,7 @@ pub(super) fn open(
     let peers = Arc::<Mode>::downgrade(&mode);
     let base = Arc::new(Base {
         released_config: Default::default(),
+        long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
         audit: crate::admin::audit::open(&name, &config, &store),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),

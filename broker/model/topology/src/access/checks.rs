@@ -192,6 +192,16 @@ impl Topology {
         }
     }
 
+    /// Whether stored topic permissions restrict the keys that `user` may use with `exchange`.
+    pub(crate) fn restricts_keys(&self, user: &str, exchange: &ExchangeInfo) -> bool {
+        let (Some(vhost), Some(user)) = (self.vhosts.get(&exchange.vhost), self.users.get(user))
+        else {
+            return false;
+        };
+        let entry = (user.name.clone(), exchange.name.clone());
+        vhost.topic_permissions.contains_key(&entry)
+    }
+
     /// Checks that a user may write a routing key to an exchange, which need not exist.
     ///
     /// # Errors

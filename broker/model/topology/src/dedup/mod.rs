@@ -10,6 +10,7 @@ mod tests;
 
 use rustc_hash::FxHashMap;
 
+pub(crate) use self::route::{RouteGraph, Vertex};
 use self::rules::QueueRule;
 pub(crate) use self::rules::{QUEUE_ARGUMENT, check_exchange, has_keys, validate_key};
 use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueId, QueueInfo};

@@ -5,64 +5,125 @@ use std::sync::Arc;
 
 use super::rules::exchange_rule;
 use super::{DedupRule, exchange_id};
-use crate::model::QueueInfo;
-use crate::refusal::Refusal;
-use crate::registry::Slot;
-use crate::routing::{Publication, Target, walk_edges};
-use crate::state::{Topology, VHost};
+use crate::budget::{Budget, Interruption};
+use crate::model::{QueueId, QueueInfo};
+use crate::state::VHost;
 
-/// The queues and exchanges that `edges` lead to from `start`, without leaving an exchange for
-/// which `stops` returns `true`. `edges` must be sorted.
-fn reached(
-    edges: &[(Slot, Target)],
-    start: Slot,
-    stops: impl Fn(Slot) -> bool,
-) -> BTreeSet<Target> {
-    let (mut found, mut pending) = (BTreeSet::new(), vec![start]);
-    while let Some(exchange) = pending.pop() {
-        let first = edges.partition_point(|(from, _)| *from < exchange);
-        let own = edges[first..].iter().take_while(|edge| edge.0 == exchange);
-        for (_, target) in own.filter(|_| !stops(exchange)) {
-            if let (true, Target::Exchange(next)) = (found.insert(*target), target) {
-                pending.push(*next);
-            }
-        }
-    }
-    found
+/// The steps of following one edge.
+const EDGE_STEPS: usize = 8;
+
+/// A queue, or an exchange by its number on the route. The first exchange has the number 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Vertex {
+    Queue(QueueId),
+    Exchange(usize),
 }
 
-impl Topology {
-    /// Like [`Topology::route`], and also fills `rules` with the checks for duplicates on that
-    /// route, in the order of their queues' ids.
-    ///
-    /// # Errors
-    /// As [`Topology::route`].
-    pub fn route_with_rules(
-        &self,
-        vhost: &str,
-        exchange: &str,
-        message: &Publication<'_>,
-        out: &mut Vec<Arc<QueueInfo>>,
-        rules: &mut Vec<DedupRule>,
-    ) -> Result<bool, Refusal> {
-        rules.clear();
-        let Some(found) = self.vhosts.get(vhost).filter(|vhost| vhost.deduplicates()) else {
-            return self.route(vhost, exchange, message, out);
-        };
-        let may_meet_one = !exchange.is_empty() && !found.dedup.exchanges.is_empty();
-        let is_stable = match found.exchanges.slot(exchange).filter(|_| may_meet_one) {
-            Some(start) => found.walk_with_rules(start, message, out, rules),
-            None => self.route(vhost, exchange, message, out)?,
-        };
-        for queue in out.iter() {
-            found.add_queue_rules(queue, rules);
+/// Records where each exchange has sent a message.
+#[derive(Default)]
+pub(crate) struct RouteGraph {
+    edges: Vec<(usize, Vertex)>,
+    /// The length of `edges` when it was last sorted and had no duplicates.
+    distinct_edges: usize,
+    /// The vertices that the message reaches without passing a deduplicating exchange.
+    unchecked: Option<BTreeSet<Vertex>>,
+    /// The exchanges below this number have added their rules.
+    next_exchange: usize,
+}
+
+impl RouteGraph {
+    pub fn add_edge(&mut self, from: usize, to: Vertex) {
+        self.edges.push((from, to));
+        if self.edges.len() > 2 * self.distinct_edges.max(1024) {
+            self.sort();
         }
-        rules.sort_unstable();
-        Ok(is_stable)
+    }
+
+    fn sort(&mut self) {
+        if self.edges.len() > self.distinct_edges {
+            self.edges.sort_unstable();
+            self.edges.dedup();
+            self.distinct_edges = self.edges.len();
+        }
+    }
+
+    /// The vertices that the sorted edges lead to from `start`, without leaving an exchange for
+    /// which `stops` returns `true`.
+    fn reached(
+        &self,
+        start: usize,
+        stops: impl Fn(usize) -> bool,
+        budget: &mut Budget,
+    ) -> Result<BTreeSet<Vertex>, Interruption> {
+        let mut found = BTreeSet::new();
+        let mut pending = vec![start];
+        while let Some(exchange) = pending.pop() {
+            if stops(exchange) {
+                continue;
+            }
+            let first = self.edges.partition_point(|(from, _)| *from < exchange);
+            let own = self.edges[first..].iter();
+            for (_, vertex) in own.take_while(|(from, _)| *from == exchange) {
+                budget.spend(EDGE_STEPS)?;
+                if let (true, Vertex::Exchange(next)) = (found.insert(*vertex), vertex) {
+                    pending.push(*next);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Gives a queue that the message reaches only through deduplicating exchanges the rule of each
+    /// of them. A call after a pause continues with the next exchange.
+    pub fn add_rules<'a>(
+        &mut self,
+        vhost: &VHost,
+        name_of: impl Fn(usize) -> Option<&'a str>,
+        budget: &mut Budget,
+        rules: &mut Vec<DedupRule>,
+    ) -> Result<(), Interruption> {
+        let deduplicates = |number| {
+            name_of(number)
+                .and_then(|n| vhost.exchange_rule(n))
+                .is_some()
+        };
+        while let Some(name) = name_of(self.next_exchange) {
+            budget.begin_unit(EDGE_STEPS)?;
+            if let Some(rule) = vhost.exchange_rule(name) {
+                if self.unchecked.is_none() {
+                    self.sort();
+                    self.unchecked = Some(self.reached(0, deduplicates, budget)?);
+                }
+                let reached = self.reached(self.next_exchange, |_| false, budget)?;
+                budget.spend(EDGE_STEPS * reached.len())?;
+                let unchecked = self.unchecked.get_or_insert_default();
+                for vertex in reached.difference(unchecked) {
+                    if let Vertex::Queue(id) = vertex {
+                        rules.push(rule(*id));
+                    }
+                }
+            }
+            self.next_exchange += 1;
+        }
+        Ok(())
     }
 }
 
 impl VHost {
+    pub(crate) fn has_dedup_exchanges(&self) -> bool {
+        !self.dedup.exchanges.is_empty()
+    }
+
+    /// Adds the queues' own rules to those of the exchanges, and sorts them.
+    pub(crate) fn finish_rules(&self, queues: &[Arc<QueueInfo>], rules: &mut Vec<DedupRule>) {
+        if self.deduplicates() {
+            for queue in queues {
+                self.add_queue_rules(queue, rules);
+            }
+        }
+        rules.sort_unstable();
+    }
+
     fn add_queue_rules(&self, queue: &QueueInfo, rules: &mut Vec<DedupRule>) {
         if let Some(rule) = self.dedup.queues.get(&queue.id) {
             rule.add_to(queue, rules);
@@ -72,55 +133,15 @@ impl VHost {
     /// The rules for a message that was published to `exchange` and is in `queue`, as far as they
     /// are known without its route. Exchanges that were bound to the first are left out.
     pub fn dedup_rules(&self, exchange: &str, queue: &QueueInfo) -> Vec<DedupRule> {
-        let rule = self.exchanges.slot(exchange);
-        let rule = rule.and_then(|slot| self.exchange_rule(slot));
+        let rule = self.exchange_rule(exchange);
         let mut rules = Vec::from_iter(rule.map(|rule| rule(queue.id)));
         self.add_queue_rules(queue, &mut rules);
         rules
     }
 
-    fn exchange_rule(&self, slot: Slot) -> Option<impl Fn(crate::QueueId) -> DedupRule> {
-        let info = &self.exchanges[slot].info;
+    fn exchange_rule(&self, name: &str) -> Option<impl Fn(QueueId) -> DedupRule + use<>> {
+        let info = &self.exchanges.get(name)?.info;
         let (id, policies) = (exchange_id(info)?, self.dedup_policy(info.policy.as_ref()));
         Some(exchange_rule(info, id, policies))
-    }
-
-    /// Routes a message. A queue that it reaches only through deduplicating exchanges gets the rule
-    /// of each of them.
-    fn walk_with_rules(
-        &self,
-        start: Slot,
-        message: &Publication<'_>,
-        out: &mut Vec<Arc<QueueInfo>>,
-        rules: &mut Vec<DedupRule>,
-    ) -> bool {
-        let deduplicates = |slot: Slot| exchange_id(&self.exchanges[slot].info).is_some();
-        let (exchanges, queues, mut meets_one) = (&self.exchanges, &self.queues, false);
-        out.clear();
-        let is_stable = walk_edges(exchanges, queues, start, message, out, |from, _| {
-            meets_one |= deduplicates(from);
-        });
-        if !meets_one {
-            return is_stable;
-        }
-        // A random exchange may choose differently now, so the queues come from this walk too.
-        let mut edges = Vec::new();
-        out.clear();
-        let is_stable = walk_edges(exchanges, queues, start, message, out, |from, to| {
-            edges.push((from, to));
-        });
-        edges.sort_unstable();
-        let unchecked = reached(&edges, start, deduplicates);
-        for own in edges.chunk_by(|a, b| a.0 == b.0) {
-            let Some(rule) = self.exchange_rule(own[0].0) else {
-                continue;
-            };
-            for target in reached(&edges, own[0].0, |_| false).difference(&unchecked) {
-                if let Target::Queue(slot) = target {
-                    rules.push(rule(queues[*slot].id));
-                }
-            }
-        }
-        is_stable
     }
 }

@@ -1,9 +1,10 @@
 //! Direct exchanges (AMQP 0-9-1 section 3.1.3.1).
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::Target;
 use super::targets::Targets;
+use super::{Cursor, Target};
+use crate::budget::{Budget, Interruption};
 
 /// Targets by key.
 #[derive(Debug, Default)]
@@ -31,9 +32,22 @@ impl Direct {
     }
 
     #[inline]
-    pub fn route(&self, key: &[u8], found: &mut impl FnMut(Target)) {
-        if let Some(targets) = self.0.get(key) {
-            targets.iter().for_each(found);
-        }
+    pub(super) fn route(
+        &self,
+        keys: &[&[u8]],
+        cursor: &mut Cursor,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        let mut reported = FxHashSet::default();
+        cursor.for_each(keys, budget, |key, budget| {
+            budget.scan(key.len())?;
+            match self.0.get(key) {
+                Some(targets) if keys.len() == 1 || !targets.are_many() || reported.insert(key) => {
+                    targets.report(budget, found)
+                }
+                _ => Ok(()),
+            }
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Target;
 use super::targets::Targets;
+use crate::budget::{Budget, Interruption};
 
 /// The targets of a fanout exchange.
 #[derive(Debug, Default)]
@@ -17,7 +18,11 @@ impl Fanout {
     }
 
     #[inline]
-    pub fn route(&self, found: &mut impl FnMut(Target)) {
-        self.0.iter().for_each(found);
+    pub fn route(
+        &self,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        self.0.report(budget, found)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use leveret_protocol::{FieldTable, FieldValue};
 
-use super::{MessageAttributes, Publication, Target};
+use super::{Message, MessageAttributes, Publication, Target, headers};
 use crate::model::{Binding, BindingId, Destination, Key};
 
 /// The maximum weight of a binding, which is its number of buckets.
@@ -26,6 +26,11 @@ fn hash(parts: &[&[u8]]) -> u64 {
     }
     state = (state ^ (state >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     state ^ (state >> 32)
+}
+
+/// The steps of hashing `bytes`, which [`hash`] reads one at a time.
+pub(super) fn steps(bytes: &[u8]) -> usize {
+    1 + bytes.len() / 4
 }
 
 /// Sorts bindings by creation, so that a table does not depend on the order of insertion.
@@ -141,6 +146,25 @@ impl ConsistentHash {
             }
         }
         ends
+    }
+
+    /// The steps of routing a message.
+    pub(super) fn steps(&self, message: &Message<'_>) -> usize {
+        /// The steps of finding the bucket, and of hashing a property of up to 255 bytes.
+        const FIXED_STEPS: usize = 64;
+        /// A header is hashed in its printed form, which costs this many comparisons of it.
+        const PRINTING: usize = 32;
+        let keys = message.publication.routing_keys;
+        let own = match &self.hash_on {
+            HashOn::RoutingKey => keys.first().map_or(0, |key| steps(key)),
+            HashOn::Header(name) => {
+                let all = message.publication.attributes.headers();
+                let value = all.and_then(|all| all.get(name));
+                all.map_or(0, FieldTable::len) + PRINTING * value.map_or(0, headers::value_steps)
+            }
+            HashOn::CorrelationId | HashOn::MessageId | HashOn::Timestamp => 0,
+        };
+        FIXED_STEPS + own
     }
 
     pub fn route(&self, message: &Publication<'_>, found: &mut impl FnMut(Target)) {

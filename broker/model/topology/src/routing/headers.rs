@@ -8,8 +8,10 @@ use std::sync::Arc;
 use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use rustc_hash::{FxHashMap, FxHasher};
 
-use super::Target;
-use super::targets::Targets;
+use super::message::{Field, Message};
+use super::targets::{TARGET_STEPS, Targets};
+use super::{Cursor, Target};
+use crate::budget::{BYTES_PER_STEP, Budget, Interruption};
 
 /// Whether all or any fields of a binding must match, and whether `x-` fields are included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +77,7 @@ impl Spec {
             .filter(|(name, _)| mode.counts(name.as_bytes()))
             .cloned()
             .collect();
-        fields.sort_by(|a, b| a.0.cmp(&b.0));
+        fields.sort_by(|a, b| a.0.as_bytes().cmp(b.0.as_bytes()));
         Spec {
             target,
             mode,
@@ -88,23 +90,45 @@ impl Spec {
         self.fields.iter().map(|(name, value)| key(name, value))
     }
 
-    /// Matches sorted `headers` with a merge join. Each header is consumed by the first binding
+    /// Matches the sorted headers with a merge join. Each header is consumed by the first binding
     /// field of the same name.
-    fn matches(&self, headers: &[&(ShortStr, FieldValue)]) -> bool {
+    fn matches(&self, message: &Message<'_>, budget: &mut Budget) -> Result<bool, Interruption> {
         let any = self.mode.is_any();
-        let mut headers = headers.iter().peekable();
+        let mut headers = message.sorted_headers();
         for (name, wanted) in &self.fields {
-            while headers.next_if(|header| header.0 < *name).is_some() {}
-            let header = headers.next_if(|header| header.0 == *name);
+            budget.spend(message.lookup_steps() + value_steps(wanted))?;
+            let at = headers.partition_point(|header| header.0.as_bytes() < name.as_bytes());
+            let header = headers.get(at).filter(|header| header.0 == *name);
             let matched = header.is_some_and(|(_, value)| {
                 matches!(wanted, FieldValue::Void) || same_value(wanted, value)
             });
             if matched == any {
-                return any;
+                return Ok(any);
             }
+            headers = &headers[at + usize::from(header.is_some())..];
         }
-        !any
+        Ok(!any)
     }
+}
+
+/// The most steps that a comparison with `value` takes.
+pub(super) fn value_steps(value: &FieldValue) -> usize {
+    1 + match value {
+        FieldValue::LongStr(text) | FieldValue::Binary(text) => text.len() / BYTES_PER_STEP,
+        FieldValue::Array(values) => values.iter().map(value_steps).sum(),
+        FieldValue::Table(table) => table.iter().map(|(_, value)| value_steps(value)).sum(),
+        _ => 0,
+    }
+}
+
+/// The index keys of the bindings that these headers may satisfy, each once. A void value in a
+/// binding matches any value.
+pub(super) fn keys_of(headers: &[&Field]) -> Vec<u64> {
+    let both = |(name, value): &Field| [key(name, value), key(name, &FieldValue::Void)];
+    let mut keys: Vec<u64> = headers.iter().copied().flat_map(both).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 /// Hashes a field's name and value.
@@ -248,21 +272,24 @@ impl Headers {
         }
     }
 
-    pub fn route(&self, headers: Option<&FieldTable>, found: &mut impl FnMut(Target)) {
-        self.always.iter().for_each(&mut *found);
-        let mut sorted: Vec<_> = headers.into_iter().flatten().collect();
-        sorted.sort_by(|a, b| a.0.cmp(&b.0));
-        for (name, value) in &sorted {
-            // A void value in a binding matches any value.
-            for value in [value, &FieldValue::Void] {
-                let specs = self.by_field.get(&key(name, value));
-                specs
-                    .into_iter()
-                    .flat_map(FxHashMap::keys)
-                    .filter(|spec| spec.matches(&sorted))
-                    .for_each(|spec| found(spec.target));
+    pub(super) fn route(
+        &self,
+        message: &Message<'_>,
+        cursor: &mut Cursor,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        cursor.for_each(message.header_keys(), budget, |key, budget| {
+            let specs = self.by_field.get(&key);
+            for spec in specs.into_iter().flat_map(FxHashMap::keys) {
+                if spec.matches(message, budget)? {
+                    budget.spend(TARGET_STEPS)?;
+                    found(spec.target);
+                }
             }
-        }
+            Ok(())
+        })?;
+        self.always.report(budget, found)
     }
 }
 
@@ -273,6 +300,25 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::routing::Publication;
+    use crate::testing::WithHeaders;
+
+    fn with_message<R>(headers: &FieldTable, run: impl FnOnce(&Message<'_>) -> R) -> R {
+        run(&Message::new(Publication {
+            routing_keys: &[],
+            attributes: &WithHeaders(headers.clone()),
+        }))
+    }
+
+    fn targets(table: &Headers, headers: &FieldTable) -> Vec<Target> {
+        let mut found = Vec::new();
+        let (cursor, budget) = (&mut Cursor::default(), &mut Budget::default());
+        with_message(headers, |message| {
+            table.route(message, cursor, budget, &mut |target| found.push(target))
+        })
+        .unwrap();
+        found
+    }
 
     fn table(fields: &[(&str, FieldValue)]) -> FieldTable {
         fields
@@ -284,9 +330,7 @@ mod tests {
     fn matches(binding: &[(&str, FieldValue)], message: &[(&str, FieldValue)]) -> bool {
         let mut headers = Headers::default();
         headers.add(&table(binding), Target::Queue(0));
-        let mut found = false;
-        headers.route(Some(&table(message)), &mut |_| found = true);
-        found
+        !targets(&headers, &table(message)).is_empty()
     }
 
     fn text(text: &str) -> FieldValue {
@@ -303,9 +347,7 @@ mod tests {
         };
         let mut headers = Headers::default();
         headers.add(&parse(binding), Target::Queue(0));
-        let mut found = false;
-        headers.route(Some(&parse(message)), &mut |_| found = true);
-        found
+        !targets(&headers, &parse(message)).is_empty()
     }
 
     #[test]
@@ -408,17 +450,15 @@ mod tests {
                 headers.remove(arguments, target(at));
             }
             for message in &messages {
-                let mut sorted: Vec<_> = message.iter().collect();
-                sorted.sort_by(|a, b| a.0.cmp(&b.0));
                 let wanted: BTreeSet<Target> = bindings.iter().enumerate()
                     .filter(|(at, (arguments, stays))| {
-                        *stays && Spec::new(arguments, target(*at)).matches(&sorted)
+                        let spec = Spec::new(arguments, target(*at));
+                        let budget = &mut Budget::default();
+                        *stays && with_message(message, |sorted| spec.matches(sorted, budget)).unwrap()
                     })
                     .map(|(at, _)| target(at))
                     .collect();
-                let mut found = BTreeSet::new();
-                headers.route(Some(message), &mut |target| { found.insert(target); });
-                prop_assert_eq!(found, wanted);
+                prop_assert_eq!(BTreeSet::from_iter(targets(&headers, message)), wanted);
             }
             for (at, (arguments, _)) in bindings.iter().enumerate().filter(|(_, (_, stays))| *stays) {
                 headers.remove(arguments, target(at));
@@ -433,13 +473,10 @@ mod tests {
             let mut headers = Headers::default();
             headers.add(&arguments, Target::Queue(0));
             headers.add(&arguments, Target::Queue(0));
-            let mut found = 0;
-            headers.remove(&arguments, Target::Queue(0));
-            headers.route(Some(&arguments), &mut |_| found += 1);
-            assert_eq!(found, 1);
-            headers.remove(&arguments, Target::Queue(0));
-            headers.route(Some(&arguments), &mut |_| found += 1);
-            assert_eq!(found, 1);
+            for left in [1, 0] {
+                headers.remove(&arguments, Target::Queue(0));
+                assert_eq!(targets(&headers, &arguments).len(), left);
+            }
         }
     }
 }

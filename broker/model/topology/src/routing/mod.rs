@@ -9,12 +9,15 @@ mod hash;
 mod headers;
 mod hops;
 mod jms;
+mod message;
 mod targets;
 mod topic;
 mod walk;
 
 use leveret_protocol::FieldTable;
 
+use self::message::Message;
+use crate::budget::{Budget, Interruption};
 use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType, PluginType};
 use crate::registry::Slot;
 
@@ -22,7 +25,8 @@ pub(crate) use hash::weight as binding_weight;
 pub(crate) use headers::hash_value;
 pub use hops::{HopLimit, RECEIVED_FROM, has_visited};
 pub(crate) use jms::check_selector;
-pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
+pub use walk::Routing;
+pub(crate) use walk::{Exchanges, Queues};
 
 /// The destination of a binding, by slot in the vhost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,6 +81,33 @@ pub struct Publication<'a> {
     pub routing_keys: &'a [&'a [u8]],
     /// The message's properties and headers.
     pub attributes: &'a dyn MessageAttributes,
+}
+
+/// The position in an exchange's table at which a paused routing continues.
+#[derive(Default)]
+struct Cursor {
+    /// The number of routing keys, or of header keys, that are done.
+    done: usize,
+    /// The text of the next JMS selector.
+    selector: String,
+}
+
+impl Cursor {
+    /// Runs one unit of work for each item that is not done.
+    #[inline]
+    fn for_each<T: Copy>(
+        &mut self,
+        items: &[T],
+        budget: &mut Budget,
+        mut unit: impl FnMut(T, &mut Budget) -> Result<(), Interruption>,
+    ) -> Result<(), Interruption> {
+        while let Some(item) = items.get(self.done) {
+            budget.begin_unit(1)?;
+            unit(*item, budget)?;
+            self.done += 1;
+        }
+        Ok(())
+    }
 }
 
 /// The table of one exchange.
@@ -152,33 +183,48 @@ impl Matcher {
         }
     }
 
-    /// Calls `found` for each target of a message. A target may be reported more than once.
-    pub fn route(&self, message: &Publication<'_>, mut found: impl FnMut(Target)) {
+    /// Calls `found` for each target of a message, from `cursor` on. A target may be reported more
+    /// than once.
+    fn route(
+        &self,
+        message: &Message<'_>,
+        cursor: &mut Cursor,
+        budget: &mut Budget,
+        mut found: impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        let Publication {
+            routing_keys,
+            attributes,
+        } = message.publication;
+        let found = &mut found;
         match self {
-            Matcher::Direct(table) => {
-                message
-                    .routing_keys
-                    .iter()
-                    .for_each(|key| table.route(key, &mut found));
-            }
-            Matcher::Fanout(table) => table.route(&mut found),
+            Matcher::Direct(table) => table.route(routing_keys, cursor, budget, found),
+            Matcher::Fanout(table) => table.route(budget, found),
             Matcher::Federation(table, limit) => {
-                let headers = message.attributes.headers();
-                if limit.allows(headers.and_then(|headers| headers.get(RECEIVED_FROM))) {
-                    table.route(&mut found);
+                let path = message.header(RECEIVED_FROM.as_bytes());
+                budget.spend(path.map_or(0, headers::value_steps))?;
+                if limit.allows(path) {
+                    table.route(budget, found)?;
                 }
+                Ok(())
             }
-            Matcher::Topic(table) => {
-                message
-                    .routing_keys
-                    .iter()
-                    .for_each(|key| table.route(key, &mut found));
+            Matcher::Topic(table) => table.route(routing_keys, cursor, budget, found),
+            Matcher::Headers(table) => table.route(message, cursor, budget, found),
+            Matcher::Jms(table) => table.route(message, cursor, budget, found),
+            Matcher::ConsistentHash(table) => {
+                budget.spend(table.steps(message))?;
+                table.route(&message.publication, found);
+                Ok(())
             }
-            Matcher::Headers(table) => table.route(message.attributes.headers(), &mut found),
-            Matcher::Jms(table) => table.route(message.attributes.headers(), &mut found),
-            Matcher::ConsistentHash(table) => table.route(message, &mut found),
-            Matcher::ModulusHash(table) => table.route_by_keys(message.routing_keys, &mut found),
-            Matcher::Random(table) => table.route_by(message.attributes.random(), &mut found),
+            Matcher::ModulusHash(table) => {
+                budget.spend(routing_keys.iter().map(|key| hash::steps(key)).sum())?;
+                table.route_by_keys(routing_keys, found);
+                Ok(())
+            }
+            Matcher::Random(table) => {
+                table.route_by(attributes.random(), found);
+                Ok(())
+            }
         }
     }
 }

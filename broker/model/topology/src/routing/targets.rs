@@ -1,6 +1,12 @@
 //! `Targets`: the destinations of one key, each with a count of its bindings.
 
 use super::Target;
+use crate::budget::{Budget, Interruption};
+
+/// The steps of adding one target to a route.
+pub(super) const TARGET_STEPS: usize = 2;
+/// From this many targets on, a table remembers that it has reported them for an earlier key.
+const MANY: usize = 8;
 
 /// A small sorted multiset. It needs counts because bindings may differ only in their arguments.
 #[derive(Debug, Default)]
@@ -27,8 +33,24 @@ impl Targets {
         self.0.is_empty()
     }
 
+    pub fn are_many(&self) -> bool {
+        self.0.len() >= MANY
+    }
+
+    /// Calls `found` for each target.
     #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = Target> + '_ {
+    pub fn report(
+        &self,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        budget.spend(TARGET_STEPS * self.0.len())?;
+        self.iter().for_each(found);
+        Ok(())
+    }
+
+    #[inline]
+    fn iter(&self) -> impl Iterator<Item = Target> + '_ {
         self.0.iter().map(|entry| entry.0)
     }
 }

@@ -5,8 +5,9 @@
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::Target;
 use super::targets::Targets;
+use super::{Cursor, Target};
+use crate::budget::{Budget, Interruption};
 
 type NodeId = u32;
 const ROOT: NodeId = 0;
@@ -72,12 +73,6 @@ fn split(rest: &[u8]) -> (&[u8], Rest<'_>) {
         None => (rest, None),
     }
 }
-
-/// The visited `#` nodes that lie below another `#`. This set prevents exponential backtracking.
-///
-/// A node has only one path from the root, and the `#` above it skips words one at a time. The
-/// first visit therefore has the longest remaining key, and later visits find nothing new.
-type Visited = FxHashSet<NodeId>;
 
 impl Topic {
     pub fn add(&mut self, key: &[u8], target: Target) {
@@ -152,57 +147,96 @@ impl Topic {
         }
     }
 
-    /// Calls `found` for each target that matches `key`.
-    pub fn route(&self, key: &[u8], found: &mut impl FnMut(Target)) {
-        self.walk(ROOT, words(key), &mut Visited::default(), found);
+    /// Calls `found` for each target that matches one of `keys`.
+    pub(super) fn route(
+        &self,
+        keys: &[&[u8]],
+        cursor: &mut Cursor,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        let mut search = Search {
+            nodes: &self.nodes,
+            visited: FxHashSet::default(),
+            reported: (keys.len() > 1).then(FxHashSet::default),
+            found,
+        };
+        cursor.for_each(keys, budget, |key, budget| {
+            search.visited = FxHashSet::default();
+            search.walk(ROOT, words(key), budget)
+        })
+    }
+}
+
+/// The search for the keys of one message, within one slice.
+struct Search<'a, F> {
+    nodes: &'a [Node],
+    /// The `#` nodes below another `#` that the current key has visited. This set prevents
+    /// exponential backtracking.
+    ///
+    /// A node has only one path from the root, and the `#` above it skips words one at a time. The
+    /// first visit therefore has the longest remaining key, and later visits find nothing new.
+    visited: FxHashSet<NodeId>,
+    /// For a message with several keys, the reported nodes that have many targets.
+    reported: Option<FxHashSet<NodeId>>,
+    found: &'a mut F,
+}
+
+impl<F: FnMut(Target)> Search<'_, F> {
+    fn report(&mut self, id: NodeId, budget: &mut Budget) -> Result<(), Interruption> {
+        let targets = &self.nodes[id as usize].targets;
+        if targets.are_many() && self.reported.as_mut().is_some_and(|all| !all.insert(id)) {
+            return Ok(());
+        }
+        targets.report(budget, &mut *self.found)
     }
 
     fn walk(
-        &self,
-        node: NodeId,
+        &mut self,
+        id: NodeId,
         rest: Rest<'_>,
-        visited: &mut Visited,
-        found: &mut impl FnMut(Target),
-    ) {
-        let node = &self.nodes[node as usize];
-        if let Some(child) = node.any_words {
-            self.walk_any_words(node, child, rest, visited, found);
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
+        let nodes = self.nodes;
+        let node = &nodes[id as usize];
+        if let Some(child) = node.any_words
+            && (!node.below_any_words || self.visited.insert(child))
+        {
+            self.walk_any_words(child, rest, budget)?;
         }
         let Some(remaining) = rest else {
-            node.targets.iter().for_each(found);
-            return;
+            budget.spend(1)?;
+            return self.report(id, budget);
         };
         let (word, after) = split(remaining);
+        // `split` reads one byte at a time.
+        budget.spend(2 + word.len() / 8)?;
         if let Some(child) = node.one_word {
-            self.walk(child, after, visited, found);
+            self.walk(child, after, budget)?;
         }
         // In a routing key, `*` and `#` are literal words.
         if let Some(child) = node.words.get(word) {
-            self.walk(*child, after, visited, found);
+            self.walk(*child, after, budget)?;
         }
+        Ok(())
     }
 
     /// Continues from a `#` node, skipping each possible number of words.
     fn walk_any_words(
-        &self,
-        parent: &Node,
-        node: NodeId,
+        &mut self,
+        id: NodeId,
         mut rest: Rest<'_>,
-        visited: &mut Visited,
-        found: &mut impl FnMut(Target),
-    ) {
-        if self.nodes[node as usize].is_leaf() {
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
+        if self.nodes[id as usize].is_leaf() {
             // A trailing `#` matches any remainder.
-            return self.nodes[node as usize].targets.iter().for_each(found);
-        }
-        if parent.below_any_words && !visited.insert(node) {
-            return;
+            return self.report(id, budget);
         }
         loop {
-            self.walk(node, rest, visited, found);
+            self.walk(id, rest, budget)?;
             match rest {
                 Some(remaining) => rest = split(remaining).1,
-                None => return,
+                None => return Ok(()),
             }
         }
     }
@@ -220,11 +254,14 @@ mod tests {
 
     fn matches(topic: &Topic, key: &str) -> Vec<u32> {
         let mut found = Vec::new();
-        topic.route(key.as_bytes(), &mut |target| {
+        let mut add = |target| {
             if let Target::Queue(slot) = target {
                 found.push(slot);
             }
-        });
+        };
+        let (cursor, budget) = (&mut Cursor::default(), &mut Budget::default());
+        let routed = topic.route(&[key.as_bytes()], cursor, budget, &mut add);
+        assert_eq!(routed, Ok(()));
         found.sort_unstable();
         found.dedup();
         found

@@ -1,120 +1,285 @@
-//! Follows exchange-to-exchange bindings and alternate exchanges, visiting each exchange once.
+//! Routes one message. It follows exchange-to-exchange bindings and alternate exchanges, and visits
+//! each exchange once.
+//!
+//! A [`Routing`] can pause, and the topology can change before it continues. Between slices it
+//! therefore keeps names and ids, and no slots. It finds every binding that exists from its start
+//! to its end.
 
 use std::sync::Arc;
 
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 
-use super::{Publication, Target};
-use crate::model::QueueInfo;
-use crate::registry::{Registry, Slot};
-use crate::state::ExchangeEntry;
+use super::{Cursor, Message, Publication, Target};
+use crate::budget::{Budget, Interruption};
+use crate::dedup::{DedupRule, RouteGraph, Vertex};
+use crate::model::{Name, QueueInfo, Resource};
+use crate::refusal::Refusal;
+use crate::registry::Registry;
+use crate::state::{ExchangeEntry, Topology, VHost};
 
 pub(crate) type Queues = Registry<Arc<QueueInfo>>;
 pub(crate) type Exchanges = Registry<ExchangeEntry>;
 
-/// The length up to which a linear search is faster than a hash set.
+/// The length up to which a linear search is faster than a hash map.
 const LINEAR_SEARCH_MAX: usize = 16;
+/// The steps of visiting an exchange, without those of its table.
+const EXCHANGE_STEPS: usize = 8;
 
-/// The visited exchanges, followed by the pending ones. It does not allocate for a message that
-/// passes through only one exchange.
-#[derive(Default)]
-struct Itinerary {
-    slots: Vec<Slot>,
-    known: FxHashSet<Slot>,
+/// The visited exchanges, followed by the pending ones. They are numbered from 0. It does not
+/// allocate for a message that passes through only one exchange.
+struct Itinerary<'a> {
+    first: &'a str,
+    others: Vec<Name>,
+    numbers: FxHashMap<Name, usize>,
 }
 
-impl Itinerary {
-    fn add(&mut self, slot: Slot) {
-        if self.slots.len() < LINEAR_SEARCH_MAX {
-            if !self.slots.contains(&slot) {
-                self.slots.push(slot);
+impl Itinerary<'_> {
+    fn get(&self, number: usize) -> Option<&str> {
+        match number.checked_sub(1) {
+            None => Some(self.first),
+            Some(at) => self.others.get(at).map(Name::as_str),
+        }
+    }
+
+    /// Adds an exchange unless it is known, and returns its number.
+    fn add(&mut self, name: &Name) -> usize {
+        if name.as_str() == self.first {
+            return 0;
+        }
+        let next = self.others.len() + 1;
+        let number = if self.others.len() < LINEAR_SEARCH_MAX {
+            let known = self.others.iter().position(|other| other == name);
+            known.map_or(next, |at| at + 1)
+        } else {
+            if self.numbers.is_empty() {
+                self.numbers.extend(self.others.iter().cloned().zip(1..));
             }
-            return;
+            *self.numbers.entry(name.clone()).or_insert(next)
+        };
+        if number == next {
+            self.others.push(name.clone());
         }
-        if self.known.is_empty() {
-            self.known.extend(&self.slots);
-        }
-        if self.known.insert(slot) {
-            self.slots.push(slot);
-        }
+        number
     }
 }
 
-/// Appends the target queues of a message published to the exchange at `start`, sorted by id and
-/// without duplicates. Returns whether the route depends only on the routing keys, and so may be
-/// cached.
-pub(crate) fn walk(
-    exchanges: &Exchanges,
-    queues: &Queues,
-    start: Slot,
-    message: &Publication<'_>,
-    out: &mut Vec<Arc<QueueInfo>>,
-) -> bool {
-    walk_edges(exchanges, queues, start, message, out, |_, _| {})
+/// The routing of one message, from its first slice to its result.
+pub struct Routing<'a> {
+    /// The target queues, sorted by id and without duplicates once the routing has finished.
+    pub queues: Vec<Arc<QueueInfo>>,
+    /// The checks for duplicates on the route, in the order of their queues' ids.
+    pub rules: Vec<DedupRule>,
+    /// The route depends only on the routing keys, and so may be cached.
+    pub is_stable: bool,
+    vhost: &'a str,
+    message: Message<'a>,
+    itinerary: Itinerary<'a>,
+    /// The number of the exchange that is being visited.
+    current: usize,
+    cursor: Cursor,
+    /// The current exchange has had a target.
+    has_matched: bool,
+    /// The length of `queues` when its duplicates were last removed.
+    distinct_queues: usize,
+    /// The topology's version in the first slice.
+    version: Option<u64>,
+    /// Present if the virtual host has a deduplicating exchange.
+    graph: Option<RouteGraph>,
 }
 
-/// Like [`walk`], and passes each step to `edge`: an exchange, and where it sends the message.
-pub(crate) fn walk_edges(
-    exchanges: &Exchanges,
-    queues: &Queues,
-    start: Slot,
-    message: &Publication<'_>,
-    out: &mut Vec<Arc<QueueInfo>>,
-    mut edge: impl FnMut(Slot, Target),
-) -> bool {
-    let mut stable = true;
-    let mut itinerary = Itinerary::default();
-    let mut next = 0;
-    let mut current = start;
-    loop {
-        let exchange = &exchanges[current];
-        let mut matched = false;
-        stable &= exchange.matcher.goes_by_key();
-        if let Some(name) = &exchange.delay_queue {
-            stable = false;
-            matched = message.attributes.delay_ms().is_some();
-            if let Some(slot) = queues.slot(name).filter(|_| matched) {
-                edge(current, Target::Queue(slot));
-                out.push(queues[slot].clone());
-            }
+impl<'a> Routing<'a> {
+    /// Prepares the routing of a message that is published to `exchange`.
+    #[inline]
+    pub fn new(vhost: &'a str, exchange: &'a str, message: Publication<'a>) -> Routing<'a> {
+        Routing {
+            queues: Vec::new(),
+            rules: Vec::new(),
+            is_stable: true,
+            vhost,
+            message: Message::new(message),
+            itinerary: Itinerary {
+                first: exchange,
+                others: Vec::new(),
+                numbers: FxHashMap::default(),
+            },
+            current: 0,
+            cursor: Cursor::default(),
+            has_matched: false,
+            distinct_queues: 0,
+            version: None,
+            graph: None,
         }
-        if let Some(name) = &exchange.history_queue {
-            stable = false;
-            if let Some(slot) = queues
-                .slot(name)
-                .filter(|_| crate::history::keeps(message.attributes))
-            {
-                edge(current, Target::Queue(slot));
-                out.push(queues[slot].clone());
-            }
+    }
+
+    /// Routes until the budget's slice is over. An exchange that does not exist has no targets.
+    ///
+    /// # Errors
+    /// The routing has paused, or is over budget. `queues` then has the targets so far.
+    pub fn resume(&mut self, topology: &Topology, budget: &mut Budget) -> Result<(), Interruption> {
+        let Some(vhost) = topology.vhosts.get(self.vhost) else {
+            self.queues.clear();
+            return Ok(());
+        };
+        if self.version.is_none() {
+            self.version = Some(topology.version());
+            self.graph = vhost.has_dedup_exchanges().then(RouteGraph::default);
         }
-        if !matched {
-            exchange.matcher.route(message, |target| {
-                matched = true;
-                edge(current, target);
-                match target {
-                    Target::Queue(slot) => out.push(queues[slot].clone()),
-                    Target::Exchange(slot) if slot != start => itinerary.add(slot),
-                    Target::Exchange(_) => {}
+        let result = self.walk(vhost, budget);
+        if result != Err(Interruption::Paused) || self.queues.len() > 2 * self.distinct_queues {
+            self.remove_duplicates();
+        }
+        result?;
+        if let Some(graph) = &mut self.graph {
+            let name_of = |number| self.itinerary.get(number);
+            graph.add_rules(vhost, name_of, budget, &mut self.rules)?;
+        }
+        if self.version != Some(topology.version()) {
+            self.is_stable = false;
+            let current = |queue: &Arc<QueueInfo>| topology.queue_by_id(queue.id).cloned();
+            self.queues = self.queues.iter().filter_map(current).collect();
+        }
+        vhost.finish_rules(&self.queues, &mut self.rules);
+        Ok(())
+    }
+
+    fn remove_duplicates(&mut self) {
+        if self.queues.len() > 1 {
+            self.queues.sort_unstable_by_key(|queue| queue.id);
+            self.queues.dedup_by_key(|queue| queue.id);
+        }
+        self.distinct_queues = self.queues.len();
+    }
+
+    fn walk(&mut self, vhost: &VHost, budget: &mut Budget) -> Result<(), Interruption> {
+        while let Some(name) = self.itinerary.get(self.current) {
+            budget.begin_unit(EXCHANGE_STEPS)?;
+            if name.is_empty() && self.current == 0 {
+                self.route_by_name(vhost, budget)?;
+            } else if let Some(exchange) = vhost.exchanges.get(name) {
+                self.visit(vhost, exchange, budget)?;
+            }
+            self.current += 1;
+            self.cursor = Cursor::default();
+            self.has_matched = false;
+        }
+        Ok(())
+    }
+
+    /// The default exchange: every queue is bound by its name (AMQP 0-9-1 section 3.1.3.1).
+    fn route_by_name(&mut self, vhost: &VHost, budget: &mut Budget) -> Result<(), Interruption> {
+        let keys = self.message.publication.routing_keys;
+        self.cursor.for_each(keys, budget, |key, budget| {
+            budget.scan(key.len())?;
+            let name = std::str::from_utf8(key).ok();
+            let name = name.filter(|name| !crate::delay::belongs_to_exchange(name));
+            let queue = name.and_then(|name| vhost.queues.get(name));
+            self.queues.extend(queue.cloned());
+            Ok(())
+        })
+    }
+
+    fn visit(
+        &mut self,
+        vhost: &VHost,
+        exchange: &ExchangeEntry,
+        budget: &mut Budget,
+    ) -> Result<(), Interruption> {
+        let mut found = |target| {
+            let vertex = match target {
+                Target::Queue(slot) => {
+                    let queue = &vhost.queues[slot];
+                    self.queues.push(Arc::clone(queue));
+                    Vertex::Queue(queue.id)
                 }
-            });
-        }
-        if !matched && let Some(name) = &exchange.info.alternate_exchange {
-            // A missing alternate exchange is ignored.
-            if let Some(slot) = exchanges.slot(name).filter(|slot| *slot != start) {
-                edge(current, Target::Exchange(slot));
-                itinerary.add(slot);
+                Target::Exchange(slot) => {
+                    Vertex::Exchange(self.itinerary.add(&vhost.exchanges[slot].info.name))
+                }
+            };
+            if let Some(graph) = &mut self.graph {
+                graph.add_edge(self.current, vertex);
+            }
+        };
+        let own_queue = |name: &Name| vhost.queues.slot(name).map(Target::Queue);
+        self.is_stable &= exchange.matcher.goes_by_key();
+        if let Some(name) = &exchange.history_queue {
+            self.is_stable = false;
+            if self.message.is_kept_in_history() {
+                own_queue(name).into_iter().for_each(&mut found);
             }
         }
-        match itinerary.slots.get(next) {
-            Some(slot) => current = *slot,
-            None => break,
+        if let Some(name) = &exchange.delay_queue {
+            self.is_stable = false;
+            if self.message.is_delayed() {
+                own_queue(name).into_iter().for_each(&mut found);
+                return Ok(());
+            }
         }
-        next += 1;
+        let matched = |target| {
+            self.has_matched = true;
+            found(target);
+        };
+        (exchange.matcher).route(&self.message, &mut self.cursor, budget, matched)?;
+        if !self.has_matched
+            && let Some(name) = &exchange.info.alternate_exchange
+        {
+            // A missing alternate exchange is ignored.
+            let alternate = vhost.exchanges.slot(name).map(Target::Exchange);
+            alternate.into_iter().for_each(found);
+        }
+        Ok(())
     }
-    if out.len() > 1 {
-        out.sort_unstable_by_key(|queue| queue.id);
-        out.dedup_by_key(|queue| queue.id);
+}
+
+impl Topology {
+    /// Routes a message. Replaces the contents of `out` with the target queues, sorted by id and
+    /// without duplicates. The caller handles direct reply-to (`amq.rabbitmq.reply-to.*`).
+    ///
+    /// Returns whether the route depends only on the routing keys. It may then be cached until
+    /// [`Topology::version`] changes.
+    ///
+    /// # Errors
+    /// 404 NOT_FOUND if the exchange does not exist, and 406 PRECONDITION_FAILED if routing the
+    /// message takes too much work.
+    pub fn route(
+        &self,
+        vhost: &str,
+        exchange: &str,
+        message: &Publication<'_>,
+        out: &mut Vec<Arc<QueueInfo>>,
+    ) -> Result<bool, Refusal> {
+        self.route_with_rules(vhost, exchange, message, out, &mut Vec::new())
     }
-    stable
+
+    /// Like [`Topology::route`], and also fills `rules` with the checks for duplicates on that
+    /// route, in the order of their queues' ids.
+    ///
+    /// # Errors
+    /// As [`Topology::route`].
+    pub fn route_with_rules(
+        &self,
+        vhost: &str,
+        exchange: &str,
+        message: &Publication<'_>,
+        out: &mut Vec<Arc<QueueInfo>>,
+        rules: &mut Vec<DedupRule>,
+    ) -> Result<bool, Refusal> {
+        out.clear();
+        rules.clear();
+        if self.exchange(vhost, exchange).is_none() {
+            return Err(Refusal::not_found(Resource::exchange(vhost, exchange)));
+        }
+        let mut routing = Routing::new(vhost, exchange, *message);
+        let mut budget = Budget::default();
+        routing.queues = std::mem::take(out);
+        loop {
+            match routing.resume(self, &mut budget) {
+                Ok(()) => break,
+                Err(Interruption::Paused) => budget.next_slice(),
+                Err(Interruption::OverBudget) => return Err(Budget::refusal(vhost, exchange)),
+            }
+        }
+        *out = routing.queues;
+        *rules = routing.rules;
+        Ok(routing.is_stable)
+    }
 }

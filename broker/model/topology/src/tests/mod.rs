@@ -1,5 +1,6 @@
 //! Tests of the whole state machine.
 
+mod budgets;
 mod captured;
 mod causes;
 mod lifecycle;

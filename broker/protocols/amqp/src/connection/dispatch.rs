@@ -18,6 +18,10 @@ use leveret_protocol::{
 use super::{Connection, Fault, Phase};
 use crate::channel::{Channel, Publish};
 
+/// The fan-out that a frame counts as if it was routed to find it exempt from `max-bytes`. A read
+/// can hold thousands of body frames of one message.
+const EXEMPT_FRAME_FAN_OUT: usize = 128;
+
 /// A fault, with the class and method id that caused it.
 struct Failed {
     fault: Fault,
@@ -62,6 +66,7 @@ impl Connection {
                 return Parsed::Blocked;
             }
             self.notify_unblocked();
+            self.core.client.places += EXEMPT_FRAME_FAN_OUT;
         }
         let (frame, size) = match parse_frame(
             bytes,

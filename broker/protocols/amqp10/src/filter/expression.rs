@@ -7,7 +7,7 @@ use leveret_amqp10_codec::descriptor::PROPERTIES;
 use leveret_amqp10_codec::message::outbound::bare_head;
 use leveret_node::session::MessageFilter;
 use leveret_protocol::PropertiesRef;
-use leveret_topology::internal::{Operator, Scalar, Wildcard, like};
+use leveret_topology::internal::{Budget, Interruption, LikePattern, Operator, Scalar};
 
 /// The fields of the properties section, in order.
 const PROPERTY_NAMES: [&str; 13] = [
@@ -26,8 +26,8 @@ const PROPERTY_NAMES: [&str; 13] = [
     "reply-to-group-id",
 ];
 const DEFAULT_PRIORITY: u8 = 4;
-/// The steps after which a `LIKE` is unknown. The worst case is the product of both lengths.
-const LIKE_STEPS_MAX: usize = 256 << 10;
+/// The steps of passing over one application property.
+const PROPERTY_STEPS: usize = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expression {
@@ -41,7 +41,7 @@ pub enum Expression {
     Not(Box<Expression>),
     IsNull(Box<Expression>),
     In(Box<Expression>, Vec<Expression>),
-    Like(Box<Expression>, Vec<Wildcard>),
+    Like(Box<Expression>, LikePattern),
     Binary(Operator, Box<[Expression; 2]>),
 }
 
@@ -51,6 +51,8 @@ struct Fields<'a> {
     priority: Option<u8>,
     properties: [Value<'a>; PROPERTY_NAMES.len()],
     application: Value<'a>,
+    /// The most steps of a search in `application`.
+    lookup_steps: usize,
 }
 
 /// Expressions that must all be true.
@@ -59,6 +61,19 @@ pub struct Conditions(pub Vec<Expression>);
 
 impl MessageFilter for Conditions {
     fn matches(&self, stored: &[u8]) -> bool {
+        self.test(stored, &mut Budget::of_unit(Budget::UNIT_STEPS_MAX)) == Ok(true)
+    }
+
+    fn matches_within(&self, stored: &[u8], steps_max: usize) -> Option<(bool, usize)> {
+        let mut budget = Budget::of_unit(steps_max);
+        let is_match = self.test(stored, &mut budget).ok()?;
+        Some((is_match, budget.used()))
+    }
+}
+
+impl Conditions {
+    fn test(&self, stored: &[u8], budget: &mut Budget) -> Result<bool, Interruption> {
+        budget.scan(stored.len())?;
         let sections = bare_head(stored);
         let priority = PropertiesRef::new(stored).priority();
         let (mut fields, mut rest) = (
@@ -74,9 +89,14 @@ impl MessageFilter for Conditions {
                 _ => fields.application = section,
             }
         }
-        self.0
-            .iter()
-            .all(|it| it.evaluate(&fields) == Scalar::Bool(true))
+        fields.lookup_steps = PROPERTY_STEPS * fields.application.pairs().count();
+        budget.spend(fields.lookup_steps)?;
+        for condition in &self.0 {
+            if condition.evaluate(&fields, budget)? != Scalar::Bool(true) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -111,8 +131,13 @@ impl Expression {
         Expression::Not(self.into())
     }
 
-    fn evaluate<'a>(&'a self, fields: &Fields<'a>) -> Scalar<'a> {
-        match self {
+    fn evaluate<'a>(
+        &'a self,
+        fields: &Fields<'a>,
+        budget: &mut Budget,
+    ) -> Result<Scalar<'a>, Interruption> {
+        budget.spend(1)?;
+        Ok(match self {
             Expression::Literal(Scalar::Bytes(bytes)) => Scalar::Bytes(Cow::Borrowed(bytes)),
             Expression::Literal(scalar) => scalar.clone(),
             Expression::Priority => {
@@ -120,29 +145,47 @@ impl Expression {
             }
             Expression::Property(index) => scalar_of(fields.properties[*index]),
             Expression::Application(name) => {
+                budget.spend(fields.lookup_steps)?;
                 scalar_of(fields.application.get(name).unwrap_or_default())
             }
             Expression::Now => Scalar::Integer(leveret_node::wall_ms().into()),
-            Expression::Not(operand) => match operand.evaluate(fields) {
+            Expression::Not(operand) => match operand.evaluate(fields, budget)? {
                 Scalar::Bool(flag) => Scalar::Bool(!flag),
                 _ => Scalar::Unknown,
             },
             Expression::IsNull(operand) => {
-                Scalar::Bool(operand.evaluate(fields) == Scalar::Unknown)
+                Scalar::Bool(operand.evaluate(fields, budget)? == Scalar::Unknown)
             }
-            Expression::In(operand, list) => match operand.evaluate(fields) {
-                Scalar::Unknown => Scalar::Unknown,
-                value => Scalar::Bool(list.iter().any(|it| it.evaluate(fields).equals(&value))),
-            },
-            Expression::Like(operand, pattern) => match operand.evaluate(fields) {
-                Scalar::Bytes(text) => like(&text, pattern, &mut { LIKE_STEPS_MAX })
-                    .map_or(Scalar::Unknown, Scalar::Bool),
-                _ => Scalar::Unknown,
-            },
+            Expression::In(operand, list) => {
+                let value = operand.evaluate(fields, budget)?;
+                if value == Scalar::Unknown {
+                    return Ok(value);
+                }
+                for item in list {
+                    let item = item.evaluate(fields, budget)?;
+                    budget.scan(item.compared_bytes(&value))?;
+                    if item.equals(&value) {
+                        return Ok(Scalar::Bool(true));
+                    }
+                }
+                Scalar::Bool(false)
+            }
+            Expression::Like(operand, pattern) => {
+                let Scalar::Bytes(bytes) = operand.evaluate(fields, budget)? else {
+                    return Ok(Scalar::Unknown);
+                };
+                budget.scan(bytes.len())?;
+                match std::str::from_utf8(&bytes) {
+                    Ok(text) => Scalar::Bool(pattern.matches(text, budget)?),
+                    Err(_) => Scalar::Unknown,
+                }
+            }
             Expression::Binary(operator, operands) => {
-                let (left, right) = (operands[0].evaluate(fields), operands[1].evaluate(fields));
+                let left = operands[0].evaluate(fields, budget)?;
+                let right = operands[1].evaluate(fields, budget)?;
+                budget.scan(left.compared_bytes(&right))?;
                 operator.apply(&left, &right).unwrap_or(Scalar::Unknown)
             }
-        }
+        })
     }
 }

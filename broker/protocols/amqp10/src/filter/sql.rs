@@ -1,6 +1,6 @@
 //! Parses the SQL filters that RabbitMQ 4.2 accepts, by precedence climbing.
 
-use leveret_topology::internal::{Operator, Scalar, Wildcard, like_pattern};
+use leveret_topology::internal::{LikePattern, Operator, Scalar};
 
 use super::expression::Expression;
 
@@ -254,7 +254,7 @@ impl Parser<'_> {
         })
     }
 
-    fn pattern(&mut self) -> Result<Vec<Wildcard>> {
+    fn pattern(&mut self) -> Result<LikePattern> {
         let text = self.text()?;
         let escape = match self.accept("ESCAPE") {
             true => Some(
@@ -264,6 +264,6 @@ impl Parser<'_> {
             ),
             false => None,
         };
-        Ok(like_pattern(&text, escape)?)
+        Ok(LikePattern::parse(&text, escape)?)
     }
 }

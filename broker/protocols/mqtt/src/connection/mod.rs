@@ -357,6 +357,7 @@ impl ClientProtocol for Connection {
 
     fn resume(&mut self) -> bool {
         let was_held = self.is_output_held();
+        self.sender.filter_tests = 0;
         self.hold.take_if(|at| self.client.is_durable(*at));
         if !self.steps.is_empty() {
             self.drop_stuck_claim();
@@ -381,6 +382,9 @@ impl ClientProtocol for Connection {
     fn after_deliveries(&mut self) {
         if self.is_delivering {
             self.finish_deliveries();
+        }
+        if self.sender.should_yield() {
+            self.client.outbox().wake();
         }
         self.handle_refusals();
     }

@@ -24,6 +24,8 @@ const BACKLOG_MIN: u32 = 100_000;
 /// Limits on the retained messages that one poll examines and enqueues.
 const REPLAY_MESSAGES_MAX: usize = 512;
 const REPLAY_BYTES_MAX: u64 = 1 << 20;
+/// The bytes that the examination of a retained message counts as, besides its key.
+const EXAMINED_BYTES: u64 = 128;
 /// The longest `x-expires` that a queue takes: ten years.
 const EXPIRES_S_MAX: u32 = 315_360_000;
 
@@ -434,6 +436,8 @@ impl Connection {
                 return Ok(Ran::Paused);
             }
             *after = Some(retained.key.clone());
+            // Thousands of filters in one packet may each examine messages and match none.
+            self.subscribing.replayed_bytes += EXAMINED_BYTES + retained.key.len() as u64;
             let expiration_ms = retained.remaining_ms(now_ms);
             if expiration_ms == Some(0) || !topic::matches(key.as_bytes(), retained.key.as_bytes())
             {

@@ -29,6 +29,8 @@ const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// The most retained messages that one poll sends.
 const RETAINED_PER_POLL: usize = 512;
+/// The tests of a message against a topic filter after which other connections get a turn.
+const FILTER_TESTS_PER_POLL: usize = 32 << 10;
 /// Stands for the delivery tag of a retained message that no queue has.
 const NO_TAG: u64 = 0;
 
@@ -153,6 +155,12 @@ fn own_id(seq: u64) -> u16 {
 }
 
 impl Sender {
+    /// Whether further deliveries wait for the next poll. A session can have 10,000 filters.
+    #[inline]
+    pub fn should_yield(&self) -> bool {
+        self.filter_tests >= FILTER_TESTS_PER_POLL
+    }
+
     #[inline]
     pub(super) fn accept(&mut self, outgoing: &Outgoing<'_>) {
         let Recipient::Consumer(tag) = outgoing.recipient else {
@@ -190,7 +198,7 @@ impl Sender {
     #[inline]
     pub fn send_waiting(&mut self) {
         while let Some((delivery, message)) = self.deliveries.waiting.pop_front() {
-            if !self.try_send(&delivery, &message) {
+            if self.should_yield() || !self.try_send(&delivery, &message) {
                 return self.deliveries.waiting.push_front((delivery, message));
             }
             self.deliveries.waiting_bytes -= message.encoded_len();
@@ -214,6 +222,9 @@ impl Sender {
                 return false;
             }
             self.deliveries.replays.pop_front();
+            if self.should_yield() {
+                break;
+            }
         }
         true
     }
@@ -229,6 +240,7 @@ impl Sender {
             retained_for: Some(binding.as_bytes()),
             ..Envelope::of(message.key.as_bytes(), &message.properties)
         };
+        self.filter_tests += self.subscriptions.tested_filters(&envelope);
         self.deliveries.properties.clear();
         let grant = self
             .subscriptions
@@ -285,6 +297,7 @@ impl Sender {
         let (_, key, properties, body) = message.content();
         let envelope = Envelope::of(key, properties);
         let replays = &self.deliveries.replays;
+        self.filter_tests += replays.filter_count() + self.subscriptions.tested_filters(&envelope);
         if !replays.is_empty() && replays.precede(envelope.key, message.time_ms()) {
             return false;
         }

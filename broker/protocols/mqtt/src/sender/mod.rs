@@ -47,6 +47,8 @@ pub(crate) struct Sender {
     pub exchange: String,
     /// A publish was refused since the connection last took this flag.
     pub has_refusals: bool,
+    /// The topic filters that the deliveries of this poll were tested against.
+    pub filter_tests: usize,
     /// The first one awaits its confirm.
     owed: VecDeque<Owed>,
     /// The current publish has reached no queue.
@@ -182,7 +184,7 @@ impl Sender {
 impl Encoder for Sender {
     #[inline]
     fn is_full(&self) -> bool {
-        self.output.is_full() || self.deliveries.is_full()
+        self.output.is_full() || self.deliveries.is_full() || self.should_yield()
     }
 
     #[inline]

@@ -74,6 +74,12 @@ impl Replays {
         self.waiting.is_empty()
     }
 
+    /// The number of filters whose messages wait.
+    #[inline]
+    pub(super) fn filter_count(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(super) fn front(&self) -> Option<(&Replay, &Arc<StoredMessage>)> {
         let replay = self.waiting.front()?;
         Some((replay, replay.messages.front()?))
@@ -99,7 +105,8 @@ impl Replays {
     pub(super) fn precede(&self, key: &[u8], published_ms: u64) -> bool {
         let is_older = |it: &&Replay| it.since_ms <= published_ms;
         let mut older = self.waiting.iter().filter(is_older);
-        older.any(|it| topic::matches(it.key.as_bytes(), key))
+        let levels = topic::Levels::of(key);
+        older.any(|replay| levels.match_binding(replay.key.as_bytes()))
     }
 
     /// The hashes of the keys whose messages a resumed session must get again.

@@ -6,7 +6,7 @@ use leveret_node::internal::{MetadataView, StreamAccess, streams};
 use leveret_node::session::Fault;
 use leveret_protocol::ReplyCode;
 use leveret_stream_codec::internal::{Broker, Code, Request, ResponseBody, StreamMetadata};
-use leveret_topology::internal::partitions_of;
+use leveret_topology::internal::{Budget, Routing, partitions_of};
 use leveret_topology::{NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource};
 
 use super::dispatch::unexpected_frame;
@@ -102,10 +102,12 @@ impl Connection {
                     routing_keys: &[routing_key.as_bytes()],
                     attributes: &NoAttributes,
                 };
-                let mut queues = Vec::new();
-                view.topology
-                    .route(view.vhost, super_stream, &message, &mut queues)?;
-                stream_names(&queues, |stream| view.check_route(stream))
+                view.topology.expect_exchange(view.vhost, super_stream)?;
+                let mut routing = Routing::new(view.vhost, super_stream, message);
+                // A super stream needs one lookup. Another exchange must not hold the lock for long.
+                let routed = routing.resume(view.topology, &mut Budget::default());
+                routed.map_err(|_| Budget::refusal(view.vhost, super_stream))?;
+                stream_names(&routing.queues, |stream| view.check_route(stream))
             })?,
             _ => return Err(unexpected_frame()),
         })

@@ -10,12 +10,14 @@ use leveret_queue::{
     QueueId, Seq, Store, TargetFilter,
 };
 use leveret_replication::session::OUTCOME_UNKNOWN;
-use leveret_topology::QueueInfo;
+use leveret_topology::internal::{Budget, Routing};
+use leveret_topology::{Publication, QueueInfo};
 
+use super::stuck::OVER_BUDGET;
 use crate::base::topology::settings;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::route_entries::SeparateEntries;
-use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
+use crate::{Attributes, DuplicateChecks, Queues, enqueue_route, groups_of};
 
 /// The bytes that one attempt copies for targets that need an entry of their own.
 const COPIES_BYTES_MAX: usize = 32 << 20;
@@ -46,6 +48,8 @@ pub(crate) struct Attempt {
     entries: Vec<(Target, EntryBuilder)>,
     /// The number of queues that routing has found.
     pub(super) routed: usize,
+    /// The steps that routing has taken.
+    pub(super) steps: usize,
     pub(super) charge: Option<super::pacer::Charge>,
     /// They are needed until the entries are submitted.
     pub(super) passes: Passes,
@@ -146,23 +150,39 @@ impl Attempt {
             obstacles: Vec::new(),
             entries: Vec::new(),
             routed: 0,
+            steps: 0,
             charge: None,
             passes: Passes::default(),
             waits_for_bind: false,
         }
     }
 
-    /// Finds the message's queues with `route`. The message is postponed while a bind copies a
-    /// history among them.
-    pub fn route<C>(
+    /// Finds the message's queues. The message is postponed if that is over budget, and while a bind
+    /// copies a history among them.
+    pub fn route(
         &mut self,
         groups: &Queues,
-        route: impl Fn() -> (Vec<Arc<QueueInfo>>, C),
-    ) -> (Vec<Arc<QueueInfo>>, C) {
+        exchange: &str,
+        routing_keys: &[&[u8]],
+        attributes: &Attributes<'_>,
+    ) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
+        let publication = Publication {
+            routing_keys,
+            attributes,
+        };
+        let source = Arc::clone(&self.source);
         loop {
-            let routed = route();
-            if !self.must_route_again(groups, &routed.0) {
-                return routed;
+            let mut routing = Routing::new(&source.vhost, exchange, publication);
+            let mut budget = Budget::default();
+            let is_complete = groups.base.complete_routing(&mut routing, &mut budget);
+            self.steps += budget.used();
+            if !is_complete {
+                self.postpone(OVER_BUDGET, &[]);
+                return (Vec::new(), None);
+            }
+            if !self.must_route_again(groups, &routing.queues) {
+                let checks = DuplicateChecks::of(&groups.base, routing.rules);
+                return (routing.queues, checks);
             }
         }
     }

@@ -30,6 +30,9 @@ const SLICE_LETTERS: usize = 128;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The steps of routing that count as a fanout of one.
+const STEPS_PER_TARGET: usize = 128;
+
 /// A letter with its source, which may be deleted while the letter waits.
 pub(super) struct Letter {
     pub(super) source: Arc<QueueInfo>,
@@ -96,6 +99,13 @@ impl Pacer {
         drop(waiting);
         self.wakeup.notify_one();
         None
+    }
+
+    /// Records the work of routing a letter, so that the letters after a costly one wait.
+    pub(super) fn count_steps(&self, steps: usize) {
+        if steps >= STEPS_PER_TARGET {
+            self.recent.fetch_add(steps / STEPS_PER_TARGET, SeqCst);
+        }
     }
 
     /// Records that a letter was routed to `targets` queues.

@@ -20,6 +20,10 @@ const LOG_AFTER: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LINES_MAX: u32 = 100;
 
+/// The obstacle of letters whose routing takes too much work. It names no queue. As after a refusal,
+/// their source retries only one of them at a time.
+pub(super) const OVER_BUDGET: Obstacle = Obstacle::Refused(QueueId::MAX);
+
 /// The queues of this node that have recently met an obstacle.
 #[derive(Default)]
 pub(crate) struct StuckQueues(Mutex<State>);
@@ -111,6 +115,7 @@ impl State {
 fn describe(groups: &Queues, obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Unroutable => "no route to a queue that can take them".to_owned(),
+        OVER_BUDGET => "routing them takes too much work".to_owned(),
         Obstacle::Refused(id) => match groups
             .base
             .topology()

@@ -3,7 +3,10 @@
 //! They are routed outside the group's lock, where one thread could overtake another. The group
 //! therefore collects them under its lock, and one thread at a time routes all that it finds.
 
+use std::time::Duration;
+
 use leveret_queue::{ConsumerSlot, DeadLetter, QueueId, Waiter};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use parking_lot::Mutex;
 
 use super::QueueGroup;
@@ -11,6 +14,9 @@ use crate::FollowUp;
 
 /// The queue id of a [`Waiter`] that stands for the dead letters of its group.
 pub(in crate::queues) const DEAD_LETTERS: QueueId = QueueId::MAX;
+
+/// A worker that waits longer for the routing of another thread hands over its other tasks.
+const BRIEF_WAIT: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(super) struct OrderedLetters {
@@ -43,7 +49,8 @@ impl QueueGroup {
     /// caller's letters have been passed on when it returns.
     pub(in crate::queues) fn route_dead_letters(&self, route: impl FnMut(DeadLetter)) {
         if let Some(letters) = &self.letters {
-            let _routing = letters.routing.lock();
+            let wait = || run_blocking(LONG_BYTES, || letters.routing.lock());
+            let _routing = (letters.routing.try_lock_for(BRIEF_WAIT)).unwrap_or_else(wait);
             let collected = std::mem::take(&mut *letters.collected.lock());
             collected.into_iter().for_each(route);
         }

@@ -145,14 +145,19 @@ impl Consumers {
         self.entries.drain(..).flatten().collect()
     }
 
-    /// Whether a consumer's stream filter excludes a message.
-    pub(super) fn filters_out(&self, index: u32, properties: &[u8]) -> bool {
-        let own = self.credits.get(&index).and_then(|it| it.filter.as_ref());
-        own.is_some_and(|filter| !filter.matches(properties))
-            || self
-                .filters
-                .get(&index)
-                .is_some_and(|filter| !filter.matches(properties))
+    /// Whether a consumer's stream filters exclude a message, or `None` if they are over budget.
+    pub(super) fn filters_out(
+        &self,
+        client: &mut ClientSession,
+        index: u32,
+        properties: &[u8],
+    ) -> Option<bool> {
+        let by_value = self.filters.get(&index);
+        if by_value.is_some_and(|filter| !filter.matches(properties)) {
+            return Some(true);
+        }
+        let credit = self.credits.get(&index);
+        credit.map_or(Some(false), |credit| credit.filters_out(client, properties))
     }
 
     /// The tag and the arguments of each consumer that has any.

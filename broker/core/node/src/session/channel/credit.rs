@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_queue::Limiter;
+use leveret_topology::internal::Budget;
 
 use super::{SessionChannel, Subscribe};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
@@ -29,6 +30,12 @@ const STREAM_START_MS: u64 = 20;
 pub trait MessageFilter: std::fmt::Debug + Send + Sync {
     /// Whether the consumer gets the message with these stored properties.
     fn matches(&self, properties: &[u8]) -> bool;
+
+    /// Like `matches`, and also returns the steps that it took. A step evaluates one operator or
+    /// scans 32 bytes. Returns `None` if it needs more than `steps_max`.
+    fn matches_within(&self, properties: &[u8], _steps_max: usize) -> Option<(bool, usize)> {
+        Some((self.matches(properties), 0))
+    }
 }
 
 /// The credit of one consumer.
@@ -39,6 +46,8 @@ pub(super) struct Credit {
     /// that was in flight.
     pub left: i64,
     pub filter: Option<Box<dyn MessageFilter>>,
+    /// The filter was over budget, so the consumer gets no further message.
+    pub has_failed: bool,
     /// The pending query for the consumer's backlog.
     query: Option<Arc<PendingReply>>,
     retry_ms: u64,
@@ -53,11 +62,31 @@ impl Credit {
             limiter: Arc::new(Limiter::with_credit()),
             left: 0,
             filter: None,
+            has_failed: false,
             query: None,
             retry_ms: 0,
             interval_ms: 0,
             starts_ms: 0,
         }
+    }
+
+    /// Whether the consumer's filter excludes a message, or `None` if it is over budget.
+    pub fn filters_out(&self, client: &mut ClientSession, properties: &[u8]) -> Option<bool> {
+        let Some(filter) = &self.filter else {
+            return Some(false);
+        };
+        if self.has_failed {
+            return Some(true);
+        }
+        let mut budget = Budget::default();
+        let is_match = client.base.long_work.run(&mut budget, |budget| {
+            let steps_max = budget.unit_steps_left();
+            let result = filter.matches_within(properties, steps_max);
+            budget.spend(result.map_or(steps_max + 1, |(_, steps)| steps))?;
+            Ok(result.is_some_and(|(is_match, _)| is_match))
+        });
+        client.count_steps(budget.used());
+        is_match.map(|is_match| !is_match)
     }
 
     fn set(&mut self, credit: i64) {
@@ -178,6 +207,24 @@ impl SessionChannel {
             credit.retry_later(client);
         }
         is_done.then_some(backlog)
+    }
+
+    /// Ends a consumer whose filter is over budget at `offset`. Skipping the message instead would
+    /// hide it from a consumer that it may match.
+    #[cold]
+    pub(super) fn fail_filter(&mut self, client: &mut ClientSession, index: u32, offset: i64) {
+        if let Some(credit) = self.consumers.credits.get_mut(&index) {
+            credit.has_failed = true;
+        }
+        if !self.is_cancelling(index) {
+            let reason = Fault::precondition(format!(
+                "the filter takes too much work for the message at offset {offset}. Use a simpler \
+                 filter, or continue after that offset"
+            ));
+            self.begin_cancel(client, index, reason);
+            client.checks.is_cancelling = true;
+            client.outbox.wake();
+        }
     }
 
     /// Resumes the consumers whose filters have returned credit.

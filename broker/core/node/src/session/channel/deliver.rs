@@ -45,7 +45,10 @@ impl SessionChannel {
             }
         }
         let (exchange, routing_key, properties, body) = delivery.message.content();
-        if consumer.is_stream && self.consumers.filters_out(index, properties) {
+        if consumer.is_stream
+            && let excluded @ (Some(true) | None) =
+                self.consumers.filters_out(client, index, properties)
+        {
             // The ack only frees the prefetch slot.
             let range = UnackedRange {
                 slot: *slot,
@@ -58,6 +61,9 @@ impl SessionChannel {
             client.has_filtered = true;
             if let Some(credit) = self.consumers.credits.get(&index) {
                 credit.limiter.add_credit(1);
+            }
+            if excluded.is_none() {
+                self.fail_filter(client, index, stream::offset(delivery.seq));
             }
             return;
         }

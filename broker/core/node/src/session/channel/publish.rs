@@ -5,11 +5,13 @@ use std::sync::Arc;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
+use leveret_replication::blocking::LONG_BYTES;
 use leveret_topology::QueueInfo;
+use leveret_topology::internal::Budget;
 
 use super::{SessionChannel, intercept, reply_to};
 use crate::run_blocking;
-use crate::session::{ClientSession, Content, Encoder, Fault, history, originals};
+use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
 use crate::{Attributes, Delayed, DuplicateChecks, Route};
 
 /// A complete message, borrowed from the receive buffer.
@@ -614,17 +616,25 @@ impl ClientSession {
         }
         let attributes = Attributes::new(properties);
         let moves = self.parts.queues.moves_version();
-        let (route, checks, cacheable) = self.authorized(|client| {
-            let (exchange, key) = (publish.exchange, publish.routing_key);
-            crate::session::routing::route(
-                &client.base,
-                &client.session,
-                exchange,
-                key,
-                extra_keys,
-                &attributes,
-            )
-        })?;
+        let mut budget = Budget::default();
+        let routed = self.authorized(|client| {
+            let route = || {
+                crate::session::routing::route(
+                    &client.base,
+                    &client.session,
+                    publish.exchange,
+                    publish.routing_key,
+                    extra_keys,
+                    &attributes,
+                    &mut budget,
+                )
+            };
+            // One frame can publish many messages, as the COMMIT of STOMP does.
+            let is_overdue = client.places >= FAN_OUT_MAX;
+            run_blocking(if is_overdue { LONG_BYTES } else { 0 }, route)
+        });
+        self.count_steps(budget.used());
+        let (route, checks, cacheable) = routed?;
         self.submit_if_moved(moves);
         if !cacheable && self.take_history_passes(&route)? {
             return self.route(publish, extra_keys, properties);

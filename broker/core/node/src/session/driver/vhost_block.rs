@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use leveret_protocol::PropertiesRef;
+use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{Publication, QueueInfo};
 
 use super::{ClientProtocol, Notice};
@@ -98,10 +99,9 @@ impl ClientSession {
             attributes: &Attributes::new(&parsed),
         };
         let (vhost, exchange) = (&self.session.vhost, String::from_utf8_lossy(exchange));
-        let (topology, mut queues) = (self.base.topology(), Vec::new());
-        let is_stable =
-            topology.route_with_rules(vhost, &exchange, &publication, &mut queues, &mut Vec::new());
-        (is_stable.unwrap_or(true) || properties.is_some()).then_some(queues)
+        let mut routing = Routing::new(vhost, &exchange, publication);
+        let is_complete = (self.base).complete_routing(&mut routing, &mut Budget::default());
+        (is_complete && (routing.is_stable || properties.is_some())).then_some(routing.queues)
     }
 
     /// Counts a delivered body whose ack removes it from its queue.

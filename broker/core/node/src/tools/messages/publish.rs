@@ -11,6 +11,7 @@ use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -204,18 +205,18 @@ impl Publisher<'_> {
         if let Some(fresh) = without_failures(&content.properties) {
             content.properties = fresh.into();
         }
-        let (mut queues, mut rules) = (Vec::new(), Vec::new());
         let publication = Publication {
             routing_keys: &[key],
             attributes: &Attributes::new(&properties),
         };
-        tools.base.topology().route_with_rules(
-            vhost,
-            exchange,
-            &publication,
-            &mut queues,
-            &mut rules,
-        )?;
+        tools.base.topology().expect_exchange(vhost, exchange)?;
+        let mut routing = Routing::new(vhost, exchange, publication);
+        if !(tools.base).complete_routing(&mut routing, &mut Budget::default()) {
+            return Err(Budget::refusal(vhost, exchange));
+        }
+        let Routing {
+            queues, mut rules, ..
+        } = routing;
         if queues.is_empty() {
             let key = String::from_utf8_lossy(key);
             return Err(Refusal::precondition(match exchange {

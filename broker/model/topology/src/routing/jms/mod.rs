@@ -4,20 +4,20 @@
 mod parse;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_protocol::FieldValue;
 
-use super::Target;
 use super::targets::Targets;
+use super::{Cursor, Message, Target};
+use crate::budget::{Budget, Interruption};
+use crate::like::LikePattern;
 use crate::model::Arguments;
 use crate::refusal::Refusal;
-use crate::sql::{Operator, Scalar, Wildcard, like};
+use crate::sql::{Operator, Scalar};
 
 /// The argument of a binding that has its selector.
 const ARGUMENT: &str = "rjms_erlang_selector";
-/// The work of one selector for one message, after which headers count as absent and the selector
-/// as false. A step compares one name, or one character of a `LIKE`.
-const STEPS_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 enum Selector {
@@ -26,66 +26,99 @@ enum Selector {
     Not(Box<Selector>),
     IsNull(Box<Selector>),
     In(Box<Selector>, Vec<Selector>),
-    Like(Box<Selector>, Vec<Wildcard>),
+    Like(Box<Selector>, LikePattern),
     Between(Box<[Selector; 3]>),
     Binary(Operator, Box<[Selector; 2]>),
 }
 
 /// The evaluation of one selector for one message.
-struct Evaluation<'a> {
-    headers: Option<&'a FieldTable>,
-    steps: usize,
+struct Evaluation<'a, 'm> {
+    message: &'a Message<'m>,
+    budget: &'a mut Budget,
 }
 
-impl<'a> Evaluation<'a> {
-    fn value(&mut self, selector: &'a Selector) -> Scalar<'a> {
-        self.known_value(selector).unwrap_or(Scalar::Unknown)
+/// A value, or `None` if it is unknown.
+type Evaluated<'a> = Result<Option<Scalar<'a>>, Interruption>;
+
+fn scalar_of(header: &FieldValue) -> Option<Scalar<'_>> {
+    Some(match header {
+        FieldValue::Bool(flag) => Scalar::Bool(*flag),
+        FieldValue::Float(number) => Scalar::Float((*number).into()),
+        FieldValue::Double(number) => Scalar::Float(*number),
+        FieldValue::LongStr(text) => Scalar::Bytes(text.into()),
+        other => Scalar::Integer(other.as_integer()?.into()),
+    })
+}
+
+impl<'a> Evaluation<'a, '_> {
+    fn value(&mut self, selector: &'a Selector) -> Result<Scalar<'a>, Interruption> {
+        Ok(self.known_value(selector)?.unwrap_or(Scalar::Unknown))
     }
 
-    fn header(&mut self, name: &str) -> Option<Scalar<'a>> {
-        let headers = self.headers.filter(|_| self.steps > 0)?;
-        self.steps = self.steps.saturating_sub(headers.len());
-        Some(match headers.get(name)? {
-            FieldValue::Bool(flag) => Scalar::Bool(*flag),
-            FieldValue::Float(number) => Scalar::Float((*number).into()),
-            FieldValue::Double(number) => Scalar::Float(*number),
-            FieldValue::LongStr(text) => {
-                self.steps = self.steps.saturating_sub(text.len() / 16);
-                Scalar::Bytes(text.into())
-            }
-            other => Scalar::Integer(other.as_integer()?.into()),
-        })
+    fn apply(&mut self, operator: Operator, a: &Scalar<'a>, b: &Scalar<'a>) -> Evaluated<'a> {
+        self.budget.scan(a.compared_bytes(b))?;
+        Ok(operator.apply(a, b))
     }
 
-    fn known_value(&mut self, selector: &'a Selector) -> Option<Scalar<'a>> {
-        match selector {
+    fn like(&mut self, operand: &'a Selector, pattern: &LikePattern) -> Evaluated<'a> {
+        let value;
+        let text = if let Selector::Header(name) = operand {
+            self.budget.spend(self.message.lookup_steps())?;
+            self.message.text(name.as_bytes())
+        } else {
+            value = self.value(operand)?;
+            let Scalar::Bytes(bytes) = &value else {
+                return Ok(None);
+            };
+            self.budget.scan(bytes.len())?;
+            std::str::from_utf8(bytes).ok()
+        };
+        let is_match = text.map(|text| pattern.matches(text, self.budget));
+        Ok(is_match.transpose()?.map(Scalar::Bool))
+    }
+
+    fn known_value(&mut self, selector: &'a Selector) -> Evaluated<'a> {
+        self.budget.spend(1)?;
+        Ok(match selector {
             Selector::Literal(Scalar::Bytes(bytes)) => Some(Scalar::Bytes(bytes[..].into())),
             Selector::Literal(scalar) => Some(scalar.clone()),
-            Selector::Header(name) => self.header(name),
-            Selector::Not(operand) => match self.value(operand) {
+            Selector::Header(name) => {
+                self.budget.spend(self.message.lookup_steps())?;
+                self.message.header(name.as_bytes()).and_then(scalar_of)
+            }
+            Selector::Not(operand) => match self.value(operand)? {
                 Scalar::Bool(flag) => Some(Scalar::Bool(!flag)),
                 _ => None,
             },
-            Selector::IsNull(operand) => Some(Scalar::Bool(self.known_value(operand).is_none())),
+            Selector::IsNull(operand) => Some(Scalar::Bool(self.known_value(operand)?.is_none())),
             Selector::In(operand, list) => {
-                let value = self.known_value(operand)?;
-                Some(Scalar::Bool(
-                    list.iter().any(|item| self.value(item).equals(&value)),
-                ))
+                let Some(value) = self.known_value(operand)? else {
+                    return Ok(None);
+                };
+                for item in list {
+                    let item = self.value(item)?;
+                    self.budget.scan(item.compared_bytes(&value))?;
+                    if item.equals(&value) {
+                        return Ok(Some(Scalar::Bool(true)));
+                    }
+                }
+                Some(Scalar::Bool(false))
             }
-            Selector::Like(operand, pattern) => match self.value(operand) {
-                Scalar::Bytes(text) => like(&text, pattern, &mut self.steps).map(Scalar::Bool),
-                _ => None,
-            },
+            Selector::Like(operand, pattern) => self.like(operand, pattern)?,
             Selector::Between(operands) => {
-                let [value, low, high] = operands.each_ref().map(|operand| self.value(operand));
-                let is_ordered = |a, b| Operator::LessOrEqual.apply(a, b);
-                Operator::And.apply(&is_ordered(&low, &value)?, &is_ordered(&value, &high)?)
+                let value = self.value(&operands[0])?;
+                let low = self.value(&operands[1])?;
+                let high = self.value(&operands[2])?;
+                let is_above = self.apply(Operator::LessOrEqual, &low, &value)?;
+                let is_below = self.apply(Operator::LessOrEqual, &value, &high)?;
+                (is_above.zip(is_below)).and_then(|(a, b)| Operator::And.apply(&a, &b))
             }
             Selector::Binary(operator, operands) => {
-                operator.apply(&self.value(&operands[0]), &self.value(&operands[1]))
+                let left = self.value(&operands[0])?;
+                let right = self.value(&operands[1])?;
+                self.apply(*operator, &left, &right)?
             }
-        }
+        })
     }
 }
 
@@ -126,15 +159,31 @@ impl JmsTopic {
         }
     }
 
-    pub fn route(&self, headers: Option<&FieldTable>, found: &mut dyn FnMut(Target)) {
-        for (selector, targets) in self.0.values() {
-            let mut evaluation = Evaluation {
-                headers,
-                steps: STEPS_MAX,
+    pub(super) fn route(
+        &self,
+        message: &Message<'_>,
+        cursor: &mut Cursor,
+        budget: &mut Budget,
+        found: &mut impl FnMut(Target),
+    ) -> Result<(), Interruption> {
+        let remaining = (Bound::Included(cursor.selector.as_str()), Bound::Unbounded);
+        for (source, (selector, targets)) in self.0.range::<str, _>(remaining) {
+            let mut unit = || {
+                budget.begin_unit(1)?;
+                let mut evaluation = Evaluation {
+                    message,
+                    budget: &mut *budget,
+                };
+                if evaluation.value(selector)? == Scalar::Bool(true) {
+                    targets.report(budget, found)?;
+                }
+                Ok(())
             };
-            if evaluation.value(selector) == Scalar::Bool(true) && evaluation.steps > 0 {
-                targets.iter().for_each(&mut *found);
+            if let Err(interruption) = unit() {
+                cursor.selector.clone_from(source);
+                return Err(interruption);
             }
         }
+        Ok(())
     }
 }

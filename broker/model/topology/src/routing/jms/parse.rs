@@ -5,7 +5,8 @@
 //! version.
 
 use super::Selector;
-use crate::sql::{Operator, Scalar, like_pattern};
+use crate::like::LikePattern;
+use crate::sql::{Operator, Scalar};
 
 const BYTES_MAX: usize = 64 << 10;
 /// Bounds the recursion. The client nests one level for each `AND` or `OR` of a chain.
@@ -182,7 +183,7 @@ impl<'a> Parser<'a> {
         };
         Ok(Selector::Like(
             operand.into(),
-            like_pattern(&pattern, escape)?,
+            LikePattern::parse(&pattern, escape)?,
         ))
     }
 }
