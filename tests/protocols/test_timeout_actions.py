@@ -229,7 +229,6 @@ def test_late_consumer_with_a_blocked_publish_is_closed(node, worker):
         ctl(node.server, "set_vm_memory_high_watermark", "0")
         try:
             blocked.wait(lambda: blocked.channel.basic_publish("", "nowhere", b"result") or notices)
-            blocked.channel.basic_ack(1)
             expire(node, queue, "requeue")
             blocked.wait(lambda: blocked.channel.is_closed or len(got) > 1)
             assert len(got) == 1

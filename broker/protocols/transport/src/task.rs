@@ -309,19 +309,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
     /// Reads once and feeds the connection. Returns whether there was progress.
     ///
     /// A waiting connection is still read, up to a limit, so that heartbeats and a disconnect are
-    /// noticed.
+    /// noticed. A blocked one may ask for more, to find the acks behind its publish.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         match self.stage {
             Stage::Open => {}
             Stage::Draining => return self.drain(cx),
             Stage::Detached => return false,
         }
-        let accepts_input = match self.connection.reading() {
+        let mut reading = self.connection.reading();
+        let mut reads_ahead = false;
+        if reading == Reading::No {
+            reads_ahead = self.connection.read_ahead(&self.partial);
+            reading = self.connection.reading();
+        }
+        let accepts_input = match reading {
             Reading::Yes => true,
             Reading::No => false,
             Reading::Over => return false,
         };
-        if !accepts_input && (self.peer_closed || self.backlog_is_full()) {
+        if !accepts_input && (self.peer_closed || self.backlog_is_full() && !reads_ahead) {
             return false;
         }
         // Input buffered while the connection waited may contain a complete frame.
@@ -346,7 +352,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             return self.read_large(cx, size);
         }
         with_scratch(|scratch| {
-            let start = self.partial.len();
+            // Input that is only buffered needs no room for `partial` before it.
+            let start = if accepts_input { self.partial.len() } else { 0 };
             if scratch.len() < start + READ_BYTES {
                 scratch.resize(start + READ_BYTES, 0);
             }
@@ -480,8 +487,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
     fn process_partial(&mut self) {
         let used = self.connection.input(&self.partial);
         self.partial.drain(..used);
-        if self.partial.is_empty() {
-            self.partial = Vec::new();
+        if self.partial.capacity() > LARGE_FRAME_BYTES.max(4 * self.partial.len())
+            || self.partial.is_empty()
+        {
+            self.partial.shrink_to_fit();
         }
     }
 

@@ -59,6 +59,13 @@ pub trait ProtocolConnection: Send {
     /// the rest and passes it again, so the protocol must refuse a frame above its limit.
     fn input(&mut self, bytes: &[u8]) -> usize;
 
+    /// Looks for an ack behind a blocked publish, and returns whether the task should read further
+    /// input for that. `unparsed` is all input that is not consumed yet. Afterwards,
+    /// [`Reading::Yes`] may hold again.
+    fn read_ahead(&mut self, _unparsed: &[u8]) -> bool {
+        false
+    }
+
     /// Whether `input` left a complete frame unconsumed. The task then passes it again as soon as
     /// [`Reading::Yes`] holds, without waiting for new bytes. Clears the flag.
     fn take_input_deferred(&mut self) -> bool;

@@ -20,6 +20,8 @@ pub struct Sessions {
     pub(super) queues: Arc<Queues>,
     pub(super) metadata: Arc<MetadataLog>,
     pub(super) incoming: Arc<IncomingBodies>,
+    /// The input that blocked connections have read ahead.
+    pub(super) read_ahead_bytes: Arc<AtomicU64>,
     pub(super) finder: Arc<Finder>,
     pub(crate) history: Arc<super::history::History>,
     pub(crate) peers: Peers,
@@ -56,6 +58,7 @@ impl Sessions {
             queues: Arc::clone(queues),
             metadata: Arc::clone(metadata),
             incoming: Arc::clone(incoming),
+            read_ahead_bytes: Arc::default(),
             finder: Arc::new(Finder::new(base, queues)),
             history: Arc::new(super::history::History::new(base, mode, queues, metadata)),
             peers: Peers::new(base, mode),

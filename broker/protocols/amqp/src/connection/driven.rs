@@ -5,6 +5,8 @@ use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, WriteProgress,
 };
 use leveret_protocol::encode::put_heartbeat;
+use leveret_protocol::frame::{FRAME_HEAD, METHOD, frame_size};
+use leveret_protocol::method::{BasicAck, BasicNack, BasicReject, TxCommit};
 
 use super::frames::set_redelivered;
 use super::{Connection, Phase};
@@ -56,6 +58,18 @@ impl ClientProtocol for Connection {
         self.next_frames(bytes)
     }
 
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+        let size = frame_size(bytes)?;
+        if bytes.first() != Some(&METHOD) {
+            return Some((size, false));
+        }
+        let id = bytes.get(FRAME_HEAD..size)?.first_chunk();
+        // In a transaction, only the commit settles.
+        let settling = [BasicAck::ID, BasicNack::ID, BasicReject::ID, TxCommit::ID];
+        let settles = id.is_some_and(|id| settling.contains(&u32::from_be_bytes(*id)));
+        Some((size, settles))
+    }
+
     #[inline]
     fn resume(&mut self) -> bool {
         self.core.send_held();
@@ -100,6 +114,6 @@ impl ClientProtocol for Connection {
 
     #[inline]
     fn announced_size(&self, partial: &[u8]) -> Option<usize> {
-        leveret_protocol::frame::frame_size(partial)
+        frame_size(partial)
     }
 }

@@ -13,7 +13,8 @@ mod publish;
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::{Frame, HEARTBEAT};
+use leveret_amqp10_codec::descriptor::DISPOSITION;
+use leveret_amqp10_codec::{Frame, HEARTBEAT, Value};
 use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, Reaction, Status};
 use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
@@ -166,6 +167,15 @@ impl ClientProtocol for Connection {
 
     fn parse(&mut self, bytes: &[u8]) -> Parsed {
         self.next_frame(bytes)
+    }
+
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+        let frame = Frame::parse(bytes, self.frame_max).ok()??;
+        let is_of_receiver = matches!(frame.performative.fields(), Ok([Value::Bool(true)]));
+        Some((
+            frame.size,
+            frame.code == Some(DISPOSITION) && is_of_receiver,
+        ))
     }
 
     fn announced_size(&self, partial: &[u8]) -> Option<usize> {

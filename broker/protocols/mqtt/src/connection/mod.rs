@@ -341,6 +341,12 @@ impl ClientProtocol for Connection {
         parsed
     }
 
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+        let (_, size) = wire::sizes(bytes).ok()??;
+        let settles = matches!(*bytes.first()?, packet::PUBACK | packet::PUBREC);
+        (!settles || size <= bytes.len()).then_some((size, settles))
+    }
+
     fn announced_size(&self, partial: &[u8]) -> Option<usize> {
         let (_, size) = wire::sizes(partial).ok()??;
         let is_admitted = self.reservation.is_some() && !self.is_blocked(*partial.first()?);

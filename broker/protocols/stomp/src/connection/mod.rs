@@ -38,6 +38,8 @@ pub struct Connection {
     /// The frame whose body is arriving.
     incoming: Option<Frame>,
     reservation: Option<Reservation>,
+    /// The skimmed input ends within a body that has no `content-length`.
+    is_skimming_body: bool,
     /// The remaining work of the last frame. The next frame waits for it.
     steps: VecDeque<Step>,
     /// The receipt id of that frame, which an error names.
@@ -68,6 +70,7 @@ impl Connection {
             heartbeats: Heartbeats::default(),
             incoming: None,
             reservation: None,
+            is_skimming_body: false,
             steps: VecDeque::new(),
             receipt: None,
             transactions: BTreeMap::new(),
@@ -226,6 +229,32 @@ impl ClientProtocol for Connection {
         });
         self.run_steps();
         read.map_or(Parsed::Incomplete, Parsed::Consumed)
+    }
+
+    fn skim(&mut self, bytes: &[u8], is_first: bool) -> Option<(usize, bool)> {
+        if is_first {
+            // The head of the blocked frame is parsed already.
+            let frame = self.incoming.as_ref()?;
+            self.is_skimming_body = frame.content_length.is_none();
+            if let Some(length) = frame.content_length {
+                return Some((length - frame.body.len() + 1, false));
+            }
+        }
+        if self.is_skimming_body {
+            let end = bytes.iter().position(|byte| *byte == 0);
+            self.is_skimming_body = end.is_none();
+            return Some((end.map_or(bytes.len(), |at| at + 1), false));
+        }
+        if let skipped @ 1.. = padding(bytes) {
+            return Some((skipped, false));
+        }
+        let bytes_max = self.writer.settings.stomp.max_frame_size as usize;
+        let (frame, size) = Frame::parse_head(bytes, self.writer.version, bytes_max).ok()??;
+        if matches!(frame.command, "ACK" | "NACK" | "COMMIT") {
+            return Some((size, true));
+        }
+        self.is_skimming_body = frame.content_length.is_none();
+        Some((size + frame.content_length.unwrap_or(0), false))
     }
 
     fn resume(&mut self) -> bool {

@@ -1,5 +1,6 @@
 //! Changes the alarms, and announces each change to connections and peers.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::vhosts::VhostBlocks;
@@ -27,6 +28,8 @@ pub(crate) struct Blocker {
     /// Notified when an alarm of this node or of a peer changes.
     pub(crate) changed: tokio::sync::Notify,
     pub(crate) vhosts: VhostBlocks,
+    /// The input that was admitted during the current alarm, because acks were behind it.
+    pub(crate) admitted_bytes: AtomicU64,
 }
 
 impl Blocker {
@@ -47,6 +50,7 @@ impl Blocker {
             peers,
             changed: Default::default(),
             vhosts: Default::default(),
+            admitted_bytes: AtomicU64::new(0),
         }
     }
 
@@ -138,6 +142,9 @@ impl Blocker {
 
     pub(super) fn broadcast_alarms(&self) {
         let reason = self.alarms.reason();
+        if reason.is_none() {
+            self.admitted_bytes.store(0, Ordering::Relaxed);
+        }
         // A starting node that has not reached a majority yet has no publishers, and reports
         // separately what it waits for.
         let is_starting = self.readiness.not_ready_reason().is_some()

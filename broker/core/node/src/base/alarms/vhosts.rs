@@ -45,6 +45,8 @@ struct Waiter {
 #[derive(Debug)]
 pub(crate) struct VhostBlock {
     pub(crate) reason: String,
+    /// The input that was admitted during this block, because acks were behind it.
+    pub(crate) admitted_bytes: AtomicU64,
     /// The number of the current round. It changes under the lock of `waiting`.
     round: AtomicU64,
     /// The round whose allowance connections may take, or 0 if there is none.
@@ -64,6 +66,7 @@ impl VhostBlock {
     pub(crate) fn new(reason: String) -> Arc<VhostBlock> {
         Arc::new(VhostBlock {
             reason,
+            admitted_bytes: AtomicU64::new(0),
             round: AtomicU64::new(1),
             allowance_round: AtomicU64::new(1),
             honours_earnings: AtomicBool::new(false),

@@ -162,6 +162,12 @@ impl SessionChannel {
         self.consumers.count() > 0 || self.tags.oldest().is_some()
     }
 
+    /// The unacknowledged deliveries, and those whose settlement awaits a commit.
+    pub(crate) fn held_deliveries(&self) -> usize {
+        let settled = self.tx.as_ref().map_or(0, |tx| tx.uncommitted().1);
+        self.tags.len() + settled as usize
+    }
+
     /// The number of deliveries that await their acknowledgement.
     pub(crate) fn unacked_deliveries(&self) -> usize {
         self.tags.len()

@@ -1,5 +1,6 @@
 //! The rules for when a connection's input waits, and the state that listings show for it.
 
+use super::read_ahead::ReadAhead;
 use super::{ClientProtocol, Status};
 use crate::Reservation;
 use crate::session::{ClientSession, Flow, Lifecycle, Reading};
@@ -27,11 +28,16 @@ impl ClientSession {
 
     /// Whether a publish must wait for the end of an alarm. `reserved` is the memory of a body that
     /// has begun to arrive. That body may complete, which alone frees its memory, unless this node's
-    /// disk is full.
+    /// disk is full. A publish also passes if the driver has admitted it for an ack behind it.
     #[inline]
     pub fn blocks_publish(&self, reserved: Option<&Reservation>) -> bool {
         self.alarm().is_some()
             && !reserved.is_some_and(|body| body.is_within_limit() && !self.alarms().disk())
+            && !self
+                .driver
+                .read_ahead
+                .as_deref()
+                .is_some_and(ReadAhead::admits)
     }
 
     /// Reserves memory for a large body. After `None`, the driver stops the input until it has the
@@ -59,6 +65,9 @@ impl ClientSession {
     /// because the alarm may be of another kind.
     pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
         self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
+        if self.driver.alarm.is_none() {
+            self.driver.read_ahead = None;
+        }
         self.retry_blocked_publish();
     }
 

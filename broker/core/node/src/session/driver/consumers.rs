@@ -93,7 +93,7 @@ fn take_back(protocol: &mut impl ClientProtocol, number: u16, late: Late) -> Res
         // The client takes no messages, and would get this one after its requeue.
         _ if protocol.has_unsent(number, &late.tags) => Reaction::Close,
         (_, None) => Reaction::Requeue,
-        // The client's acks wait behind its publish, so each redelivery to it would fail too.
+        // No ack was admitted behind the client's publish, so each redelivery could fail too.
         (TimeoutAction::Requeue, _) if is_blocked(protocol) => Reaction::Close,
         (action, Some(tag)) => protocol.timeout_reaction(action == TimeoutAction::Cancel, &tag),
     };

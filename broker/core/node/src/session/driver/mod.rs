@@ -12,6 +12,7 @@
 mod backpressure;
 mod consumers;
 mod protocol;
+mod read_ahead;
 pub(crate) mod vhost_block;
 
 use std::io::IoSlice;
@@ -19,6 +20,7 @@ use std::io::IoSlice;
 use leveret_protocol::ReplyCode;
 
 use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
+use self::read_ahead::{ReadAhead, Search};
 use super::channels::{each, find_mut};
 use super::{
     Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading,
@@ -44,6 +46,8 @@ pub(super) struct DriverState {
     is_blocked: bool,
     /// The alarm has changed, so the blocked publish is judged again.
     retries_blocked: bool,
+    /// Present once the connection was blocked while it held deliveries.
+    read_ahead: Option<Box<ReadAhead>>,
     body: Option<AwaitedBody>,
     /// The last input left a complete frame.
     is_input_deferred: bool,
@@ -68,6 +72,7 @@ impl DriverState {
             largest_delivery: 0,
             is_blocked: false,
             retries_blocked: false,
+            read_ahead: None,
             body: None,
             is_input_deferred: false,
             has_confirmed_rpc: false,
@@ -135,12 +140,18 @@ impl<P: ClientProtocol> ProtocolConnection for P {
                 self.parse(rest)
             };
             let Parsed::Consumed(size) = parsed else {
+                if parsed == Parsed::Blocked && read_ahead::search(self, rest) == Search::Admitted {
+                    continue;
+                }
                 let state = &mut self.client_mut().driver;
                 state.is_input_deferred |= parsed != Parsed::Incomplete;
                 state.is_blocked |= parsed == Parsed::Blocked;
                 break;
             };
             rest = rest.get(size..).unwrap_or_default();
+            if let Some(read_ahead) = &mut self.client_mut().driver.read_ahead {
+                read_ahead.advance(size);
+            }
             check_consumers_if_due(self);
         }
         self.after_input();
@@ -152,6 +163,19 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         (client.driver.body).take_if(|body| matches!(body, AwaitedBody::Granted(_)));
         client.end_poll(channels);
         bytes.len() - rest.len()
+    }
+
+    fn read_ahead(&mut self, unparsed: &[u8]) -> bool {
+        if !is_blocked(self) {
+            return false;
+        }
+        let search = read_ahead::search(self, unparsed);
+        if search == Search::Admitted {
+            let state = &mut self.client_mut().driver;
+            state.is_blocked = false;
+            state.is_input_deferred = true;
+        }
+        search == Search::NeedsInput
     }
 
     fn take_input_deferred(&mut self) -> bool {

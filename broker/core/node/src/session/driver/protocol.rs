@@ -58,6 +58,15 @@ pub trait ClientProtocol: Send {
         None
     }
 
+    /// Passes over input that follows a blocked publish, without handling it. Returns the size of the
+    /// frame or part with which `bytes` start, and whether it settles deliveries. Only a part that
+    /// does not may be larger than `bytes`. Returns `None` if it needs more bytes.
+    ///
+    /// `bytes` follow the part of the previous call, or are the blocked input itself if `is_first`.
+    fn skim(&mut self, _bytes: &[u8], _is_first: bool) -> Option<(usize, bool)> {
+        None
+    }
+
     /// Adds to the batch what the protocol has collected from one read.
     fn after_input(&mut self) {}
 

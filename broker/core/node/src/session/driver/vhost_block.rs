@@ -61,6 +61,11 @@ impl BlockState {
         self.is_consumer && self.allowance > 0 || has_earned
     }
 
+    /// The block, unless the connection is spared.
+    pub(super) fn applying_block(&self) -> Option<&VhostBlock> {
+        (!self.is_spared).then_some(&self.block)
+    }
+
     /// The reason, if the block applies to the connection's next publish.
     pub(super) fn reason(&self) -> Option<&str> {
         (!self.is_spared).then_some(&self.block.reason)
@@ -75,6 +80,10 @@ impl ClientSession {
         let block = blocks.get(&self.session.vhost);
         let block = block.filter(|_| !self.session.ignores_alarms);
         let known = self.driver.vhost_block.take();
+        let current = known.as_ref().map(|known| Arc::as_ptr(&known.block));
+        if current != block.as_ref().map(Arc::as_ptr) {
+            self.driver.read_ahead = None;
+        }
         self.driver.vhost_block = block.map(|block| match known {
             Some(known) if Arc::ptr_eq(&known.block, &block) => known,
             _ => BlockState::new(block),
