@@ -7,7 +7,8 @@
 //! - While the lease is valid, it is renewed once a majority has responded and the local metadata
 //!   has reached their indexes.
 //! - Once it has expired, all reachable peers must first count this node in again. Then the
-//!   metadata leader must report its index, and the local metadata must reach it.
+//!   metadata leader must report its index, and the local metadata must reach it and the indexes of
+//!   a majority.
 //!
 //! The lease is a deadline, not a flag, so a paused process finds it expired before it reads what
 //! its clients sent in the meantime.
