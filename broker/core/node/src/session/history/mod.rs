@@ -159,17 +159,18 @@ impl History {
             task: None,
             next: 0,
         };
-        let mut pause = None;
-        for id in pauses {
-            // The senders that have waited go first.
-            drop(pause.take());
-            let paused = pause.insert(self.pause_all(history.id, id));
+        let mut pauses = pauses.into_iter();
+        let pause = loop {
+            let id = pauses.next().ok_or_else(|| {
+                unavailable("cannot copy the exchange's history: its publishers cannot be paused")
+            })?;
+            let pause = self.pause_all(history.id, id);
             self.copy(&mut copy)?;
             check_wanted()?;
-            if paused.holds() {
-                break;
+            if pause.holds() {
+                break pause;
             }
-        }
+        };
         let command = Command::Bind(bind.clone());
         let proposed = self.metadata.submit_and_wait(&command)?;
         drop(pause);

@@ -63,10 +63,11 @@ impl History {
         let mut is_complete = true;
         for node in nodes {
             is_complete &= match rpc.filter(|_| node != bind.node()) {
-                Some(rpc) => {
+                // A request fails at once while the link to a reachable peer reconnects.
+                Some(rpc) => self.finder.wait(PAUSE_TIMEOUT, || {
                     rpc.ask(node, &request, PAUSE_TIMEOUT).is_some()
                         || rpc.state(node) != PeerState::Up
-                }
+                }),
                 None => self.pause(history, bind),
             };
         }
