@@ -430,6 +430,20 @@ def test_user_name_in_a_topic_permission_is_text(node, pattern, user, other):
                 use(other)
 
 
+@pytest.mark.parametrize(("user", "topic_filter"), [("#", "#"), ("*", "+"), ("*.example.org", "+/example/org")])
+def test_user_name_allows_no_wildcard_of_a_binding_key(node, user, topic_filter):
+    quoted, pattern = quote(user, safe=""), r"^(public\..*|own\.{username})$"
+    node.api.put(f"/users/{quoted}", {"password": "secret", "tags": ""})
+    with Tenant(Site(node, node, user=user)) as t:
+        t.api.put(f"/permissions/{t.vhost}/{quoted}", dict.fromkeys(("configure", "write", "read"), ".*"))
+        assert t.api.put(f"/topic-permissions/{t.vhost}/{quoted}", {"exchange": "amq.topic", "write": pattern, "read": pattern}).status == 201
+        publish(t, "amq.topic", f"own.{user}")
+        t.channel().queue_bind("seen", "amq.topic", "public.*.#")
+        for use in lambda: t.channel().queue_bind("seen", "amq.topic", f"own.{user}"), lambda: subscribe(t, f"own/{topic_filter}"):
+            with pytest.raises(Denied), refusals_as_denied():
+                use()
+
+
 def test_redeclare_needs_no_permission_for_the_dead_letter_routing_key(node):
     with Tenant(Site(node, node)) as t:
         t.admin.queue_declare("q", durable=True, arguments=DEAD_KEY)

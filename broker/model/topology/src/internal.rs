@@ -24,7 +24,7 @@ pub use crate::ops::exchanges::LOG_EXCHANGE;
 pub use crate::ops::policies::{check_policy_count, names_to_match};
 pub use crate::ops::queues::declared_settings;
 pub use crate::ops::unfinished::Unfinished;
-pub use crate::pattern::variables::fill_pattern;
+pub use crate::pattern::variables::{fill_pattern, shares_wildcard};
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId, paused_links};
 pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
 pub use crate::placement::moves::{

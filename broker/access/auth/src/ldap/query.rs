@@ -195,6 +195,12 @@ impl Query {
                     }
                     Ok(result)
                 }
+                Query::Equals(Strings::Pattern(a), Strings::Pattern(b))
+                | Query::Match(Strings::Pattern(a), Strings::Pattern(b))
+                    if variables.widens_binding(a, b) || variables.widens_binding(b, a) =>
+                {
+                    Ok(None)
+                }
                 Query::Equals(a, b) => {
                     let a = a.values(session, variables, false).await?;
                     let b = b.values(session, variables, false).await?;
@@ -302,6 +308,8 @@ mod tests {
             ("username", "a.b"),
             ("name", "a.b-1"),
             ("permission", "read"),
+            ("vhost", "#"),
+            ("routing_key", "#.a.b"),
         ]);
         let undecided = "{for, [{permission, write, {constant, true}}]}";
         for (query, expected) in [
@@ -311,6 +319,9 @@ mod tests {
             ),
             (r#"{match, "axb-1", "^${username}-"}"#, Some(false)),
             (r#"{match, "a", "("}"#, None),
+            (r#"{match, "${routing_key}", "${username}$"}"#, Some(true)),
+            (r#"{match, "${routing_key}", "^${vhost}"}"#, None),
+            (r#"{equals, "${vhost}.a.b", "${routing_key}"}"#, None),
             (r#"{'not', {equals, "${username}", "a.b"}}"#, Some(false)),
             (
                 "{for, [{permission, write, {constant, false}}, {permission, read, {constant, true}}]}",

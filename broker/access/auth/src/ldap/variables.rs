@@ -1,6 +1,6 @@
 //! Fills `${name}` in patterns. Each value is escaped for the place where it goes.
 
-use leveret_topology::internal::fill_pattern;
+use leveret_topology::internal::{fill_pattern, shares_wildcard};
 
 use super::Dn;
 use crate::backend::fill;
@@ -47,6 +47,20 @@ impl Variables {
 
     pub(super) fn regex(&self, pattern: &str) -> Option<String> {
         fill_pattern(pattern, "${", |name| self.get(name))
+    }
+
+    /// Whether `subject` has the key of a binding, and another variable in `pattern` would match one
+    /// of its wildcards.
+    pub(super) fn widens_binding(&self, subject: &str, pattern: &str) -> bool {
+        let is_binding = self.get("permission") == Some("read");
+        let Some(key) = self.get("routing_key").filter(|_| is_binding) else {
+            return false;
+        };
+        let mut others = self.0.iter().filter(|(name, _)| *name != "routing_key");
+        subject.contains("${routing_key}")
+            && others.any(|(name, value)| {
+                shares_wildcard(value, key) && pattern.contains(&format!("${{{name}}}"))
+            })
     }
 
     /// Fills a DN, or a bind name such as `${username}@example.org`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::ready;
 
 use leveret_topology::Pattern;
-use leveret_topology::internal::fill_pattern;
+use leveret_topology::internal::{fill_pattern, shares_wildcard};
 use percent_encoding::percent_decode_str;
 
 use super::jwt::Claims;
@@ -60,11 +60,16 @@ impl Scopes {
         }
     }
 
-    /// A variable's value matches only itself, whatever characters it has.
-    fn matches(&self, pattern: &str, subject: &str, vhost: &str) -> bool {
-        let value = |name: &str| match name {
-            "vhost" => Some(vhost),
-            claim => self.claims.get(claim).map(String::as_str),
+    /// A variable's value matches only itself, whatever characters it has. If the subject
+    /// `is_binding`, a variable that would match one of its wildcards has no value.
+    fn matches(&self, pattern: &str, subject: &str, vhost: &str, is_binding: bool) -> bool {
+        let value = |name: &str| {
+            let text = match name {
+                "vhost" => vhost,
+                claim => self.claims.get(claim)?.as_str(),
+            };
+            let widens = is_binding && shares_wildcard(text, subject);
+            (!widens).then_some(text)
         };
         if !self.uses_regex {
             let filled = fill(pattern, "{", |name| value(name).map(web::encode));
@@ -77,16 +82,17 @@ impl Scopes {
     }
 
     fn allows(&self, request: &Request) -> bool {
-        let matches = |pattern: &str, subject: &str| self.matches(pattern, subject, &request.vhost);
+        let matches =
+            |pattern: &str, subject: &str| self.matches(pattern, subject, &request.vhost, false);
         self.scopes.iter().any(|scope| {
             let covers_target = request.target.as_ref().is_none_or(|target| {
                 scope.permission == target.permission
                     && matches(&scope.name, &target.name)
                     && target.routing_key.as_ref().is_none_or(|key| {
-                        scope
-                            .routing_key
-                            .as_ref()
-                            .is_some_and(|pattern| matches(pattern, key))
+                        let is_binding = target.permission == "read";
+                        scope.routing_key.as_ref().is_some_and(|pattern| {
+                            self.matches(pattern, key, &request.vhost, is_binding)
+                        })
                     })
             });
             covers_target && matches(&scope.vhost, &request.vhost)
@@ -142,8 +148,30 @@ mod tests {
                 claims: [("sub".to_owned(), claim.to_owned())].into(),
                 uses_regex,
             };
-            let matched = [claim, other].map(|subject| scopes.matches(pattern, subject, "v"));
+            let matched =
+                [claim, other].map(|subject| scopes.matches(pattern, subject, "v", false));
             assert_eq!(matched, [true, false], "{pattern} {claim}");
+        }
+    }
+
+    #[test]
+    fn claim_allows_no_wildcard_of_a_binding_key() {
+        use leveret_topology::{AccessRequest, Permission, Resource};
+
+        for (uses_regex, any) in [(false, "*"), (true, ".*")] {
+            let scopes = ["read", "write"].map(|may| format!("{may}:v/x/{{sub}}{any}"));
+            let allows = |claim: &str, permission, key: &str| {
+                let scopes = Scopes {
+                    scopes: scopes.iter().filter_map(|one| Scope::parse(one)).collect(),
+                    claims: [("sub".to_owned(), claim.to_owned())].into(),
+                    uses_regex,
+                };
+                let exchange = Resource::exchange("v", "x");
+                scopes.allows(&AccessRequest::Topic(exchange, permission, key.as_bytes()).into())
+            };
+            assert!(allows("ann", Permission::Read, "ann.#"));
+            assert!(allows("#", Permission::Write, "#.a"));
+            assert!(!allows("#", Permission::Read, "#.a"));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::pattern::variables::fill_with_variants;
+use crate::pattern::variables::{fill_with_variants, shares_wildcard};
 use crate::pattern::{Pattern, PatternError};
 
 /// The variable of a topic permission that only MQTT connections have.
@@ -147,16 +147,15 @@ impl TopicPattern {
         self.matches(routing_key, variables, false)
     }
 
-    /// Like [`TopicPattern::is_match`]. If the key `is_binding`, a client id that would match one of
-    /// its wildcards has no value, because the client chooses its id.
+    /// Like [`TopicPattern::is_match`]. If the key `is_binding`, a variable that would match one of
+    /// its wildcards has no value.
     pub(super) fn matches(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
         if !self.has_variables {
             return self.pattern.is_match(key);
         }
-        let has_wildcard = |text: &str| text.split('.').any(|word| word == "*" || word == "#");
         let value = |wanted: &str| {
             let (_, text) = variables.iter().find(|(name, _)| *name == wanted)?;
-            let widens = is_binding && wanted == CLIENT_ID && has_wildcard(text);
+            let widens = is_binding && shares_wildcard(text, key);
             (!widens).then_some(*text)
         };
         let is_mqtt = variables.iter().any(|(name, _)| *name == CLIENT_ID);

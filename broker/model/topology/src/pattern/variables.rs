@@ -75,6 +75,15 @@ pub fn fill_pattern<'v>(
     fill_with_variants(pattern, open, value, |_| None)
 }
 
+/// Whether `value` could stand for a wildcard of `binding_key`. A topic exchange has no escape for
+/// `*` and `#`, so such a binding would receive the messages for other names.
+pub fn shares_wildcard(value: &str, binding_key: &str) -> bool {
+    let has = |text: &str, wildcard: &str| text.split('.').any(|word| word == wildcard);
+    ["*", "#"]
+        .into_iter()
+        .any(|wildcard| has(value, wildcard) && has(binding_key, wildcard))
+}
+
 /// Like [`fill_pattern`], but an ASCII character of a value also matches its ASCII `variant`.
 pub(crate) fn fill_with_variants<'v>(
     pattern: &str,
