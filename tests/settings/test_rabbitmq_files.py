@@ -136,3 +136,17 @@ def test_advanced_file_sets_origins_addresses_and_the_log(node):
         with pytest.raises(ProtonException, match="address"):
             connection.create_sender("/topic/news")
         node.wait_for(lambda: (node.root / "own.log").read_text().startswith("{"))
+
+
+@pytest.mark.parametrize(
+    ("parameter", "warning"),
+    [
+        ('{log, [{file, [{file, "absent/own.log"}]}, {console, [{enabled, false}]}]}', "cannot open the log file"),
+        ('{log_root, "absent"}', "cannot open the log file"),
+        ("{prevent_startup_if_node_was_reset, true}", "`rabbit.prevent_startup_if_node_was_reset` has no effect"),
+    ],
+)
+def test_harmless_parameter_that_cannot_be_followed_is_a_warning(node, parameter, warning):
+    files = {"rabbitmq.conf": "log.file = main.log", "advanced.config": f"[{{rabbit, [{parameter}]}}]."}
+    with node.process(files, {}):
+        node.wait_for(lambda: serves(node.port) and warning in node.log.read_text())

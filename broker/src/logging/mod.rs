@@ -176,7 +176,22 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
         output_level,
         ..shared.clone()
     };
-    if log.console {
+    let mut main_failure = None;
+    if let Some(path) = &main {
+        match LogFile::open(path, more.rotation("file")) {
+            Ok(file) => {
+                let lines = at(given(log.file_level, explicit.file_level));
+                layers.push(file_layer(file, lines)?);
+            }
+            // Earlier releases ignored the parameter, so they started with any path.
+            Err(error) if explicit.log_parameter => main_failure = Some((path, error)),
+            Err(error) => {
+                let path = path.display();
+                return Err(format!("cannot open the log file {path}: {error}"));
+            }
+        }
+    }
+    if log.console || main_failure.is_some() {
         let lines = at(given(log.console_level, explicit.console_level)).reloadable();
         let colors = log.console_colors && std::io::stdout().is_terminal();
         let writer = match log.console_stderr {
@@ -184,14 +199,6 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
             false => LogThread::start(std::io::stdout)?,
         };
         layers.push(layer(log.console_format, colors, writer, lines));
-    }
-    if let Some(path) = &main {
-        let open = LogFile::open(path, more.rotation("file"));
-        let open = open.map_err(|e| format!("cannot open the log file {}: {e}", path.display()))?;
-        layers.push(file_layer(
-            open,
-            at(given(log.file_level, explicit.file_level)),
-        )?);
     }
     if more.exchange.is_on {
         let lines = Selection {
@@ -230,6 +237,14 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
     }
     let subscriber = tracing_subscriber::registry().with(layers);
     subscriber.try_init().map_err(|e| e.to_string())?;
+    if let Some((path, error)) = main_failure {
+        tracing::warn!(
+            path = %path.display(),
+            %error,
+            "cannot open the log file of an Erlang parameter; the log goes to the console. Correct \
+             the path, then restart the node"
+        );
+    }
     for (path, error) in unopened {
         tracing::warn!(
             path = %path.display(),

@@ -58,6 +58,8 @@ pub(crate) struct Settings {
     pub(crate) ignored: Vec<Ignored>,
     /// Lines for the log at level WARN.
     pub(crate) warnings: Vec<String>,
+    /// An Erlang parameter has set the log's file or its directory.
+    pub(crate) has_log_parameter: bool,
     text_only: bool,
     files: usize,
 }

@@ -148,6 +148,7 @@ pub(crate) fn apply(
     }
     settings.check_requested_protocols(&draft.protocols);
     draft.ignored.append(&mut settings.ignored);
+    draft.explicit.log_parameter = settings.has_log_parameter;
     draft.complete();
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {

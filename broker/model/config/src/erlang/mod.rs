@@ -51,8 +51,7 @@ const ACCESS_WORDS: &str = "auth authentication credential definitions intercept
 /// Parameters that are restrictions and contain none of [`ACCESS_WORDS`].
 const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_queue_limit \
     connection_max consumer_max_per_channel default_policies exchange_types \
-    management.enable_uaa prevent_startup_if_node_was_reset queue_types \
-    ranch_connection_max vhost_max";
+    management.enable_uaa queue_types ranch_connection_max vhost_max";
 
 /// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
 const HARMLESS: &[&str] = &[
@@ -69,7 +68,8 @@ const HARMLESS: &[&str] = &[
 
 /// Options of sockets, TLS and the web server that restrict nothing, whichever listener has them.
 const TUNING: &str = "backlog cowboy_opts customize_hostname_check handshake_timeout \
-    hibernate_after num_acceptors server_name_indication session_tickets user_timeout";
+    hibernate_after num_acceptors num_ssl_acceptors server_name_indication session_tickets \
+    user_timeout";
 
 /// Maximum length of a parameter's name. The limit bounds the keys made from nested names.
 const NAME_BYTES_MAX: usize = 255;
@@ -230,6 +230,8 @@ impl Settings {
         {
             self.all.retain(|set| set.key != synonym);
         }
+        let log_path = ["log.dir", "log.file"].map(Key::dotted);
+        self.has_log_parameter |= accepted.iter().any(|set| log_path.contains(&set.key));
         self.all.append(&mut accepted);
     }
 

@@ -18,6 +18,8 @@ const WITHOUT_ROW: &[&str] = &[
     // Only Leveret has these.
     "management.tcp",
     "prometheus.tcp",
+    // The key stops the start. The parameter only warns, because earlier releases started with it.
+    "prevent_startup_if_node_was_reset",
     // Their only value is the default.
     "web_amqp.allow_origins",
     "web_mqtt.allow_origins",
@@ -69,6 +71,7 @@ fn load(lines: &[&str], add: impl FnOnce(&mut Settings)) -> Result<Configuration
     let text = lines.join("\n").replace("; ", "\n");
     settings.add_text(&text, Path::new("rabbitmq.conf"), 0);
     add(&mut settings);
+    settings.has_log_parameter = false;
     let config = crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())?;
     Ok(Configuration {
         given: Vec::new(),
