@@ -104,6 +104,8 @@ pub(crate) struct Message {
     pub(crate) priority: u8,
     /// The value of each of [`KEY_HEADERS`].
     pub(crate) keys: [Option<u8>; KEY_HEADERS.len()],
+    /// The header `CC` or `BCC`, and the key of the route, if that is not the routing key.
+    pub(crate) routed_by: Option<(&'static str, String)>,
     pub(crate) delay_ms: Option<u64>,
     pub(crate) expiration_ms: Option<u64>,
     /// The first message of its transaction.

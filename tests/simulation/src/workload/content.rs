@@ -12,6 +12,8 @@ use crate::random::Random;
 /// The size of properties that nearly fill a frame, and exceed it once the broker adds a header.
 const LARGE_PROPERTIES_BYTES: usize = (128 << 10) - 64;
 const PADDING: &str = "padding";
+/// A further key of each `BCC` header. No delivery may contain it.
+const SECRET_KEY: &str = "secret.key";
 
 fn body(id: MessageId, bytes: usize) -> Vec<u8> {
     let mut random = Random::new(id as u64);
@@ -33,6 +35,11 @@ fn properties(id: MessageId, message: &Message) -> BasicProperties {
     }
     if let Some(ms) = message.delay_ms {
         headers.insert("x-delay", ms as i64);
+    }
+    if let Some((header, key)) = &message.routed_by {
+        let secret = (*header == "BCC").then_some(SECRET_KEY);
+        let keys = secret.into_iter().chain([key.as_str()]);
+        headers.insert(*header, Vec::from_iter(keys.map(FieldValue::from)));
     }
     let mut properties = BasicProperties {
         headers: Some(headers),
@@ -59,12 +66,18 @@ pub(super) fn encode(id: MessageId, message: &Message) -> Content {
     }
 }
 
-/// Like [`encode`] for a later queue of the chain, where the message must not expire.
+/// Like [`encode`] for a later queue of the chain, where the message must not expire, and has
+/// only its routing key.
 pub(super) fn encode_forwarded(id: MessageId, message: &Message) -> Content {
-    let properties = BasicProperties {
+    let mut properties = BasicProperties {
         expiration: None,
         ..properties(id, message)
     };
+    if let Some(((header, _), headers)) =
+        (message.routed_by.as_ref()).zip(properties.headers.as_mut())
+    {
+        headers.remove(*header);
+    }
     Content {
         properties: properties.to_bytes(),
         body: body(id, message.body_bytes),
@@ -108,6 +121,10 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
             "message {id} has another body, of {} bytes",
             content.body.len()
         ));
+    }
+    let mut parts = content.properties.windows(SECRET_KEY.len());
+    if messages[id].routed_by.is_some() && parts.any(|part| part == SECRET_KEY.as_bytes()) {
+        return Err(format!("message {id} shows a key of its header BCC"));
     }
     let sent = properties(id, &messages[id]);
     let (headers, sent_headers) = (
@@ -175,5 +192,16 @@ mod tests {
             ..message.clone()
         };
         assert!(decode(&encode(0, &urgent), messages).is_err());
+    }
+
+    #[test]
+    fn delivery_that_shows_a_bcc_key_is_detected() {
+        let message = Message {
+            routed_by: Some(("BCC", "q0".to_owned())),
+            ..Message::default()
+        };
+        let messages = std::slice::from_ref(&message);
+        assert!(decode(&encode(0, &message), messages).is_err());
+        assert!(decode(&encode_forwarded(0, &message), messages).is_ok());
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short};
-use super::rules::Precedence;
+use super::rules::{Precedence, Rules};
 use super::topology::{
     Address, Entry, Inlet, KEY, Kind, LONG_MS, Outlet, QueueId, Stage, Topology, UPSTREAM_VHOST,
     VHOST, queue_name,
@@ -140,10 +140,22 @@ async fn command(cx: &Context, args: &[&str]) -> Result<()> {
         .map_err(|error| Closed::Lost(format!("{args:?}: {error}")))
 }
 
+/// The policy keys that give a queue these rules.
+fn rule_keys(topology: &Topology, id: QueueId, rules: &Rules) -> Value {
+    let queue = &topology.queues[id];
+    let mut keys = rules.keys(queue.is_stream(), &topology.next_address(id));
+    if queue.keeps_routing_keys
+        && let Some(keys) = keys.as_object_mut()
+    {
+        keys.remove("dead-letter-routing-key");
+    }
+    keys
+}
+
 /// Sets the queue's policy with the index `policy`.
 pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Result<()> {
     let (topology, queue, name) = (cx.topology(), &cx.topology().queues[id], queue_name(id));
-    let mut keys = queue.policies[policy].keys(queue.is_stream(), &topology.next_address(id));
+    let mut keys = rule_keys(topology, id, &queue.policies[policy]);
     if queue.has_window {
         keys["deduplication-window"] = json!(LONG_MS);
     }
@@ -211,7 +223,7 @@ fn table(prefix: &str, keys: &Value) -> FieldTable {
 
 fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
     let queue = &topology.queues[id];
-    let keys = (queue.arguments).keys(queue.is_stream(), &topology.next_address(id));
+    let keys = rule_keys(topology, id, &queue.arguments);
     let mut arguments = table("x-", &keys);
     match queue.kind {
         Kind::Quorum => arguments.insert("x-queue-type", "quorum"),

@@ -4,7 +4,9 @@
 
 use super::features::{Feature, Features};
 use super::rules::{KeyRules, Overflow, Precedence, Rate, Rules, Timeout};
-use super::topology::{Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, Route, Topology};
+use super::topology::{
+    Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, QueueId, Route, Topology,
+};
 use crate::random::Random;
 
 const CHAIN_LENGTH_MAX: usize = 4;
@@ -167,7 +169,20 @@ impl Draw<'_> {
                 break;
             }
         }
-        start..self.topology.queues.len()
+        let end = self.topology.queues.len();
+        for id in start..end - 1 {
+            self.topology.queues[id].keeps_routing_keys =
+                self.may_keep_routing_keys(id) && self.uses(Feature::KeptRoutingKeys, 1);
+        }
+        start..end
+    }
+
+    /// Whether the key that has led a message into the queue also leads through the next inlet.
+    fn may_keep_routing_keys(&self, id: QueueId) -> bool {
+        let (queue, next) = (&self.topology.queues[id], &self.topology.queues[id + 1]);
+        matches!(queue.outlet, Some(Outlet::DeadLetters | Outlet::Job))
+            && !matches!(queue.inlet, Inlet::DefaultExchange | Inlet::Shovel)
+            && next.inlet != Inlet::DefaultExchange
     }
 
     fn kind(&mut self, is_federated: bool) -> Kind {

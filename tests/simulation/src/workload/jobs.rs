@@ -28,6 +28,7 @@ pub(super) async fn move_messages(cx: Context, id: QueueId) {
     let next = cx.topology().inlet_address(id + 1);
     let destination = match next.exchange.is_empty() {
         true => json!({"queue": next.key}),
+        false if cx.topology().queues[id].keeps_routing_keys => json!({"exchange": next.exchange}),
         false => json!({"exchange": next.exchange, "routing_key": next.key}),
     };
     cx.history().reserved.insert(id);

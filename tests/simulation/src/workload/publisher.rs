@@ -10,7 +10,7 @@ use super::amqp10::Amqp10;
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::features::Feature;
 use super::stomp::{self, Stomp};
-use super::topology::{Inlet, LONG_MS, Queue};
+use super::topology::{Entry, Inlet, LONG_MS, Queue, UNBOUND_KEY};
 use super::{Context, content};
 use crate::checks::{Check, Faults, Message, MessageId, Outcome, Publish};
 use crate::world::NodeId;
@@ -168,6 +168,19 @@ impl Publisher {
         }
     }
 
+    /// Draws the header that has the key of the route in place of the routing key.
+    fn routing_header(&self) -> Option<&'static str> {
+        // A federation link is a consumer, so it does not learn the keys of BCC.
+        let is_federated = self.cx.topology().routes[self.route].entry == Entry::Federated;
+        if self.prefers_amqp10 || self.prefers_stomp {
+            None
+        } else if !is_federated && self.cx.uses(Feature::Bcc, 2) {
+            Some("BCC")
+        } else {
+            self.cx.uses(Feature::Cc, 2).then_some("CC")
+        }
+    }
+
     fn new_message(&mut self) -> MessageId {
         let (cx, topology) = (&self.cx, self.cx.topology());
         let route = &topology.routes[self.route];
@@ -182,6 +195,8 @@ impl Publisher {
                 && cx.uses(Feature::LargeHeaders, 80),
             is_transient: cx.uses(Feature::TransientMessages, 4),
             priority: cx.between(0, 3) as u8,
+            routed_by: (self.routing_header())
+                .map(|header| (header, topology.route_address(self.route).key)),
             ..Message::default()
         };
         if route
@@ -218,7 +233,10 @@ impl Publisher {
             connection.id
         ));
         let message = &mut self.cx.history().messages[id];
-        let address = self.cx.topology().route_address(self.route);
+        let mut address = self.cx.topology().route_address(self.route);
+        if message.routed_by.is_some() {
+            UNBOUND_KEY.clone_into(&mut address.key);
+        }
         connection.publish(
             &address,
             &content::encode(id, message),

@@ -21,6 +21,8 @@ pub(crate) const VHOST: &str = "/";
 pub(crate) const UPSTREAM_VHOST: &str = "upstream";
 /// The routing key for all named exchanges. The hash exchange reads it as a weight.
 pub(crate) const KEY: &str = "1";
+/// The routing key of a message that is routed by `CC` or `BCC`. No binding has it.
+pub(crate) const UNBOUND_KEY: &str = "unbound";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -93,6 +95,8 @@ pub(crate) struct Queue {
     pub(crate) kind: Kind,
     pub(crate) inlet: Inlet,
     pub(crate) outlet: Option<Outlet>,
+    /// The outlet sets no routing key, so the message's own keys lead to the next inlet.
+    pub(crate) keeps_routing_keys: bool,
     pub(crate) replicas: Option<usize>,
     pub(crate) arguments: Rules,
     /// The policies that take turns. The first applies at the start, and the last after the faults.
