@@ -25,6 +25,7 @@ import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
 import stored_restore
+import stored_routing_keys
 import stored_streams
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
@@ -248,6 +249,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_notes.check(nodes, expected.get("queues_with_notes", []))
     stored_streams.check(nodes, expected.get("tracked_streams", []), expected.get("super_streams", []))
     stored_history.check(nodes, expected.get("histories", []))
+    stored_routing_keys.check(nodes, expected.get("hidden_routing_keys", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     stored_rabbitmq_43.check(nodes, expected.get("rabbitmq_43_queues", []))

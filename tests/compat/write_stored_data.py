@@ -37,6 +37,7 @@ import stored_pause
 import stored_rabbitmq_4
 import stored_rabbitmq_43
 import stored_restore
+import stored_routing_keys
 import stored_streams
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
@@ -395,6 +396,7 @@ class Writer:
         stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_routing_keys.write(self.nodes, KEYS[1])
         stored_restore.write(self.nodes)
         stored_calls.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -451,6 +453,7 @@ class Writer:
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
             "amended_queues": KEYS,
+            "hidden_routing_keys": KEYS,
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
@@ -492,6 +495,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
+        stored_routing_keys.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         if count == 1:
             stored_bounds.write(nodes, KEYS[0])

@@ -355,7 +355,7 @@ def test_without_a_routing_key_the_message_keeps_its_own(ch, names):
 
 
 def test_cc_keys_route_dead_letters_too(ch, names):
-    """Without a dead letter routing key the CC keys stay and route again; BCC keys are gone."""
+    """Without a dead letter routing key the CC keys stay and route again."""
     target = names.exchange()
     ch.exchange(target)
     graveyard = ch.declare(names.queue()).queue
@@ -367,6 +367,48 @@ def test_cc_keys_route_dead_letters_too(ch, names):
     ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
     headers = check_death(fetch(ch, graveyard), name, "rejected", keys=[name, "carbon"])
     assert headers == {"CC": ("A", [("S", "carbon")])}
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        {},
+        {"x-queue-type": "quorum"},
+        {
+            "x-queue-type": "quorum",
+            "x-dead-letter-strategy": "at-least-once",
+            "x-overflow": "reject-publish",
+        },
+    ],
+    ids=["classic", "quorum", "at-least-once"],
+)
+def test_bcc_keys_route_a_chain_of_dead_letters_and_stay_hidden(ch, names, graveyard, kind):
+    exchanges, queues = [names.exchange() for _ in range(3)], [names.queue() for _ in range(2)]
+    for exchange in exchanges:
+        ch.exchange(exchange)
+    for queue, target in zip(queues, exchanges[1:], strict=True):
+        ch.declare(queue, durable=True, arguments={"x-dead-letter-exchange": target, **kind})
+    for queue, exchange in zip([*queues, graveyard], exchanges, strict=True):
+        ch.bind(queue, exchange, "blind")
+    ch.publish(exchanges[0], "key", b"x", headers={"CC": ["carbon"], "BCC": ["blind"]})
+    for queue in queues:
+        message = wait_until(lambda queue=queue: ch.get(queue, no_ack=False), f"a message in {queue}")
+        assert b"blind" not in message.raw_properties
+        ch.reject(message.delivery_tag, requeue=False)
+    message = fetch(ch, graveyard)
+    assert message.routing_key == "key" and b"blind" not in message.raw_properties
+    assert [death["routing-keys"] for death in message.headers["x-death"]] == [["key", "carbon"]] * 2
+
+
+def test_dead_letter_routing_key_replaces_bcc_keys(ch, names, graveyard, mortal):
+    target, blind = names.exchange(), ch.declare(names.queue()).queue
+    ch.exchange(target)
+    second = ch.declare(names.queue(), arguments={"x-dead-letter-exchange": target, "x-message-ttl": 0}).queue
+    ch.bind(graveyard, target, second)
+    ch.bind(blind, target, "blind")
+    ch.put(mortal(message_ttl=0, dead_letter_routing_key=second), b"x", headers={"BCC": ["blind"]})
+    fetch(ch, graveyard)
+    assert count(ch, blind) == 0
 
 
 def test_dead_letter_routing_key_takes_cc_out(ch, mortal, graveyard):

@@ -167,6 +167,8 @@ def test_all_keys_and_queues_are_told(connect, traced, hose):
     assert keys == strings("k", "copy", "blind")
     headers = message.typed_headers["properties"][1]["headers"]
     assert headers == ("F", {"CC": strings("copy")})
+    ch.get(one)
+    assert hose().typed_headers["routing_keys"] == keys
 
 
 def test_a_transaction_is_told_of_at_once(connect, traced, hose):

@@ -41,6 +41,52 @@ def test_request_and_reply(client, other, queue):
     assert (reply.body, reply.properties) == (b"reply", {"correlation_id": "1"})
 
 
+@pytest.mark.parametrize("header", ["CC", "BCC"])
+def test_reply_also_goes_to_the_queues_of_its_other_keys(client, other, queue, header):
+    address = request(client, other, queue)
+    other.confirm()
+    other.publish("", address, b"reply", mandatory=True, headers={header: [queue, address]})
+    other.expect("basic.ack")
+    assert client.expect("basic.deliver").body == b"reply"
+    assert other.bodies(queue) == [b"reply"]
+    client.nothing()
+
+
+@pytest.mark.parametrize("header", ["CC", "BCC"])
+def test_other_keys_may_be_reply_addresses(client, other, wire, queue, header):
+    second = wire.channel()
+    second.consume(PSEUDO, "replies", no_ack=True)
+    addresses = [request(caller, other, queue) for caller in (client, second)]
+    other.publish("", queue, b"reply", headers={header: addresses})
+    for caller in client, second:
+        reply = caller.expect("basic.deliver")
+        assert (reply.body, reply.routing_key) == (b"reply", queue)
+        assert "BCC" not in reply.headers
+    assert wait_until(lambda: other.get(queue), "the queue's copy").body == b"reply"
+
+
+@pytest.mark.leveret_only
+def test_mandatory_message_is_returned_only_if_no_reply_address_takes_it(client, other, queue):
+    headers = {"BCC": [request(client, other, queue)]}
+    other.confirm()
+    other.publish("", "nowhere", b"taken", mandatory=True, headers=headers)
+    other.expect("basic.ack")
+    assert client.expect("basic.deliver").body == b"taken"
+    client.call("basic.cancel", consumer_tag="replies")
+    other.publish("", "nowhere", b"late", mandatory=True, headers=headers)
+    assert other.expect("basic.return").properties == {"headers": {}}
+    other.expect("basic.ack")
+    with refused(406, "PRECONDITION_FAILED - a message may have at most 100 direct reply-to addresses", "basic.publish"):
+        other.publish("", queue, b"", headers={"CC": [f"{PSEUDO}.{number}" for number in range(101)]})
+        other.expect("basic.ack")
+
+
+def test_dead_letter_goes_to_a_reply_address(client, other, queue, names):
+    arguments = {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": request(client, other, queue)}
+    other.publish("", other.declare(names.queue(), arguments=arguments).queue, b"expired")
+    assert client.expect("basic.deliver").body == b"expired"
+
+
 def test_many_replies_to_one_address(client, other, queue):
     address = request(client, other, queue)
     for number in range(5):

@@ -1,16 +1,52 @@
 //! Direct reply-to (a RabbitMQ extension): the reply consumers of this node.
 
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use leveret_queue::{Delivery, Link, Message};
 use parking_lot::RwLock;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use crate::clients::outbox::Outbox;
 
 /// A connection with this many undelivered bytes takes no more replies. The limit is needed because
 /// reply publishers get no backpressure.
 const REPLY_BYTES_MAX: usize = 64 << 20;
+
+/// The name of the pseudo-queue.
+pub const PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
+
+/// The most reply addresses among the routing keys of one message.
+pub(crate) const ADDRESSES_MAX: usize = 100;
+
+/// Returns the token if the message is published to a reply address.
+#[inline]
+pub(crate) fn token<'a>(exchange: &[u8], routing_key: &'a [u8]) -> Option<&'a str> {
+    if !exchange.is_empty() {
+        return None;
+    }
+    let rest = routing_key.strip_prefix(PSEUDO_QUEUE)?.strip_prefix(b".")?;
+    std::str::from_utf8(rest).ok()
+}
+
+/// The tokens of the reply addresses among `keys`, sorted and each once.
+pub(crate) fn tokens<'a>(exchange: &[u8], keys: impl Iterator<Item = &'a [u8]>) -> Vec<&'a str> {
+    let mut tokens = Vec::from_iter(keys.filter_map(|key| token(exchange, key)));
+    tokens.sort_unstable();
+    tokens.dedup();
+    tokens
+}
+
+/// The id of the node that issued a token of the form `g<node id>.<random>`.
+pub(crate) fn home_of(token: &str) -> Option<u64> {
+    token.strip_prefix('g')?.split_once('.')?.0.parse().ok()
+}
+
+/// The `number` of each delivery to this token. It tells a channel's reply consumers apart, because
+/// the routing key of a copy for `CC` or `BCC` names another address.
+pub(crate) fn delivery_number(token: &str) -> u64 {
+    FxBuildHasher.hash_one(token)
+}
 
 /// The outcome of delivering a direct reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +101,7 @@ impl ReplyRoutes {
         }
         link.deliver(&mut vec![Delivery {
             handle,
-            number: 0,
+            number: delivery_number(token),
             seq: 0,
             message,
             redelivered: false,
@@ -83,5 +119,18 @@ impl ReplyRoutes {
     /// Looks up the consumer for a token.
     pub fn find(&self, token: &str) -> Option<Consumer> {
         self.0.read().get(token).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_token_names_its_home_node() {
+        assert_eq!(home_of("g12.abc"), Some(12));
+        for other in ["", "spec", "g1abc", "g.abc", "gx.abc", "12.abc"] {
+            assert_eq!(home_of(other), None, "{other}");
+        }
     }
 }

@@ -6,12 +6,14 @@ pub(super) mod attempt;
 mod cycles;
 mod in_flight;
 mod pacer;
+mod replies;
 pub(crate) mod stuck;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_amqp10_codec::message::added::note_death;
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
@@ -27,7 +29,8 @@ use self::cycles::Cycles;
 use self::pacer::{Letter, Pacer};
 use super::amended::amended_properties;
 use super::delayed::Delayed;
-use super::x_death::{add_death, is_cycle, original_keys};
+use super::routing_keys::all_keys;
+use super::x_death::{add_death, is_cycle};
 use crate::replicas::groups::Groups;
 use crate::{Attributes, Base, Counts, FollowUp, Queues};
 
@@ -249,13 +252,13 @@ impl DeadLetters {
             self.count_dead(dead.reason);
         }
         let (_, routing_key, _, body) = dead.message.content();
-        let raw = &*amended_properties(&dead.message);
-        let properties = PropertiesRef::new(raw);
-        let mut headers = properties.decode_headers().unwrap_or_default();
-        let keys: Vec<Vec<u8>> = match &source.settings.dead_letter_routing_key {
-            Some(key) => vec![key.as_bytes().to_vec()],
-            None => original_keys(&dead.message, &headers),
+        let stored = &*amended_properties(&dead.message);
+        let (keys, rekeyed) = match &source.settings.dead_letter_routing_key {
+            Some(key) => (vec![key.as_bytes().to_vec()], without_hidden_keys(stored)),
+            None => (all_keys(routing_key, stored, dead.message.deaths()), None),
         };
+        let raw = rekeyed.as_deref().unwrap_or(stored);
+        let mut headers = PropertiesRef::new(raw).decode_headers().unwrap_or_default();
         let mode = self.base.compatibility();
         if mode.replaces_invalid_x_death
             && headers
@@ -267,7 +270,7 @@ impl DeadLetters {
         let wall_ms = crate::wall_ms();
         let deaths = add_death(&mut headers, source, dead, wall_ms);
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
-        // `original_keys` can tell from the keys that it has ceased to apply.
+        // `visible_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
             && (!mode.keeps_cc_of_dead_letters
                 || key.as_bytes() == routing_key
@@ -297,15 +300,6 @@ impl DeadLetters {
                 self.cycles.report(source, &cyclic, now_ms);
             }
         }
-        if queues.is_empty() && !attempt.is_postponed() {
-            match attempt.hand_on == HandOn::AtLeastOnce {
-                true => attempt.postpone(Obstacle::Unroutable, &[]),
-                false => _ = self.unroutable.fetch_add(1, Ordering::Relaxed),
-            }
-        }
-        if self.base.tracing().has_watches() && !dead.refused {
-            self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
-        }
         let message = NewMessage {
             exchange: exchange.as_bytes(),
             routing_key: keys.first().map_or(routing_key, Vec::as_slice),
@@ -316,6 +310,18 @@ impl DeadLetters {
             priority: dead.message.priority(),
             time_ms: now_ms,
         };
+        let has_replied = !dead.refused && replies::send(groups, &key_refs, &message);
+        if queues.is_empty() && !attempt.is_postponed() {
+            // A direct reply is not stored, so it is no target for at-least-once.
+            if attempt.hand_on == HandOn::AtLeastOnce {
+                attempt.postpone(Obstacle::Unroutable, &[]);
+            } else if !has_replied {
+                self.unroutable.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        if self.base.tracing().has_watches() && !dead.refused {
+            self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
+        }
         let checks = checks.as_deref();
         let Some(delayed) = Delayed::split(&queues, &properties, &[]) else {
             return attempt.add(groups, queues, checks, &message, deaths);

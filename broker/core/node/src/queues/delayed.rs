@@ -13,7 +13,7 @@ use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
 use super::dead_letter::DeadLetters;
 use super::dead_letter::attempt::Attempt;
-use super::x_death::original_keys;
+use super::routing_keys::{all_keys, hide_bcc};
 use crate::{Attributes, Counts, Queues};
 
 /// The part of a route that ends at delay queues.
@@ -29,7 +29,7 @@ pub struct Delayed<'a> {
 
 impl<'a> Delayed<'a> {
     /// Splits a route. Returns `None` if it has no delay queue. `extra_keys` are the routing keys
-    /// from the headers CC and BCC.
+    /// that `properties` lack: those of BCC, below cluster version 9.
     pub fn split(
         route: &[Arc<QueueInfo>],
         properties: &'a [u8],
@@ -44,7 +44,6 @@ impl<'a> Delayed<'a> {
         let delay_ms = Attributes::new(&encoded).delay_ms().unwrap_or(0);
         let mut stored = Cow::Borrowed(properties);
         if !extra_keys.is_empty() {
-            // The keys of BCC have left the headers, and are needed when the message is due.
             let mut headers = encoded.decode_headers().unwrap_or_default();
             let keys = extra_keys
                 .iter()
@@ -96,13 +95,11 @@ impl DeadLetters {
             });
         }
         let (published_to, routing_key, raw, body) = message.content();
+        let keys = all_keys(routing_key, raw, deaths);
+        let hidden = hide_bcc(&self.base, raw);
+        let raw = hidden.as_deref().unwrap_or(raw);
         let stored = PropertiesRef::new(raw);
         let mut headers = stored.decode_headers().unwrap_or_default();
-        let mut keys = original_keys(&message, &headers);
-        if let Some(FieldValue::Array(hidden)) = headers.remove("BCC") {
-            let hidden = hidden.iter().filter_map(FieldValue::as_longstr);
-            keys.extend(hidden.map(<[u8]>::to_vec));
-        }
         // As in RabbitMQ's plugin, the negative value tells consumers of the delay and prevents
         // another.
         if let Some(delay_ms) = headers.get(DELAY_HEADER).and_then(delay_ms) {

@@ -26,6 +26,7 @@ mod replicated;
 pub(crate) mod reports;
 mod requests;
 pub(crate) mod route_entries;
+pub(crate) mod routing_keys;
 pub(crate) mod search;
 mod settle_slices;
 mod shared_group;
@@ -53,7 +54,7 @@ pub(crate) use self::route_entries::route_own_checked;
 use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX};
 use crate::clients::outbox::Outbox;
 use crate::replicas::mode::{ClusterParts, Mode};
-use crate::{CommitPoint, Receipt, Submission};
+use crate::{CommitPoint, Receipt, ReplyRoutes, Submission};
 
 /// Receives the local queues that lost their last consumer or expired.
 pub(crate) trait UnusedQueues: Send + Sync {
@@ -74,6 +75,8 @@ pub struct Queues {
     mode: Arc<Mode>,
     pub(crate) replay_blocks: Arc<replay_blocks::ReplayBlocks>,
     pub(crate) history_gates: history_gates::Gates,
+    /// A dead letter can be addressed to a consumer of direct replies.
+    pub(crate) reply_routes: Arc<ReplyRoutes>,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
@@ -99,6 +102,7 @@ impl Queues {
             mode: Arc::clone(mode),
             replay_blocks: Arc::default(),
             history_gates: Default::default(),
+            reply_routes: Arc::default(),
             dead_letters: DeadLetters::new(base),
             unused,
             read_repair,

@@ -1,39 +1,10 @@
 //! The `x-death` header, which records a message's dead-letter history in RabbitMQ's format.
 
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
-use leveret_queue::{DeadLetter, Message};
+use leveret_queue::DeadLetter;
 use leveret_topology::QueueInfo;
 
-/// The message's routing key, followed by the keys in its `CC` header. Those apply until
-/// dead-lettering replaces the routing key.
-pub(super) fn original_keys(message: &Message, headers: &FieldTable) -> Vec<Vec<u8>> {
-    let routing_key = message.content().1;
-    let mut keys = vec![routing_key.to_vec()];
-    let had_other_key = |death: &FieldValue| {
-        let FieldValue::Table(death) = death else {
-            return false;
-        };
-        let keys = death.get("routing-keys").and_then(FieldValue::as_array);
-        keys.and_then(|keys| keys.first()?.as_longstr()) != Some(routing_key)
-    };
-    if deaths(headers)
-        .iter()
-        .take(message.deaths().into())
-        .any(had_other_key)
-    {
-        return keys;
-    }
-    let cc = headers
-        .get("CC")
-        .and_then(FieldValue::as_array)
-        .unwrap_or_default();
-    keys.extend(
-        cc.iter()
-            .filter_map(FieldValue::as_longstr)
-            .map(<[u8]>::to_vec),
-    );
-    keys
-}
+use super::routing_keys::visible_keys;
 
 fn text<'a>(table: &'a FieldTable, name: &str) -> Option<&'a [u8]> {
     table.get(name)?.as_longstr()
@@ -78,7 +49,7 @@ pub(super) fn add_death(
     dead: &DeadLetter,
     wall_ms: u64,
 ) -> u8 {
-    let (exchange, _, raw, _) = dead.message.content();
+    let (exchange, routing_key, raw, _) = dead.message.content();
     let queue = source.declared_name().as_bytes();
     let reason = dead.reason.as_str().as_bytes();
     let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
@@ -89,7 +60,7 @@ pub(super) fn add_death(
     let own = dead.message.deaths();
     let own = own.saturating_add(u8::from(known.is_none_or(|at| at >= own.into())));
     let keys = || {
-        let keys = original_keys(&dead.message, headers).into_iter();
+        let keys = visible_keys(routing_key, headers, dead.message.deaths()).into_iter();
         FieldValue::Array(keys.map(FieldValue::LongStr).collect())
     };
     let entry = match known.map(|at| entries.remove(at)) {
@@ -99,7 +70,7 @@ pub(super) fn add_death(
                 .and_then(FieldValue::as_integer)
                 .unwrap_or(0);
             entry.insert("count", FieldValue::Long(count.saturating_add(1)));
-            // A client published this entry, perhaps with another key. `original_keys` must not
+            // A client published this entry, perhaps with another key. `visible_keys` must not
             // take that for a key that dead-lettering has replaced.
             if known >= Some(dead.message.deaths().into()) {
                 entry.insert("routing-keys", keys());

@@ -62,7 +62,7 @@ impl Sessions {
             finder: Arc::new(Finder::new(base, queues)),
             history: Arc::new(super::history::History::new(base, mode, queues, metadata)),
             peers: Peers::new(base, mode),
-            reply_routes: Arc::default(),
+            reply_routes: Arc::clone(&queues.reply_routes),
             bulk: Bulk::new(crate::base::scaling::worker_threads(&base.config)),
             refusals: Default::default(),
             surveys: Default::default(),

@@ -8,6 +8,7 @@ use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
 use crate::clients::pending_reply::{Answer, PendingReply};
+use crate::clients::reply_routes::home_of;
 use crate::replicas::mode::Mode;
 use crate::replicas::rpc::{PeerRequest, QuietClients};
 use crate::{Base, InUse, Taken};
@@ -191,24 +192,6 @@ impl Peers {
     pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
         if let Some(cluster) = self.mode.member() {
             cluster.rpc.send_reply(home, token, message);
-        }
-    }
-}
-
-/// The id of the node that issued a token of the form `g<node id>.<random>`.
-fn home_of(token: &str) -> Option<u64> {
-    token.strip_prefix('g')?.split_once('.')?.0.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reply_token_names_its_home_node() {
-        assert_eq!(home_of("g12.abc"), Some(12));
-        for other in ["", "spec", "g1abc", "g.abc", "gx.abc", "12.abc"] {
-            assert_eq!(home_of(other), None, "{other}");
         }
     }
 }

@@ -6,6 +6,7 @@ use leveret_protocol::field_table::decode_table;
 use leveret_protocol::properties::{PropertiesEdit, append_original};
 use leveret_protocol::{FieldValue, PropertiesRef};
 
+use super::hidden::split_original;
 use super::outbound::BROKER_HEADERS;
 use super::table::put_field;
 use super::{ADDED_KIND, METADATA_BYTES_MAX, is_per_delivery};
@@ -31,7 +32,7 @@ pub(super) struct Added<'a> {
 impl<'a> Added<'a> {
     #[inline]
     pub fn of(stored: &'a [u8]) -> Added<'a> {
-        let original = PropertiesRef::new(stored).original().unwrap_or_default();
+        let (_, original) = split_original(stored);
         let read = |mut rest: &'a [u8]| {
             Some(Added {
                 failures: Value::read(&mut rest).ok()?.number().ok()?,
@@ -47,11 +48,12 @@ impl<'a> Added<'a> {
         })
     }
 
-    /// Returns `stored` with this as its original.
+    /// Returns `stored` with this as its original. Its hidden routing keys stay.
     pub fn store(self, stored: &[u8]) -> Vec<u8> {
         let plain = PropertiesRef::new(stored).without_original();
         let mut properties = plain.unwrap_or_else(|| stored.to_vec());
         append_original(&mut properties, |out| {
+            out.extend_from_slice(split_original(stored).0);
             out.push(ADDED_KIND);
             put(out, Value::Uint(self.failures));
             put(out, self.annotations);
@@ -162,7 +164,7 @@ pub fn note_death(stored: &[u8], now_ms: u64) -> Option<Vec<u8>> {
     let entries = properties.headers()?.get(b"x-death")?;
     let entry = entries.elements().next()?.as_table()?;
     let is_first = entry.get(b"count")?.value().ok()?.as_integer() == Some(1);
-    if is_first && properties.original().is_none() {
+    if is_first && split_original(stored).1.is_empty() {
         return None;
     }
     let [queue, reason] = [&b"queue"[..], b"reason"].map(|name| entry.get(name)?.as_longstr());

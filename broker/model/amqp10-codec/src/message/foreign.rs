@@ -6,6 +6,7 @@ use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::append_original;
 
 use super::added::Added;
+use super::hidden::without_hidden_keys;
 use super::{CONVERTED_KIND, ORIGINAL_KIND, Original, Sections, outbound};
 use crate::Value;
 use crate::descriptor::PROPERTIES;
@@ -33,8 +34,9 @@ pub fn converted_headers(stored: &[u8]) -> impl Fn(&[u8]) -> bool {
 
 /// Makes the properties of another broker's message safe to store. Their original gets the user id
 /// of the 0-9-1 form, which is the one that sessions check. It is removed if it does not give a
-/// valid message.
+/// valid message. Hidden routing keys are removed, because no permission was checked for them.
 pub fn with_checked_original(stored: Vec<u8>, body: &[u8]) -> Vec<u8> {
+    let stored = without_hidden_keys(&stored).unwrap_or(stored);
     let Some(plain) = PropertiesRef::new(&stored).without_original() else {
         return stored;
     };

@@ -6,6 +6,7 @@
 
 pub mod added;
 pub(crate) mod foreign;
+pub(crate) mod hidden;
 pub mod inbound;
 pub mod outbound;
 pub mod table;
@@ -34,6 +35,8 @@ const CONVERTED_KIND: u8 = 3;
 const VERBATIM_KIND: u8 = 4;
 /// The same, if the published bytes are not a valid AMQP 1.0 message.
 const OPAQUE_KIND: u8 = 5;
+/// The first byte of an original that starts with [hidden routing keys](hidden).
+const HIDDEN_KIND: u8 = 6;
 const UUID_PREFIX: &str = "urn:uuid:";
 
 /// The sections of a message. Absent ones are null or empty.

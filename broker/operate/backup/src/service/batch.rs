@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_bytes::ByteReader;
 use leveret_cluster::internal::ClusterFeature;
 use leveret_node::{GroupId, Node};
@@ -49,6 +50,7 @@ pub(super) fn entries(
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let keeps_originals = ClusterFeature::Originals.is_on(node.base());
+    let keeps_hidden_keys = ClusterFeature::HiddenRoutingKeys.is_on(node.base());
     let keeps_states = ClusterFeature::RestoredState.is_on(node.base());
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
@@ -64,9 +66,13 @@ pub(super) fn entries(
             // The times in a stream must not fall.
             record.time_ms = now_ms;
         }
-        let plain = (!keeps_originals)
-            .then(|| PropertiesRef::new(record.properties).without_original())
-            .flatten();
+        let plain = if keeps_hidden_keys {
+            None
+        } else if keeps_originals {
+            without_hidden_keys(record.properties)
+        } else {
+            PropertiesRef::new(record.properties).without_original()
+        };
         for (sharing, positions) in copies(&record, queues, now_ms, append.is_some())? {
             let message = NewMessage {
                 exchange: record.exchange,

@@ -1,5 +1,6 @@
 //! Assigns delivery tags and adds the headers of a delivery.
 
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{Delivery, Settle, UnackedRange};
 
@@ -70,7 +71,7 @@ impl SessionChannel {
         let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
         let properties = amended.as_deref().unwrap_or(properties);
         let plain = match client.gets_originals {
-            true => None,
+            true => without_hidden_keys(properties),
             false => PropertiesRef::new(properties).without_original(),
         };
         let properties = plain.as_deref().unwrap_or(properties);

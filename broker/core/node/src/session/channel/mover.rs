@@ -6,6 +6,7 @@ use leveret_topology::{DedupBy, QueueInfo};
 
 use super::consume::with_header;
 use crate::Attributes;
+use crate::queues::routing_keys::all_keys;
 use crate::session::{ClientSession, Fault};
 
 const MOVES: &str = "x-leveret-moves";
@@ -76,14 +77,14 @@ pub(super) fn is_unbound(
             .is_some_and(|it| it.binding_count(&name) > 0);
     drop(topology);
     // The first binding may have been added since the message was routed.
-    let properties = PropertiesRef::new(properties);
     let routes_now = || {
+        let keys = all_keys(key, properties, 0);
         let (queues, _) = crate::queues::route_own_checked(
             &client.base,
             vhost,
             &name,
-            &[key],
-            &Attributes::new(&properties),
+            &Vec::from_iter(keys.iter().map(Vec::as_slice)),
+            &Attributes::new(&PropertiesRef::new(properties)),
         );
         !queues.is_empty()
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_amqp10_codec::internal::{hidden_keys, without_hidden_keys};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
@@ -10,9 +11,11 @@ use leveret_topology::QueueInfo;
 use leveret_topology::internal::Budget;
 
 use super::{SessionChannel, intercept, reply_to};
+use crate::clients::reply_routes;
+use crate::queues::routing_keys::hide_bcc;
 use crate::run_blocking;
 use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
-use crate::{Attributes, Delayed, DuplicateChecks, Route};
+use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +83,8 @@ struct Special {
     edited: Option<Vec<u8>>,
     /// Routing keys from the CC and BCC headers.
     extra_keys: Vec<Vec<u8>>,
+    /// How many of the first `extra_keys` are stored with the message.
+    stored_keys: usize,
 }
 
 /// Largest `expiration` in milliseconds: ten years, as in RabbitMQ.
@@ -221,7 +226,7 @@ impl SessionChannel {
                 return self.publish_special(client, publish, message, mode, out);
             }
         }
-        if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
+        if let Some(token) = reply_routes::token(publish.exchange, publish.routing_key) {
             return self.publish_reply(client, token, publish, &message, mode, out);
         }
         let Routed { route, checks, .. } = client.route(publish, &[], &properties)?;
@@ -273,7 +278,7 @@ impl SessionChannel {
         client: &mut ClientSession,
         publish: &Publish<'a>,
         message: NewMessage<'a>,
-        mode: Mode,
+        mut mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         let properties = PropertiesRef::new(publish.properties);
@@ -290,7 +295,8 @@ impl SessionChannel {
         if let Some(edited) = &special.edited {
             message.properties = edited;
         }
-        if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
+        let token = reply_routes::token(publish.exchange, publish.routing_key);
+        if let Some(token) = token.filter(|_| special.extra_keys.is_empty()) {
             return self.publish_reply(client, token, publish, &message, mode, out);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
@@ -304,7 +310,11 @@ impl SessionChannel {
             route,
             mut checks,
             may_delay,
-        } = client.route(publish, &keys, &properties)?;
+        } = client.route(publish, &keys, &PropertiesRef::new(message.properties))?;
+        let replies = reply_to::send_copies(client, publish, &keys, &message, mode)?;
+        let taken = replies.iter().filter(|reply| **reply == Taken::Yes).count();
+        client.counts.messages_routed += taken as u64;
+        mode.is_mandatory &= taken == 0;
         if let Some(tx) = &mut self.tx {
             for key in &keys {
                 tx.note_key(client, publish.exchange, key);
@@ -317,10 +327,28 @@ impl SessionChannel {
             self.tap_publish(client, &route, &message, &keys);
         }
         if let Some(calls) = &mut client.calls {
-            calls.published(&message, &route, self.tx.is_some());
+            match token {
+                Some(_) => calls.replied_directly(&message, taken > 0),
+                None => calls.published(&message, &route, self.tx.is_some()),
+            }
         }
         self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
-        if may_delay && let Some(delayed) = Delayed::split(&route, message.properties, &keys) {
+        let is_returned = mode.is_mandatory && route.is_empty();
+        if replies.contains(&Taken::No) && !is_returned {
+            // An ack would claim that each reply will be delivered. The publish gets the next tag.
+            let last = self.confirm.filter(|_| mode.is_confirmed);
+            client
+                .batch
+                .nacks
+                .extend(last.map(|tag| (self.number, tag + 1)));
+        }
+        if route.is_empty() && taken > 0 {
+            client.counts.received(mode.is_confirmed, 0);
+            self.next_mark(client, mode);
+            return Ok(());
+        }
+        let unstored = keys.get(special.stored_keys..).unwrap_or_default();
+        if may_delay && let Some(delayed) = Delayed::split(&route, message.properties, unstored) {
             let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, mode, out);
             return run_blocking(publish.body.len(), enqueue);
         }
@@ -361,19 +389,16 @@ impl SessionChannel {
         if headers.get(b"CC").is_none() && headers.get(b"BCC").is_none() {
             return Ok(special);
         }
-        let mut table = headers
+        let table = headers
             .decode()
             .map_err(|e| Fault::hard(ReplyCode::SyntaxError, e.to_string()))?;
         collect_routing_keys(&table, "CC", &mut special.extra_keys)?;
+        special.stored_keys = special.extra_keys.len();
         collect_routing_keys(&table, "BCC", &mut special.extra_keys)?;
-        if table.remove("BCC").is_some() {
-            // A delayed exchange would route by a second header of this name.
-            while table.remove("BCC").is_some() {}
-            let raw = special
-                .edited
-                .as_deref()
-                .unwrap_or_else(|| properties.as_bytes());
-            special.edited = Some(PropertiesEdit::new(raw).headers(&table).to_bytes());
+        let so_far = special.edited.as_deref().unwrap_or(properties.as_bytes());
+        if let Some(hidden) = hide_bcc(&client.base, so_far) {
+            special.stored_keys += hidden_keys(&hidden).count();
+            special.edited = Some(hidden);
         }
         Ok(special)
     }
@@ -558,7 +583,9 @@ impl SessionChannel {
             parts => parts.concat().into(),
         };
         let (exchange, routing_key) = (message.exchange, message.routing_key);
-        let content = (exchange, routing_key, message.properties, &*body);
+        let visible = without_hidden_keys(message.properties);
+        let properties = visible.as_deref().unwrap_or(message.properties);
+        let content = (exchange, routing_key, properties, &*body);
         let reason = client.return_reason(content);
         if let Some(mark) = mark.filter(|_| client.orders_returns) {
             let is_oldest = client

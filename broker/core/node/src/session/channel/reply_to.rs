@@ -3,21 +3,22 @@
 //! A client consumes from the pseudo-queue `amq.rabbitmq.reply-to` and publishes requests with that
 //! name in `reply_to`. The broker replaces the name with the address `amq.rabbitmq.reply-to.TOKEN`.
 //! A message published to that address through the default exchange goes straight to the consumer.
+//! The address may also be a key of `CC` or `BCC`.
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{PropertiesRef, ReplyCode};
-use leveret_queue::{Delivery, EntryBuilder, NewMessage};
+use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
 
 use super::publish::Mode;
 use super::{Publish, SessionChannel};
 use crate::Taken;
 use crate::clients::pending_reply::{Answer, Question};
+pub use crate::clients::reply_routes::PSEUDO_QUEUE;
+use crate::clients::reply_routes::{ADDRESSES_MAX, delivery_number, token, tokens};
 use crate::session::{ClientSession, DeclaredQueue, Encoder, Fault, Outgoing, Recipient};
-
-/// The name of the pseudo-queue.
-pub const PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
 
 /// The consumer index that marks a delivery handle as a direct reply.
 pub const REPLY_INDEX: u32 = u32::MAX - 1;
@@ -26,6 +27,7 @@ pub const REPLY_INDEX: u32 = u32::MAX - 1;
 #[derive(Debug)]
 pub struct ReplyTo {
     token: String,
+    delivery_number: u64,
     tag: Box<[u8]>,
     /// The address, if the client attached to it as to a queue.
     queue_name: Option<Name>,
@@ -41,16 +43,6 @@ impl ReplyTo {
     pub(super) fn queue_name(&self) -> Option<&str> {
         self.queue_name.as_deref()
     }
-}
-
-/// Returns the token if the message is published to a reply address.
-#[inline]
-pub fn token<'a>(exchange: &[u8], routing_key: &'a [u8]) -> Option<&'a str> {
-    if !exchange.is_empty() {
-        return None;
-    }
-    let rest = routing_key.strip_prefix(PSEUDO_QUEUE)?.strip_prefix(b".")?;
-    std::str::from_utf8(rest).ok()
 }
 
 /// Whether the token has a consumer, on this node or another.
@@ -110,6 +102,57 @@ pub fn subscribe_reply_queue(
     let token = name.strip_prefix(&prefix).unwrap_or_default().to_owned();
     channel.insert_reply_consumer(client, token, &tag, Some(name.clone()));
     Ok(name)
+}
+
+/// Sends a message with `extra_keys` to each reply address among its keys. Returns the outcomes.
+#[inline]
+pub(super) fn send_copies(
+    client: &mut ClientSession,
+    publish: &Publish<'_>,
+    extra_keys: &[&[u8]],
+    message: &NewMessage<'_>,
+    mode: Mode,
+) -> Result<Vec<Taken>, Fault> {
+    if extra_keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let keys = extra_keys.iter().copied().chain([publish.routing_key]);
+    let mut tokens = tokens(publish.exchange, keys);
+    if tokens.is_empty() {
+        return Ok(Vec::new());
+    }
+    if !ClusterFeature::HiddenRoutingKeys.is_on(&client.base) {
+        // Release 0.5.0 finds the consumer by the routing key, and would drop the other copies.
+        tokens = Vec::from_iter(token(publish.exchange, publish.routing_key));
+    }
+    if tokens.len() > ADDRESSES_MAX {
+        return Err(Fault::precondition(format!(
+            "a message may have at most {ADDRESSES_MAX} direct reply-to addresses"
+        )));
+    }
+    // A wait repeats the publish from its start, so all waits precede the other copies.
+    let (mut outcomes, mut others) = (Vec::new(), Vec::new());
+    for token in tokens {
+        match client.parts.peers.reply_home(token) {
+            Some(home) if mode.is_confirmed || mode.is_mandatory => {
+                outcomes.push(deliver_remote_and_wait(client, home, token, message)?);
+            }
+            home => others.push((home, token)),
+        }
+    }
+    if others.is_empty() {
+        return Ok(outcomes);
+    }
+    let single = single(message)?;
+    for (home, token) in others {
+        let taken = SessionChannel::forward_reply(client, home, token, single.clone(), None, false);
+        outcomes.push(taken);
+    }
+    Ok(outcomes)
+}
+
+fn single(message: &NewMessage<'_>) -> Result<Message, Fault> {
+    EntryBuilder::single(message).ok_or_else(|| Fault::new(ReplyCode::InternalError, "reply"))
 }
 
 impl ClientSession {
@@ -188,6 +231,7 @@ impl SessionChannel {
         let (outbox, handle) = (Arc::clone(&client.outbox), self.handle_of(REPLY_INDEX));
         client.parts.reply_routes.insert(&token, outbox, handle);
         self.reply_to.push(ReplyTo {
+            delivery_number: delivery_number(&token),
             token,
             tag: tag.into(),
             queue_name,
@@ -237,7 +281,14 @@ impl SessionChannel {
         self.count_publish_now(client, publish.exchange, publish.body.len(), &route, mode);
         let taken = match known {
             Some(taken) => taken,
-            None => Self::forward_reply(client, home, token, message, mark, publish.mandatory)?,
+            None => Self::forward_reply(
+                client,
+                home,
+                token,
+                single(message)?,
+                mark,
+                publish.mandatory,
+            ),
         };
         if let Some(calls) = &mut client.calls {
             calls.replied_directly(message, taken == Taken::Yes);
@@ -264,22 +315,19 @@ impl SessionChannel {
         client: &mut ClientSession,
         home: Option<u64>,
         token: &str,
-        message: &NewMessage<'_>,
+        single: Message,
         mark: Option<(u16, u64)>,
         mandatory: bool,
-    ) -> Result<Taken, Fault> {
-        let Some(single) = EntryBuilder::single(message) else {
-            return Err(Fault::new(ReplyCode::InternalError, "reply"));
-        };
+    ) -> Taken {
         let Some(home) = home else {
-            return Ok(client.parts.reply_routes.take_reply(token, single));
+            return client.parts.reply_routes.take_reply(token, single);
         };
         if let Some(mark) = mark {
             client.send_reply(home, token, single, mark, mandatory);
         } else {
             client.parts.peers.send_reply(home, token, &single);
         }
-        Ok(Taken::Yes)
+        Taken::Yes
     }
 
     /// Encodes a direct reply for this channel's reply consumer.
@@ -291,8 +339,8 @@ impl SessionChannel {
         out: &mut impl Encoder,
     ) {
         let (exchange, routing_key, properties, body) = delivery.message.content();
-        let token = token(exchange, routing_key);
-        let Some(reply_to) = self.reply_to.iter().find(|it| Some(it.token()) == token) else {
+        let is_addressed = |consumer: &&ReplyTo| consumer.delivery_number == delivery.number;
+        let Some(reply_to) = self.reply_to.iter().find(is_addressed) else {
             // The reply was in flight to a consumer that has been cancelled.
             return;
         };

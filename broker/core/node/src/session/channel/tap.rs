@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use leveret_amqp10_codec::internal::hidden_keys;
 use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;
@@ -201,7 +202,8 @@ pub(super) fn firehose_delivery(
         return;
     }
     let copies = firehose::carbon_copies(properties);
-    let copies: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
+    let hidden = hidden_keys(message.properties());
+    let copies: Vec<&[u8]> = copies.iter().map(Vec::as_slice).chain(hidden).collect();
     let content = Content {
         exchange,
         routing_key,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{NewMessage, Settle, Tags};
 use leveret_topology::QueueInfo;
@@ -137,7 +138,8 @@ impl Tx {
             queues: queues.iter().map(|queue| queue.id).collect(),
             exchange: message.exchange.to_vec(),
             routing_key: message.routing_key.to_vec(),
-            properties: message.properties.to_vec(),
+            properties: without_hidden_keys(message.properties)
+                .unwrap_or_else(|| message.properties.to_vec()),
             body: message.body.concat(),
         });
     }

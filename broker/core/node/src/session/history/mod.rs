@@ -23,6 +23,7 @@ use super::{ClientSession, Fault, SessionChannel};
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::queues::history_gates::Entry;
 use crate::queues::route_own_checked;
+use crate::queues::routing_keys::{ALL_DEATHS, all_keys};
 use crate::queues::search::{Filter, Finder, Found, Scan, unavailable};
 use crate::replicas::mode::Mode;
 use crate::{Attributes, Base, Delayed, DuplicateChecks, MetadataLog, Queues, enqueue_route};
@@ -265,13 +266,17 @@ impl History {
         if ttl_ms.is_some_and(|ms| ms <= found.age_ms) {
             return;
         }
-        let (exchange, key) = match &copy.bind.destination {
-            Destination::Queue(name) => ("", name.as_bytes()),
-            Destination::Exchange(name) => (name.as_str(), &content.routing_key[..]),
+        let (exchange, keys) = match &copy.bind.destination {
+            Destination::Queue(name) => ("", vec![name.as_bytes().to_vec()]),
+            Destination::Exchange(name) => (
+                name.as_str(),
+                all_keys(&content.routing_key, &content.properties, ALL_DEATHS),
+            ),
         };
+        let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
         let attributes = Attributes::new(&properties);
         let (mut route, checks) =
-            route_own_checked(&self.base, &history.vhost, exchange, &[key], &attributes);
+            route_own_checked(&self.base, &history.vhost, exchange, &keys, &attributes);
         let seq = found.seq;
         let checks =
             DuplicateChecks::with_receipt(checks.as_deref(), Receipt::History { task, seq });

@@ -16,7 +16,7 @@ use crate::queues::search::unavailable;
 /// The user on whose behalf a message tool runs.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    name: String,
+    pub(super) name: String,
     pub(super) may_impersonate: bool,
     pub(super) is_administrator: bool,
     pub(super) external: Option<Arc<ExternalUser>>,

@@ -3,6 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_protocol::field_table::{decode_table, encode_table_body};
 use leveret_protocol::properties::{NO_PROPERTIES, PropertiesEdit, Property, append_original};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
@@ -85,7 +86,8 @@ fn encode_value(value: &FieldValue, depth: usize) -> (&'static str, Value) {
 /// The line of a message, without its newline.
 pub(super) fn encode(found: &Found) -> String {
     let (content, mut properties) = (&found.content, Map::new());
-    let all = PropertiesRef::new(&content.properties);
+    let visible = without_hidden_keys(&content.properties);
+    let all = PropertiesRef::new(visible.as_deref().unwrap_or(&content.properties));
     for (property, raw) in all.iter() {
         let value = match property_number(property, raw) {
             Some(number) => number.into(),
@@ -271,6 +273,8 @@ pub(super) fn decode(line: &str, queue: &str) -> Result<Content> {
         let bytes = decode_base64(&original).filter(|it| it.len() <= ORIGINAL_BYTES_MAX);
         let bytes = bytes.ok_or("original must be base64 of at most 1 MiB")?;
         append_original(&mut properties, |out| out.extend(bytes));
+        // Only the header BCC may add hidden routing keys.
+        properties = without_hidden_keys(&properties).unwrap_or(properties);
     }
     match fields
         .keys()

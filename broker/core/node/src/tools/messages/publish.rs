@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_amqp10_codec::message::added::without_failures;
-use leveret_protocol::properties::PropertiesEdit;
-use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::internal::{Budget, Routing};
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Caller, Messages, Result};
 use crate::queues::history_gates::{Entry, Passes};
+use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
@@ -32,7 +33,7 @@ pub(super) enum Destination {
     /// The queue in which each message last died.
     Origin,
     Queue(String),
-    /// An exchange, and a routing key in place of each message's own.
+    /// An exchange, and a routing key in place of all of each message's own.
     Exchange(String, Option<String>),
 }
 
@@ -190,23 +191,28 @@ impl Publisher<'_> {
                 Bytes::copy_from_slice(key),
             );
         }
-        // A delay queue stores this header, which no consumer may see.
-        if properties
-            .headers()
-            .is_some_and(|all| all.get(b"BCC").is_some())
-        {
-            let mut headers = properties.decode_headers().unwrap_or_default();
-            while headers.remove("BCC").is_some() {}
-            content.properties = PropertiesEdit::new(&original.properties)
-                .headers(&headers)
-                .to_bytes()
-                .into();
+        // An import and a delay queue may have this header, which no consumer may see.
+        if let Some(hidden) = hide_bcc(&tools.base, &content.properties) {
+            content.properties = hidden.into();
+        }
+        let mut keys = vec![key.to_vec()];
+        match self.destination {
+            Destination::Exchange(_, None) => {
+                keys = all_keys(key, &original.properties, ALL_DEATHS);
+                self.check_extra_keys(exchange, &keys[1..], &properties)?;
+            }
+            Destination::Exchange(_, Some(_)) => {
+                if let Some(rekeyed) = without_hidden_keys(&content.properties) {
+                    content.properties = rekeyed.into();
+                }
+            }
+            Destination::Queue(_) | Destination::Origin => {}
         }
         if let Some(fresh) = without_failures(&content.properties) {
             content.properties = fresh.into();
         }
         let publication = Publication {
-            routing_keys: &[key],
+            routing_keys: &Vec::from_iter(keys.iter().map(Vec::as_slice)),
             attributes: &Attributes::new(&properties),
         };
         tools.base.topology().expect_exchange(vhost, exchange)?;
@@ -227,12 +233,7 @@ impl Publisher<'_> {
         // A delayed exchange also routes by the header CC, when the message is due.
         if queues.iter().any(|it| it.delayed_exchange().is_some()) {
             let headers = properties.decode_headers().unwrap_or_default();
-            let keys = headers.get("CC").and_then(FieldValue::as_array);
-            for key in keys
-                .into_iter()
-                .flatten()
-                .filter_map(FieldValue::as_longstr)
-            {
+            for key in header_keys(&headers, "CC") {
                 tools.check_publish(self.caller, vhost, exchange, key)?;
             }
         }
@@ -270,6 +271,32 @@ impl Publisher<'_> {
                 }
             }
         }
+    }
+
+    /// Checks the permission for keys of `CC` and `BCC`. A refusal names no key of `BCC`.
+    fn check_extra_keys(
+        &self,
+        exchange: &str,
+        keys: &[Vec<u8>],
+        properties: &PropertiesRef<'_>,
+    ) -> Result<()> {
+        for key in keys {
+            let checked = self
+                .tools
+                .check_publish(self.caller, &self.source.vhost, exchange, key);
+            checked.map_err(|refusal| {
+                let headers = properties.decode_headers().unwrap_or_default();
+                let is_visible = header_keys(&headers, "CC").any(|visible| visible == key);
+                if is_visible || refusal.reply_code != ReplyCode::AccessRefused {
+                    return refusal;
+                }
+                Refusal::access(format!(
+                    "a routing key of the header BCC in exchange '{exchange}' is refused for user '{}'",
+                    self.caller.name
+                ))
+            })?;
+        }
+        Ok(())
     }
 
     /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
