@@ -2,6 +2,7 @@
 
 import socket
 import threading
+import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from types import SimpleNamespace
 
@@ -165,7 +166,8 @@ def test_worker_of_a_full_virtual_host_finishes_a_job_with_large_results(node, n
         worker.get(queues.jobs, no_ack=False)
         node.api.put(f"/vhost-limits/{vhost}/max-bytes", {"value": 1})
         node.api.eventually(f"/vhost-limits/{vhost}", lambda rows: rows[0].get("publishers_blocked"))
-        # Each result spends a whole allowance.
+        # After the first second of a block, one result ends the allowances.
+        time.sleep(1.5)
         for _ in range(4):
             worker.publish("", queues.results, RESULT[:300_000])
         worker.ack(1)
