@@ -155,7 +155,7 @@ impl Overview {
         let Some(majorities) = majorities.filter(|majorities| !majorities.is_only_node()) else {
             return StopRisk::OnlyNode;
         };
-        match majorities.stop_risk(Protect::AllQueues, timeout) {
+        match majorities.stop_risk(Protect::All, timeout) {
             None => StopRisk::Safe,
             Some(Risk { reason, groups }) => StopRisk::LosesQuorum { reason, groups },
         }

@@ -169,9 +169,7 @@ impl Drainer {
         if self.majorities.is_only_node() {
             return None;
         }
-        let risk = self
-            .majorities
-            .stop_risk(Protect::ReplicatedQueues, timeout)?;
+        let risk = self.majorities.stop_risk(Protect::Replicated, timeout)?;
         Some(self.describe(risk))
     }
 

@@ -20,11 +20,11 @@ const NAMED_QUEUES_MAX: usize = 20;
 /// The queues that must stay available.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protect {
-    AllQueues,
+    All,
     /// A queue that asked for one replica may wait while its node is stopped.
-    ReplicatedQueues,
+    Replicated,
     /// A queue that cannot have more than two replicas may wait too: it never has one to spare.
-    RedundantQueues,
+    Redundant,
 }
 
 /// Why a node cannot stop.
@@ -54,11 +54,9 @@ pub fn name_queues(topology: &Topology, is_selected: impl Fn(&QueueInfo) -> bool
 
 fn shortfalls(views: &[GroupView], node: u64, protect: Protect) -> Vec<Shortfall<'_>> {
     let is_protected = |view: &&GroupView| match protect {
-        Protect::AllQueues => true,
-        Protect::ReplicatedQueues => !view.is_unreplicated,
-        Protect::RedundantQueues => {
-            view.wanted > 2 || view.configs.iter().any(|voters| voters.len() > 2)
-        }
+        Protect::All => true,
+        Protect::Replicated => !view.is_unreplicated,
+        Protect::Redundant => view.wanted > 2 || view.configs.iter().any(|voters| voters.len() > 2),
     };
     let views = views.iter().filter(is_protected);
     Vec::from_iter(views.filter_map(|view| view.shortfall_without(node)))
@@ -73,7 +71,7 @@ impl Majorities {
     /// Like [`Self::quorum_risk`], but the peers must show that their replicas are current. Blocks:
     /// do not call on a runtime thread.
     pub fn settled_quorum_risk(&self) -> Option<String> {
-        Some(self.stop_risk(Protect::AllQueues, CHECK_TIMEOUT)?.reason)
+        Some(self.stop_risk(Protect::All, CHECK_TIMEOUT)?.reason)
     }
 
     /// The groups that would lose their majority without this node. `None` stands for all groups.
@@ -84,7 +82,7 @@ impl Majorities {
     }
 
     fn known_risk(&self) -> Option<Risk> {
-        self.risk(&self.views(None), self.groups.id(), Protect::AllQueues)
+        self.risk(&self.views(None), self.groups.id(), Protect::All)
     }
 
     /// Whether no other node votes or is joining, so that there is no majority to preserve.
@@ -125,7 +123,7 @@ impl Majorities {
     pub(crate) fn needed_nodes(&self, views: &[GroupView]) -> BTreeMap<String, String> {
         let ids = Vec::from_iter(self.base.topology().nodes().map(|node| node.id));
         let needed = ids.into_iter().filter_map(|id| {
-            let risk = self.risk(views, id, Protect::AllQueues)?;
+            let risk = self.risk(views, id, Protect::All)?;
             Some((self.rpc.name_of(id), risk.reason))
         });
         needed.collect()

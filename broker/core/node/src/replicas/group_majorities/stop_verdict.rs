@@ -37,10 +37,10 @@ impl Majorities {
             self.stopping.record(own);
             are_all_stopping()
                 || self.has_lost_majority()
-                || self.risk(views, own, Protect::RedundantQueues).is_none()
+                || self.risk(views, own, Protect::Redundant).is_none()
         });
         self.stopping.record(own);
-        match self.risk(&views, own, Protect::RedundantQueues) {
+        match self.risk(&views, own, Protect::Redundant) {
             _ if are_all_stopping() => StopVerdict::AllStopping,
             None => StopVerdict::Spared,
             Some(_) if self.has_lost_majority() => StopVerdict::NoMajority,
