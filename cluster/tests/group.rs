@@ -643,6 +643,58 @@ async fn unresponsive_learner_is_not_promoted() {
     until("the learner to be near", step).await;
 }
 
+/// A new leader, its predecessor, and a follower that is cut off and has never replied to it.
+async fn leader_with_silent_follower() -> (Cluster, Group, MemberId, MemberId) {
+    // A removal waits for replies for one lease at most.
+    let timing = Timing {
+        election_max_ms: 5000,
+        ..Timing::default()
+    };
+    let cluster = Cluster::founded(&[DURABLE], timing).await;
+    cluster.propose(0, "a").await;
+    cluster.agreed(0, 1).await;
+    let (old, _) = cluster.led(0).await;
+    let groups = cluster.nodes.iter().map(|node| &node.groups[0].0);
+    let mut others = groups.filter(|group| group.member() != old.member());
+    let new = Arc::clone(others.next().unwrap());
+    let silent = others.next().unwrap().member();
+    cluster.router.cut(silent, true);
+    old.transfer_leader(new.member()).await.expect("running");
+    let leads = || matches!(new.role(), Role::Leading { .. }).then_some(());
+    until("the transfer", leads).await;
+    (cluster, new, old.member(), silent)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_stays_while_the_others_are_no_responsive_majority() {
+    let (cluster, leader, out, silent) = leader_with_silent_follower().await;
+    let wanted = Wanted {
+        voters: [leader.member(), silent].into(),
+        gone: [out].into(),
+    };
+    assert_eq!(leader.next_step(&wanted), Step::Wait);
+    // A paused member answers heartbeats, but the leader does not learn its lag.
+    leader.set_paused(&[silent].into());
+    cluster.router.cut(silent, false);
+    let step = || (leader.next_step(&wanted) == Step::Remove(out)).then_some(());
+    until("the follower's reply", step).await;
+}
+
+/// A refused proposal makes a queue group's leader drop what it has not committed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_accepts_proposals_while_a_removal_awaits_replies() {
+    let (cluster, leader, out, silent) = leader_with_silent_follower().await;
+    let (_, term) = cluster.led(0).await;
+    let mut removal = std::pin::pin!(leader.remove(out));
+    // Each round lets the removal take its next step.
+    for data in ["b", "c", "d", "e"] {
+        assert!(futures_util::FutureExt::now_or_never(&mut removal).is_none());
+        propose(&leader, term, data).await.expect("accepted");
+    }
+    cluster.router.cut(silent, false);
+    removal.await.expect("removed");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_can_be_added_and_removed() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;

@@ -9,6 +9,9 @@
 //!
 //! Otherwise additions precede removals: a member joins as a learner and is promoted when nearly
 //! caught up, and only then is another removed. A departing leader first transfers its leadership.
+//!
+//! A removal waits until a majority of the remaining voters has replied to this leader. The new
+//! voters count as soon as the change is appended, so the leader would otherwise lose its lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,7 @@ pub struct Present<'a> {
     pub membership: &'a Membership,
     /// Whether `membership` is committed.
     pub committed: bool,
-    /// How far each member is behind, in entries.
+    /// How far each member is behind, in entries. It omits the members without a recent reply.
     pub lag: &'a BTreeMap<MemberId, u64>,
 }
 
@@ -103,11 +106,16 @@ pub fn next(present: &Present<'_>, wanted: &Wanted) -> Step {
     // Remove the leader last, so that it can make the other changes.
     let there = |member: &&MemberId| membership.get_node(member).is_some();
     let going = || wanted.gone.iter().filter(there);
-    if let Some(member) = going().find(|member| **member != present.me) {
-        return match voters.len() == 1 && voters.contains(member) {
-            true => Step::Wait,
-            false => Step::Remove(*member),
-        };
+    let has_replied =
+        |member: &&MemberId| **member == present.me || present.lag.contains_key(member);
+    let is_spare = |member: &&MemberId| {
+        let remaining = || voters.iter().filter(|voter| voter != member);
+        remaining().filter(has_replied).count() * 2 > remaining().count()
+    };
+    let mut others = going().filter(|member| **member != present.me).peekable();
+    if others.peek().is_some() {
+        let spare = others.find(is_spare);
+        return spare.map_or(Step::Wait, |member| Step::Remove(*member));
     }
     if going().next().is_none() {
         return Step::Done;
@@ -240,6 +248,17 @@ mod tests {
             lag: &lag,
         };
         assert_eq!(next(&present, &Wanted::default()), Step::Wait);
+    }
+
+    #[test]
+    fn removal_needs_replies_from_a_majority_of_the_remaining_voters() {
+        let three = membership(&[&[1, 2, 3]], &[]);
+        assert_eq!(step(&three, &[(2, 0)], &[1, 3], &[2]), Step::Wait);
+        assert_eq!(step(&three, &[(3, 9000)], &[1, 3], &[2]), Step::Remove(2));
+        // The dead voter goes first, because the group needs the other one until then.
+        assert_eq!(step(&three, &[(2, 0)], &[1], &[2, 3]), Step::Remove(3));
+        let two = membership(&[&[1, 2]], &[]);
+        assert_eq!(step(&two, &[], &[1], &[2]), Step::Remove(2));
     }
 
     #[test]

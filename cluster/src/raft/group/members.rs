@@ -116,21 +116,51 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             // A leader is quiet only while all members answer.
             return true;
         }
+        self.has_replied_within(member, CONTACT_TIMEOUT)
+    }
+
+    /// Whether a member has answered a request that this leader sent less than `age_max` ago.
+    fn has_replied_within(&self, member: MemberId, age_max: Duration) -> bool {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let last_contact = metrics
             .heartbeat
             .as_ref()
             .and_then(|contacts| contacts.get(&member)?.as_ref());
-        last_contact.is_some_and(|at| openraft::Instant::elapsed(&**at) < CONTACT_TIMEOUT)
+        last_contact.is_some_and(|at| openraft::Instant::elapsed(&**at) < age_max)
     }
 
-    /// The leader's next step towards `wanted`. An unresponsive learner is not promoted.
+    /// Waits for up to one lease until a majority of `voters` has replied recently.
+    ///
+    /// openraft derives its lease from the new voters as soon as their membership is appended, and
+    /// refuses proposals without one. After a quiet period, only some members may have replied.
+    async fn await_replies(&self, voters: &BTreeSet<MemberId>) {
+        let lease = Duration::from_millis(self.config.timing.election_max_ms);
+        let has_replied =
+            |id: &&MemberId| **id == self.config.member || self.has_replied_within(**id, lease / 2);
+        let mut metrics = self.raft.data_metrics();
+        let replied = async {
+            loop {
+                let leads = metrics.borrow_and_update().heartbeat.is_some();
+                if !leads
+                    || voters.iter().filter(has_replied).count() * 2 > voters.len()
+                    || metrics.changed().await.is_err()
+                {
+                    return;
+                }
+            }
+        };
+        let _ = R::timeout(lease, replied).await;
+    }
+
+    /// The leader's next step towards `wanted`. An unresponsive learner is not promoted, and no
+    /// voter is removed if the remaining majority would need an unresponsive one.
     pub fn next_step(&self, wanted: &Wanted) -> Step {
         let membership = self.membership();
         let members = membership.nodes().map(|(member, ())| *member);
         let members = members.filter(|member| self.is_responsive(*member));
-        let lag = members.filter_map(|member| Some((member, self.lag(member)?)));
+        // A paused member answers heartbeats, although its lag may be unknown.
+        let lag = members.map(|member| (member, self.lag(member).unwrap_or(u64::MAX)));
         reconcile::next(
             &Present {
                 me: self.config.member,
@@ -185,6 +215,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let mut members: BTreeMap<MemberId, ()> =
             current.nodes().map(|(id, ())| (*id, ())).collect();
         if after != before {
+            self.await_replies(&after).await;
             let joint = vec![before, after.clone()];
             last_id = self.append_membership(last_id, joint, &members).await?;
         }
