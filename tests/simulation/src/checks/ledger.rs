@@ -15,7 +15,7 @@ use leveret_queue::{Message, Seq};
 
 use super::MessageId;
 use crate::kernel::{self, Process};
-use crate::workload::topology::Stage;
+use crate::workload::topology::{Stage, VHOST};
 use crate::world::{NodeId, OUTSIDE};
 
 thread_local! {
@@ -174,6 +174,8 @@ pub(crate) struct Ledger {
     pub(super) takeovers: Vec<(Stage, u64)>,
     copies_by_message: BTreeMap<(MessageId, Stage), Vec<CopyId>>,
     removals_by_message: BTreeMap<(MessageId, Stage), Vec<usize>>,
+    /// When each queue of the workload's virtual host was created, by name and id.
+    declarations_ms: BTreeMap<String, BTreeMap<u64, u64>>,
     /// The lifetime of each of the broker's queue ids.
     ids: BTreeMap<u64, usize>,
     machines: BTreeMap<(NodeId, u64), Machine>,
@@ -290,6 +292,11 @@ impl Ledger {
         later.nth(1).is_some()
     }
 
+    /// When the newest queue of this name was created in the workload's virtual host.
+    pub(crate) fn last_declared_ms(&self, name: &str) -> Option<u64> {
+        self.declarations_ms.get(name)?.values().copied().max()
+    }
+
     /// The times at which the queue was deleted.
     pub(crate) fn deletions_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
         self.lifetimes_of(stage).filter_map(|it| it.deleted_ms)
@@ -356,6 +363,10 @@ impl Ledger {
 
     pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
         if let Event::Declared { vhost, name } = event {
+            if vhost == VHOST {
+                let ids = self.declarations_ms.entry(name.to_owned()).or_default();
+                ids.entry(queue).or_insert(at_ms);
+            }
             return self.declare(at_ms, queue, Stage::of(vhost, name));
         }
         let Some(&lifetime) = self.ids.get(&queue) else {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::commands::{ctl, report};
-use crate::checks::Check;
+use crate::checks::{Check, ledger};
 use crate::world::{DisturbanceKind, NodeId, World};
 
 /// The time in which each group must commit without the stopped node.
@@ -16,7 +16,6 @@ pub(crate) async fn restart_if_safe(
     node: NodeId,
 ) -> bool {
     let name = world.name(node);
-    // The answer does not cover queues that are declared after it.
     let Ok(listed) = ctl(world, via, &["list_queues", "name", "members"]).await else {
         return false;
     };
@@ -35,8 +34,11 @@ pub(crate) async fn restart_if_safe(
     let comparison = report(world, witness, &comparison).await;
     let is_covered = |queue: &str| {
         let mut rows = listed.lines().filter_map(|row| row.split_once('\t'));
+        // The answer does not cover a later queue, even if it has the name of a listed one.
+        let is_new = ledger::with(|ledger| ledger.last_declared_ms(queue)) > Some(asked_ms);
         // `drain` names the queues that it does not protect.
-        !answer.contains(&format!("queue '{queue}'"))
+        !is_new
+            && !answer.contains(&format!("queue '{queue}'"))
             && rows.any(|(listed, members)| listed == queue && members.contains(&name))
     };
     if !has_further_fault(world, node, asked_ms) && !answer.trim_end().ends_with(" more") {
