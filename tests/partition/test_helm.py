@@ -225,6 +225,19 @@ def test_stop_hook_keeps_the_majority_until_all_pods_stop(pods):
     pods[2].finish_stop(hook)
 
 
+@pytest.mark.parametrize(
+    ("reason", "last_call"),
+    [("there are too few nodes", "--timeout 1"), ("start rabbit@mq-leveret-0 first", "--timeout 900")],
+)
+def test_stop_hook_ends_with_an_image_that_lacks_prepare_stop(tmp_path, reason, last_call):
+    tool, calls = tmp_path / "rabbitmq-upgrade", tmp_path / "calls"
+    tool.write_text(f'#!/bin/sh\necho "$*" >>{calls}\n[ "$1" != prepare_stop ] || exit 64\necho "{reason}" >&2\nexit 69\n')
+    tool.chmod(0o755)
+    (container,) = render()["StatefulSet", "mq-leveret"]["spec"]["template"]["spec"]["containers"]
+    subprocess.run(container["lifecycle"]["preStop"]["exec"]["command"], env={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, check=False)
+    assert calls.read_text().splitlines()[-1] == f"await_online_quorum_plus_one {last_call}"
+
+
 def test_one_replica_grows_to_three_with_its_messages(pods):
     pods[0].start(render(*SECRETS, "replicas=1"))
     pods[0].await_ready()

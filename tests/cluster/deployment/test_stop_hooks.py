@@ -1,6 +1,7 @@
 """`prepare_stop`, the Debian package and the Pacemaker agent never stop a node that a majority needs."""
 
 import os
+import shutil
 import signal
 import subprocess
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -93,6 +94,19 @@ def test_pasted_commands_of_the_manual_stop_no_node_that_cannot_be_drained(tmp_p
     block = shell_block(ROOT / f"docs/operate/{page}.md", text)
     called = subprocess.run(["sh", "-c", block], env=environment, capture_output=True, text=True, check=False).stdout.split()
     assert called[-1] == "drain"
+
+
+@pytest.mark.parametrize(("reason", "code"), [("there are too few nodes", 0), ("start rabbit@three first", 1)])
+def test_agent_stops_a_node_that_lacks_prepare_stop_in_a_cluster_of_two(tmp_path, reason, code):
+    # A shell stands in for the binary, so `BINARY ctl ...` runs the script `ctl`.
+    shell = shutil.which("sh")
+    (tmp_path / "ctl").write_text(f'case $3 in prepare_stop) exit 64 ;; drain) echo "{reason}" >&2; exit 69 ;; esac\n')
+    given = {"binary": shell, "data_dir": str(tmp_path), "CRM_meta_on_fail": "block"}
+    variables = {**os.environ, **{f"OCF_RESKEY_{name}": value for name, value in given.items()}}
+    with subprocess.Popen([shell], stdin=subprocess.PIPE) as node:
+        (tmp_path / "leveret.pid").write_text(str(node.pid))
+        assert subprocess.run([PACKAGING / "ocf-leveret", "stop"], cwd=tmp_path, env=variables, check=False).returncode == code
+        assert (node.poll() is None) == bool(code)
 
 
 def test_package_and_agent_leave_a_needed_node_running(cluster_of, tmp_path):

@@ -93,10 +93,13 @@ spec:
                 command:
                   - /bin/sh
                   - -c
-                  # An image before 0.6.0 lacks prepare_stop, and exits with 64.
+                  # An image before 0.6.0 lacks prepare_stop, and exits with 64. Its check never passes in a
+                  # cluster of two, and may not pass while all pods stop, so it waits 15 minutes at most.
                   - >-
                     rabbitmq-upgrade prepare_stop --timeout {{ $timeout }} ||
-                    { [ $? -eq 64 ] && rabbitmq-upgrade await_online_quorum_plus_one --timeout {{ $timeout }} && rabbitmq-upgrade drain; }
+                    { [ $? -eq 64 ] &&
+                    ! rabbitmq-upgrade await_online_quorum_plus_one --timeout 1 2>&1 | grep -q 'too few nodes' &&
+                    rabbitmq-upgrade await_online_quorum_plus_one --timeout {{ min $timeout 900 }} && rabbitmq-upgrade drain; }
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/rabbitmq}
