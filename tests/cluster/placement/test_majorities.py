@@ -11,6 +11,7 @@ from harness.servers import free_port
 from test_backup import drain, run, saved
 from test_nodes import DEADLINE_S, PERSISTENT, bodies, connect, until
 from test_power import opened
+from wire import Broker, Wire
 
 pytestmark = pytest.mark.leveret_only
 
@@ -197,6 +198,31 @@ def test_publishers_that_reconnect_cannot_fill_a_node_with_an_alarm(five):
     finally:
         ctl(d, *CLEAR_ALARM)
     until(lambda: metrics(a)["leveret_publishers_blocked"] == "0", "publishers are unblocked")
+
+
+def test_worker_of_a_blocked_group_finishes_its_jobs_and_blocks_no_other_publisher(five):
+    a, _, _, d, _ = five.nodes
+    # The results of one alarm exceed the limit of 4 MiB. Those of all three exceed 16 MiB.
+    for _ in range(3):
+        wire = Wire.opened(Broker.parse(a.url()))
+        with wire.sock:
+            worker, (_, other) = wire.channel(), opened(a)
+            for _ in range(6):
+                other.basic_publish("", "everywhere", b"job", PERSISTENT)
+                worker.get("everywhere", no_ack=False)
+            ctl(d, *RAISE_ALARM)
+            try:
+                until(lambda: groups(a)[SINGLE]["publishers_blocked"], "the group is blocked")
+                for tag in range(1, 7):
+                    worker.publish("", "single", bytes(1_000_000))
+                    worker.ack(tag)
+                wire.expect(0, "connection.blocked")
+                # The reply follows the results and the acks.
+                worker.declare("everywhere", passive=True)
+                assert metrics(a)["leveret_publishers_blocked"] == "0"
+            finally:
+                ctl(d, *CLEAR_ALARM)
+            wire.expect(0, "connection.unblocked")
 
 
 def test_transaction_to_a_blocked_group_blocks_its_connection(five):

@@ -140,11 +140,16 @@ impl Blocker {
         names.join(",")
     }
 
-    pub(super) fn broadcast_alarms(&self) {
-        let reason = self.alarms.reason();
-        if reason.is_none() {
+    /// Resets `admitted_bytes` once no alarm blocks the node or one of its groups.
+    pub(super) fn renew_admissions(&self) {
+        if self.alarms.reason().is_none() && self.alarms.groups.is_empty() {
             self.admitted_bytes.store(0, Ordering::Relaxed);
         }
+    }
+
+    pub(super) fn broadcast_alarms(&self) {
+        self.renew_admissions();
+        let reason = self.alarms.reason();
         // A starting node that has not reached a majority yet has no publishers, and reports
         // separately what it waits for.
         let is_starting = self.readiness.not_ready_reason().is_some()

@@ -5,7 +5,7 @@
 //! contained any more, and blocks all publishers of this node.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_queue::EntryBuilder;
@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use super::Blocker;
 use crate::clients::outbox::{Event, Outbox};
 
-/// Limit on the bytes that this node's clients publish to blocked groups during one alarm.
-const OVERRUN_BYTES_MAX: usize = 4 << 20;
+/// Limit on the bytes that this node's clients publish to blocked groups during one alarm. The input
+/// that is admitted for the acks behind it has its own limit, and does not count.
+const OVERRUN_BYTES_MAX: u64 = 4 << 20;
 
 /// The placed groups whose publishers are blocked. They change under the lock of the limits.
 #[derive(Debug, Default)]
@@ -23,7 +24,8 @@ pub(crate) struct GroupAlarms {
     groups: Mutex<BTreeSet<GroupId>>,
     /// `groups` is not empty.
     any: AtomicBool,
-    overrun_bytes: AtomicUsize,
+    published_bytes: AtomicU64,
+    is_overrun: AtomicBool,
 }
 
 impl GroupAlarms {
@@ -38,7 +40,7 @@ impl GroupAlarms {
 
     /// Whether blocking single connections has failed to protect the nodes that have an alarm.
     pub(super) fn is_overrun(&self) -> bool {
-        self.overrun_bytes.load(Ordering::Acquire) >= OVERRUN_BYTES_MAX
+        self.is_overrun.load(Ordering::Acquire)
     }
 }
 
@@ -58,8 +60,10 @@ impl Blocker {
         let before = std::mem::replace(&mut *state.groups.lock(), blocked.clone());
         state.any.store(!blocked.is_empty(), Ordering::Release);
         if blocked.is_empty() {
-            state.overrun_bytes.store(0, Ordering::Release);
+            state.published_bytes.store(0, Ordering::Release);
+            state.is_overrun.store(false, Ordering::Release);
             alarms.review_containment();
+            self.renew_admissions();
             tracing::info!("no group needs a node that has a resource alarm");
         } else {
             tracing::warn!(
@@ -107,10 +111,11 @@ impl Blocker {
             return;
         };
         outbox.push(Event::Blocked(Some(reason)));
-        alarms
-            .groups
-            .overrun_bytes
-            .fetch_add(bytes, Ordering::AcqRel);
+        let (state, bytes) = (&alarms.groups, bytes as u64);
+        let published = state.published_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        if published >= OVERRUN_BYTES_MAX + self.admitted_bytes.load(Ordering::Relaxed) {
+            state.is_overrun.store(true, Ordering::Release);
+        }
         if alarms.review_containment() {
             self.broadcast_alarms();
         }
