@@ -32,7 +32,7 @@ impl History {
         if let Some(id) = id() {
             return Ok(Some(id));
         }
-        match self.change_task(name, 0, Some(json!(self.base.now_ms()))) {
+        match self.change_task(name, 0, Some(json!(self.base.queue_time.now_ms()))) {
             Err(refusal) if refusal.reply_code != ReplyCode::PreconditionFailed => Err(refusal),
             // This bind or another one has created it.
             _ => Ok(id()),
@@ -55,7 +55,11 @@ impl History {
             .collect();
         drop(topology);
         begun.sort_unstable();
-        let oldest_ms = self.base.now_ms().saturating_sub(Receipt::HISTORY_KEPT_MS);
+        let oldest_ms = self
+            .base
+            .queue_time
+            .now_ms()
+            .saturating_sub(Receipt::HISTORY_KEPT_MS);
         let expired = begun.partition_point(|(began_ms, _)| *began_ms < oldest_ms);
         let abandoned = expired.max(begun.len().saturating_sub(ABANDONED_MAX));
         // Each bind begins one task at most, so this keeps up, and delays no bind for long.
