@@ -9,12 +9,12 @@ use std::time::Duration;
 use leveret_cluster::internal::confirm_leadership;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
-use leveret_queue::{ConsumerSpec, DeadLetter};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::internal::{GroupExt, Submit};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
-use leveret_topology::{Outcome, QueueId, Refusal};
+use leveret_topology::{Outcome, QueueId, QueueInfo, Refusal};
 
 use super::settle_slices;
 use crate::clients::outbox::Outbox;
@@ -156,6 +156,14 @@ impl Queues {
     pub(crate) fn group_of(&self, queue: u64, known: GroupId) -> GroupId {
         self.cluster().map_or(known, |cluster| {
             cluster.groups.forwarding.group_of(queue, known)
+        })
+    }
+
+    /// The group whose session has a consumer of `queue`, even if that queue is deleted.
+    pub(crate) fn group_of_consumer(&self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
+        self.cluster().map_or(queue.group, |cluster| {
+            let forwarding = &cluster.groups.forwarding;
+            forwarding.group_of_consumer(slot, queue.id.0, queue.group)
         })
     }
 

@@ -3,7 +3,7 @@
 //! Its consumers keep the group that they attached in. That group's session would forward their
 //! acks, but they would then depend on the group, so the connection sends them to the present one.
 
-use leveret_queue::QueueId;
+use leveret_queue::{ConsumerSlot, QueueId};
 use leveret_topology::QueueInfo;
 
 use super::ClientSession;
@@ -92,15 +92,15 @@ impl ClientSession {
 
     /// The group whose lease a delivery from `queue` needs.
     #[inline]
-    pub(super) fn delivering_group(&mut self, queue: &QueueInfo) -> GroupId {
+    pub(super) fn delivering_group(&mut self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
         match self.moved.delivering {
             0 => queue.group,
-            _ => self.present_group(queue),
+            _ => self.present_group(queue, slot),
         }
     }
 
-    fn present_group(&mut self, queue: &QueueInfo) -> GroupId {
-        let present = || self.parts.queues.group_of(queue.id.0, queue.group);
+    fn present_group(&mut self, queue: &QueueInfo, slot: ConsumerSlot) -> GroupId {
+        let present = || self.parts.queues.group_of_consumer(queue, slot);
         *self.moved.groups.entry(queue.id.0).or_insert_with(present)
     }
 }

@@ -104,8 +104,13 @@ impl ClientSession {
     /// Keeps a delivery for later unless the lease of its group is valid. Returns whether it did. The
     /// caller returns the delivery's credit in both cases.
     #[inline(always)]
-    pub(super) fn withholds(&mut self, queue: &QueueInfo, delivery: &Delivery) -> bool {
-        let group = self.delivering_group(queue);
+    pub(super) fn withholds(
+        &mut self,
+        queue: &QueueInfo,
+        slot: ConsumerSlot,
+        delivery: &Delivery,
+    ) -> bool {
+        let group = self.delivering_group(queue, slot);
         self.withheld.checked != Some(group) && self.check_lease(group, delivery)
     }
 

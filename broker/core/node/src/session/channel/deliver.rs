@@ -33,7 +33,7 @@ impl SessionChannel {
         };
         let Subscription { queue, slot } = &consumer.subscription;
         if !consumer.is_stream {
-            if client.withholds(queue, delivery) {
+            if client.withholds(queue, *slot, delivery) {
                 return;
             }
             // A session that loses a message marks the unsent deliveries of its connection.

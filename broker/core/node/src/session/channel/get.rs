@@ -72,7 +72,7 @@ impl SessionChannel {
             other => return Err(Fault::unexpected_answer(&other)),
         };
         if let Some((got, slot)) = got.as_mut().zip(holder) {
-            client.await_lease(client.parts.queues.group_of(queue.id.0, queue.group))?;
+            client.await_lease(client.parts.queues.group_of_consumer(&queue, slot))?;
             if !client.still_holds(&queue, slot, got.number, no_ack) {
                 self.fetching = None;
                 client.asked.clear();

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::GroupId;
-use leveret_queue::QueueId;
+use leveret_queue::{ConsumerSlot, QueueId};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
@@ -89,6 +89,15 @@ impl Forwarding {
         }
     }
 
+    /// Like [`Self::group_of`], for the queue of a consumer. It also knows a deleted queue.
+    pub fn group_of_consumer(&self, slot: ConsumerSlot, queue: QueueId, known: GroupId) -> GroupId {
+        let place = self.table.read().consumers.get(&slot.key()).copied();
+        match place {
+            Some((own, group)) if own == queue => group,
+            _ => self.group_of(queue, known),
+        }
+    }
+
     pub(super) fn next_serial(&self) -> u32 {
         self.consumer_serial
             .fetch_add(1, Ordering::Relaxed)
@@ -146,5 +155,23 @@ impl Session {
             }
         }
         operation(self, inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consumer_of_a_deleted_queue_stays_in_the_group_to_which_that_has_moved() {
+        let (queue, first_group, last_group) = (7, 256, 290);
+        let forwarding = Arc::new(Forwarding::default());
+        forwarding.table.write().queues.insert(queue, last_group);
+        forwarding.version.store(1, Ordering::Release);
+        let slot = ConsumerSlot::from_key(1);
+        let _registration = forwarding.register(slot.key(), queue);
+        forwarding.forget(queue);
+        let group = forwarding.group_of_consumer(slot, queue, first_group);
+        assert_eq!(group, last_group);
     }
 }
