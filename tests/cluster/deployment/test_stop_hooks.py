@@ -58,11 +58,11 @@ def test_two_nodes_take_turns_and_the_whole_cluster_can_stop(cluster_of):
         hook = pool.submit(prepare_stop, nodes[0])
         assert "all running nodes" in prepare_stop(hooks[passed])
         assert hooks[passed].stop() == 0
-        assert "can stop" in hook.result()
+        assert "can stop:" in hook.result()
     assert "already lost its majority" in prepare_stop(nodes[0])
     assert nodes[0].stop() == 0
     nodes[0].start(wait=False)
-    until(lambda: "can stop" in ctl(nodes[0], "prepare_stop", code=None), "a node that waits for its peers can stop")
+    until(lambda: "can stop:" in ctl(nodes[0], "prepare_stop", code=None), "a node that waits for its peers can stop")
     assert nodes[0].stop() == 0
 
 
@@ -76,7 +76,7 @@ def test_prepare_stop_ends_in_a_cluster_of_two_and_on_a_single_node(cluster_of, 
         assert "it is drained" in hook.result()
     assert [row["action"] for row in rows(one, "list_events")].count("prepare_stop") == 1
     with launch("standalone") as standalone:
-        assert "can stop" in prepare_stop(standalone.start())
+        assert "can stop:" in prepare_stop(standalone.start())
 
 
 def test_prepare_stop_gives_up_on_a_paused_majority_only_after_a_while(cluster_of):
