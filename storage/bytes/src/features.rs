@@ -170,7 +170,8 @@ features! {
         /// Streams may keep stored offsets, publisher sequences and consumer groups, so clients of
         /// the stream protocol may connect.
         StreamProtocol = 8,
-        /// A stored message may keep the routing keys of its `BCC` header.
+        /// A stored message may keep the routing keys of its `BCC` header, and any key of a message
+        /// may be a reply address.
         HiddenRoutingKeys = 9,
         /// The state machine refuses a declare in a virtual host with too many ending queues.
         BoundedEndingQueues = 9,

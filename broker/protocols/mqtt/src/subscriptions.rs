@@ -225,7 +225,9 @@ impl Subscriptions {
         let levels = topic::Levels::of(message.key);
         let mut add = |key: &Name, options: &Options| {
             let key = key.as_bytes();
-            if message.retained_for.is_some_and(|it| it != key) || !levels.match_binding(key) {
+            if message.retained_for.is_some_and(|filter| filter != key)
+                || !levels.match_binding(key)
+            {
                 return;
             }
             is_matched = true;

@@ -236,7 +236,8 @@ impl Traces {
 
     /// Starts a trace. Every message that the firehose publishes after this returns is recorded.
     fn start(self: &Arc<Self>, api: &Api, runtime: &Handle, spec: TraceSpec) -> Result<(), String> {
-        let (broker, blocked) = (&api.broker, api.blocked.clone());
+        let broker = &api.broker;
+        let blocked = api.blocked.clone();
         // A stopping node waits until the trace has turned the firehose off.
         let mut in_flight = api.clients.begin();
         let key = (spec.vhost.clone(), spec.name.clone());

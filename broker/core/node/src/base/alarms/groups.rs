@@ -111,7 +111,8 @@ impl Blocker {
             return;
         };
         outbox.push(Event::Blocked(Some(reason)));
-        let (state, bytes) = (&alarms.groups, bytes as u64);
+        let state = &alarms.groups;
+        let bytes = bytes as u64;
         let published = state.published_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
         if published >= OVERRUN_BYTES_MAX + self.admitted_bytes.load(Ordering::Relaxed) {
             state.is_overrun.store(true, Ordering::Release);

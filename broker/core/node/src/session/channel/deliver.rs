@@ -70,9 +70,10 @@ impl SessionChannel {
         }
         let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
         let properties = amended.as_deref().unwrap_or(properties);
-        let plain = match client.gets_originals {
-            true => without_hidden_keys(properties),
-            false => PropertiesRef::new(properties).without_original(),
+        let plain = if client.gets_originals {
+            without_hidden_keys(properties)
+        } else {
+            PropertiesRef::new(properties).without_original()
         };
         let properties = plain.as_deref().unwrap_or(properties);
         let delivery_tag = if consumer.no_ack {
