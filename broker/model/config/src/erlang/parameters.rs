@@ -143,7 +143,6 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
 const SYNONYMS: &[(&str, &str)] = &[
     ("channel_max", "max_channels_per_connection"),
     ("connection_max", "max_connections"),
-    ("prometheus|web_amqp|web_mqtt|web_stomp.tcp|ssl.ip|port", "*.*.listener"),
 ];
 
 /// The key and the form of the parameter at `path`.

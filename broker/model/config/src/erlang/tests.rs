@@ -134,14 +134,21 @@ fn parameter_has_the_effect_of_its_key_in_a_file_and_as_an_argument() {
 }
 
 #[test]
-fn parameter_replaces_an_earlier_listener_key_and_list_of_origins() {
+fn parameter_replaces_an_earlier_list_of_origins() {
     let terms = "[{rabbitmq_web_mqtt, [{tcp_config, [{port, 7001}]}, {allow_origins, []}]}].";
-    let earlier = [
-        "web_mqtt.tcp.listener = none",
-        "web_mqtt.allow_origins.a = x",
-    ];
+    let earlier = ["web_mqtt.allow_origins.a = x"];
     let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
     assert!(loaded == load(&["web_mqtt.tcp.port = 7001"], |_| ()).unwrap());
+}
+
+#[test]
+fn port_parameter_neither_opens_nor_moves_the_listener_of_a_key() {
+    let terms = "[{rabbitmq_prometheus, [{tcp_config, [{port, 7001}]}]}].";
+    for listener in ["none", "127.0.0.2:7002"] {
+        let key = format!("prometheus.tcp.listener = {listener}");
+        let loaded = load(&[&key], |all| all.add_terms(terms, "file")).unwrap();
+        assert!(loaded == load(&[&key, "prometheus.tcp.port = 7001"], |_| ()).unwrap());
+    }
 }
 
 #[test]
