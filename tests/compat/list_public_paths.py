@@ -8,8 +8,8 @@ fails on a path that is neither in a release's list nor in `new_public_paths.txt
 that could never gain a field or a variant.
 
 An item is listed under each path that reaches it. The members of a type (methods, constants,
-fields, variants) are listed under the type's shortest path only. A crate's hidden module `internal`
-is left out.
+fields, variants) are listed under the type's shortest path only. Internal items are left out: a
+crate's hidden module `internal`, and the hidden methods and constants of a type that no release lists.
 """
 
 import argparse
@@ -54,6 +54,14 @@ def has_attribute(item: Item, text: str) -> bool:
     return text in str(item["attrs"])
 
 
+def is_hidden(item: Item) -> bool:
+    return has_attribute(item, "doc(hidden)")
+
+
+def member_entry(member: Item, parent: str) -> tuple[str, str]:
+    return MEMBER_KINDS[kind_of(member)], f"{parent}::{member['name']}"
+
+
 def is_closed(item: Item) -> bool:
     """Whether a new field or variant of this type would break programs."""
     kind = kind_of(item)
@@ -78,10 +86,15 @@ class Crate:
         item: Item = self.doc["index"][str(item_id)]
         return item
 
-    def paths(self) -> Iterator[tuple[str, str]]:
+    def paths(self, released_paths: set[str]) -> Iterator[tuple[str, str]]:
         yield from self.children(self.root, self.root["name"])
         for item_id, paths in self.found.items():
-            yield from self.members(self.item(item_id), min(paths, key=lambda p: (p.count("::"), p)))
+            item = self.item(item_id)
+            shortest = min(paths, key=lambda p: (p.count("::"), p))
+            yield from self.members(item, shortest)
+            for member, hidden in self.inherent_members(item):
+                if not hidden or any(f"{path}::{member['name']}" in released_paths for path in paths):
+                    yield member_entry(member, shortest)
 
     def children(self, parent: Item, prefix: str) -> Iterator[tuple[str, str]]:
         """The names in a module, or the variants of an enum that a glob imports."""
@@ -102,7 +115,7 @@ class Crate:
         kind = kind_of(item)
         if kind == "module" and item["inner"]["module"]["is_stripped"]:
             return
-        if path == f"{self.root['name']}::internal" and has_attribute(item, "doc(hidden)"):
+        if path == f"{self.root['name']}::internal" and is_hidden(item):
             return
         yield KINDS[kind], path
         self.found.setdefault(item["id"], []).append(path)
@@ -110,10 +123,11 @@ class Crate:
             yield from self.children(item, path)
 
     def members(self, item: Item, path: str) -> Iterator[tuple[str, str]]:
+        """The items of a trait, and the fields and variants of a type. Programs depend on them even if they are hidden."""
         kind = kind_of(item)
         inner = item["inner"][kind]
         if kind == "trait":
-            yield from self.associated(inner["items"], path)
+            yield from (member_entry(member, path) for member in map(self.item, inner["items"]))
         if kind == "struct":
             yield from (("field", f"{path}::{name}") for name in self.fields(inner["kind"]))
         if kind == "enum":
@@ -122,14 +136,16 @@ class Crate:
                 yield "variant", at
                 for name in self.fields(variant["inner"]["variant"]["kind"]):
                     yield "variant-field", f"{at}::{name}"
-        if kind in ("struct", "enum", "union"):
-            for block in (self.item(impl)["inner"]["impl"] for impl in inner["impls"]):
-                if block["trait"] is None:
-                    yield from self.associated(block["items"], path)
 
-    def associated(self, item_ids: list[int], path: str) -> Iterator[tuple[str, str]]:
-        for item in map(self.item, item_ids):
-            yield MEMBER_KINDS[kind_of(item)], f"{path}::{item['name']}"
+    def inherent_members(self, item: Item) -> Iterator[tuple[Item, bool]]:
+        """A type's own methods and constants, each with whether it or its `impl` block is hidden."""
+        kind = kind_of(item)
+        if kind not in ("struct", "enum", "union"):
+            return
+        for block in map(self.item, item["inner"][kind]["impls"]):
+            if block["inner"]["impl"]["trait"] is None:
+                for member in map(self.item, block["inner"]["impl"]["items"]):
+                    yield member, is_hidden(block) or is_hidden(member)
 
     def fields(self, shape: str | dict[str, Any]) -> list[str]:
         """The public fields of a struct or a variant. rustdoc gives a private tuple field as null."""
@@ -151,15 +167,16 @@ def document() -> list[Path]:
     return [Path(metadata["target_directory"], "doc", f"{name}.json") for name in sorted(names - NOT_OFFERED)]
 
 
-def listing(crates: list[Crate]) -> list[str]:
-    found = {entry for crate in crates for entry in crate.paths()}
+def listing(crates: list[Crate], released: set[str]) -> list[str]:
+    released_paths = {line.split()[1] for line in released}
+    found = {entry for crate in crates for entry in crate.paths(released_paths)}
     return [f"{kind} {path}" for kind, path in sorted(found, key=lambda entry: (entry[1].split("::"), entry[0]))]
 
 
 def problems(crates: list[Crate], released: set[str], intended: set[str]) -> Iterator[str]:
     """Compares the crates with the lines of the releases' lists, and with those that the next release is to add."""
     released_paths = {line.split()[1] for line in released}
-    new = [line for line in listing(crates) if line.split()[1] not in released_paths]
+    new = [line for line in listing(crates, released) if line.split()[1] not in released_paths]
     yield from (f"new public path: {line}" for line in new if line not in intended)
     yield from (f"listed as new, but released or not public: {line}" for line in sorted(intended.difference(new)))
     for crate in crates:
@@ -178,13 +195,15 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="compare the paths with the committed lists")
     options = parser.parse_args()
     crates = [Crate(file) for file in options.files or document()]
+    released = lines_of(*(HERE / "api").glob("*.txt"))
     if not options.check:
-        print(*listing(crates), sep="\n")
+        print(*listing(crates, released), sep="\n")
         return 0
-    found = list(problems(crates, lines_of(*(HERE / "api").glob("*.txt")), lines_of(NEW_PATHS)))
+    found = list(problems(crates, released, lines_of(NEW_PATHS)))
     if found:
         print(*found, sep="\n")
-        print("A released path must work in every later release. Make a new item pub(crate), or export it only from the crate's module `internal`.")
+        print("A released path must work in every later release. Make a new item pub(crate).")
+        print("If our other crates need it, make it a #[doc(hidden)] method, or export it only from the crate's module `internal`.")
         print(f"If programs need it, add its line to {NEW_PATHS.relative_to(ROOT)}.")
     return int(bool(found))
 

@@ -3,16 +3,20 @@
 import subprocess
 
 import pytest
-from list_public_paths import HERE, Crate, problems
+from list_public_paths import HERE, Crate, listing, problems
 
 RELEASED = "pub struct Queue { pub name: String }"
 RELEASED_LINES = {"struct sample::Queue", "field sample::Queue::name"}
 
 
-def check(folder, added, *intended):
+def document(folder, added):
     (folder / "sample.rs").write_text(RELEASED + added)
     subprocess.run([HERE / "rustdoc-json", "--edition=2024", "--out-dir=.", "sample.rs"], cwd=folder, check=True)
-    return list(problems([Crate(folder / "sample.json")], RELEASED_LINES, set(intended)))
+    return [Crate(folder / "sample.json")]
+
+
+def check(folder, added, *intended):
+    return list(problems(document(folder, added), RELEASED_LINES, set(intended)))
 
 
 @pytest.mark.parametrize(
@@ -31,8 +35,40 @@ def test_new_path_fails_until_it_is_listed(tmp_path, added, line):
     assert check(tmp_path, added, line) == []
 
 
-def test_hidden_module_internal_may_grow(tmp_path):
-    assert check(tmp_path, "#[doc(hidden)] pub mod internal { pub enum Kind { Stream } }") == []
+@pytest.mark.parametrize(
+    "added",
+    [
+        "#[doc(hidden)] pub mod internal { pub enum Kind { Stream } }",
+        "impl Queue { #[doc(hidden)] pub fn purge(&self) {} #[doc(hidden)] pub const LIMIT: u8 = 1; }",
+        "#[doc(hidden)] impl Queue { pub fn purge(&self) {} pub const LIMIT: u8 = 1; }",
+    ],
+)
+def test_internal_items_may_be_added(tmp_path, added):
+    assert check(tmp_path, added) == []
+
+
+def test_hidden_method_does_not_hide_its_neighbour(tmp_path):
+    added = "impl Queue { #[doc(hidden)] pub fn purge() {} /** Not `#[doc(hidden)]`. */ pub fn clear() {} }"
+    assert check(tmp_path, added) == ["new public path: method sample::Queue::clear"]
+
+
+@pytest.mark.parametrize("released_type", ["Queue", "old::Queue"])
+def test_released_hidden_method_stays_listed(tmp_path, released_type):
+    crates = document(tmp_path, "pub mod old { pub use crate::Queue; } #[doc(hidden)] impl Queue { pub fn purge() {} pub fn clear() {} }")
+    lines = listing(crates, {f"method sample::{released_type}::purge"})
+    assert [line for line in lines if line.startswith("method")] == ["method sample::Queue::purge"]
+
+
+@pytest.mark.parametrize(
+    ("added", "line"),
+    [
+        ("pub struct New { #[doc(hidden)] pub count: u8 }", "field sample::New::count"),
+        ("pub enum New { #[doc(hidden)] Stream }", "variant sample::New::Stream"),
+        ("pub trait New { #[doc(hidden)] fn purge() {} }", "method sample::New::purge"),
+    ],
+)
+def test_hidden_field_variant_or_trait_method_is_public(tmp_path, added, line):
+    assert f"new public path: {line}" in check(tmp_path, added)
 
 
 @pytest.mark.parametrize("added", ["enum New {}", "struct New;", "struct New(pub u8);", "struct New { pub count: u8 }"])
