@@ -1,11 +1,12 @@
 """Lists the public paths of the library crates, one `KIND PATH` a line, from rustdoc's JSON.
 
     python tests/compat/list_public_paths.py --check
-    python tests/compat/list_public_paths.py > tests/compat/api/COMMIT.txt
+    python tests/compat/list_public_paths.py > tests/compat/api/VERSION-COMMIT.txt
 
 Both commands run rustdoc, and fail on its warnings. `--check` is the gate's part `docs`. It also
 fails on a path that is neither in a release's list nor in `new_public_paths.txt`, and on a new type
-that could never gain a field or a variant.
+that could never gain a field or a variant. The second command writes the changes since the last
+release, in the format of `released_paths.py`.
 
 An item is listed under each path that reaches it. The members of a type (methods, constants,
 fields, variants) are listed under the type's shortest path only. Internal items are left out: a
@@ -20,6 +21,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+from released_paths import by_commit, changes, in_order, lines_of
 
 Item = dict[str, Any]
 
@@ -169,8 +172,7 @@ def document() -> list[Path]:
 
 def listing(crates: list[Crate], released: set[str]) -> list[str]:
     released_paths = {line.split()[1] for line in released}
-    found = {entry for crate in crates for entry in crate.paths(released_paths)}
-    return [f"{kind} {path}" for kind, path in sorted(found, key=lambda entry: (entry[1].split("::"), entry[0]))]
+    return in_order({f"{kind} {path}" for crate in crates for kind, path in crate.paths(released_paths)})
 
 
 def problems(crates: list[Crate], released: set[str], intended: set[str]) -> Iterator[str]:
@@ -185,19 +187,16 @@ def problems(crates: list[Crate], released: set[str], intended: set[str]) -> Ite
                 yield f"new type that needs #[non_exhaustive] or a private field: {paths[0]}"
 
 
-def lines_of(*files: Path) -> set[str]:
-    return {line for file in files for line in map(str.strip, file.read_text(encoding="utf-8-sig").splitlines()) if line and not line.startswith("#")}
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("files", nargs="*", type=Path, help="read these JSON files instead of running rustdoc")
     parser.add_argument("--check", action="store_true", help="compare the paths with the committed lists")
     options = parser.parse_args()
     crates = [Crate(file) for file in options.files or document()]
-    released = lines_of(*(HERE / "api").glob("*.txt"))
+    releases = list(by_commit().values())
+    released = {line for lines in releases for line in lines}
     if not options.check:
-        print(*listing(crates, released), sep="\n")
+        sys.stdout.writelines(f"{line}\n" for line in changes(releases[-1], set(listing(crates, released))))
         return 0
     found = list(problems(crates, released, lines_of(NEW_PATHS)))
     if found:

@@ -3,7 +3,7 @@
     python tests/compat/public_api.py [--checkout DIR] [--target-dir DIR] [--commit COMMIT]
 
 The code is the release's examples, benches, integration tests and simulation, and a generated
-library that names every path in `api/COMMIT.txt`. It goes into a cargo workspace of its own under
+library that names every path of its list in `api`. It goes into a cargo workspace of its own under
 the target directory, so it sees the crates as an outside program does. The exit code is 1 if any
 of it does not compile. Cargo reports errors in `released-paths` even when nothing is broken: see
 TYPE_ANNOTATIONS_NEEDED.
@@ -19,9 +19,9 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
-HERE = Path(__file__).resolve().parent
-COMMITS = sorted(file.stem for file in (HERE / "api").glob("*.txt"))
-ROOT = HERE.parents[1]
+from released_paths import by_commit, in_order
+
+ROOT = Path(__file__).resolve().parents[2]
 PATHS_PACKAGE = "released-paths"
 # Its library is test code, so the release's copy is compiled as one of the programs.
 SIMULATION = "leveret-simulation"
@@ -110,7 +110,7 @@ class Workspace:
         self.current = packages_of(checkout)
         self.release = port_to_openraft(extract_release(commit, target_dir / "compat" / commit))
         self.released = packages_of(self.release)
-        self.paths = (HERE / "api" / f"{commit}.txt").read_text().splitlines()
+        self.paths = in_order(by_commit()[commit])
 
         shutil.rmtree(self.folder, ignore_errors=True)
         members = [self.add_paths(), *filter(None, map(self.add_programs, self.released.values()))]
@@ -254,11 +254,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--checkout", type=Path, default=ROOT, help="the crates to check (default: this checkout)")
     parser.add_argument("--target-dir", type=Path, help="cargo's target directory (default: the checkout's)")
-    parser.add_argument("--commit", action="append", choices=COMMITS, help="the release to check (default: all)")
+    commits = list(by_commit())
+    parser.add_argument("--commit", action="append", choices=commits, help="the release to check (default: all)")
     options = parser.parse_args()
     checkout = options.checkout.resolve()
     failed = False
-    for commit in options.commit or COMMITS:
+    for commit in options.commit or commits:
         result = Workspace(commit, checkout, (options.target_dir or default_target_dir(checkout)).resolve()).check()
         print(*result.program_errors, *result.broken_paths, sep="\n")
         print(f"{commit}: {len(result.program_errors)} errors in programs, {len(result.broken_paths)} broken paths")

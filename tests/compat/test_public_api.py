@@ -3,13 +3,14 @@
 import subprocess
 
 import pytest
-from public_api import COMMITS, ROOT, Workspace, default_target_dir
+from public_api import ROOT, Workspace, default_target_dir
+from released_paths import by_commit
 
 # The first run checks every dependency of the workspace.
 pytestmark = pytest.mark.timeout(3600)
 
 
-@pytest.fixture(scope="module", params=COMMITS)
+@pytest.fixture(scope="module", params=list(by_commit()))
 def result(request):
     return Workspace(request.param, ROOT, default_target_dir(ROOT)).check()
 

@@ -1,9 +1,11 @@
-"""The check of new public paths, on a small crate."""
+"""The check of new public paths, on a small crate, and the lists of released paths."""
 
 import subprocess
 
 import pytest
 from list_public_paths import HERE, Crate, listing, problems
+from previous_release import RELEASES
+from released_paths import by_commit, changes
 
 RELEASED = "pub struct Queue { pub name: String }"
 RELEASED_LINES = {"struct sample::Queue", "field sample::Queue::name"}
@@ -78,3 +80,21 @@ def test_new_type_must_be_able_to_grow(tmp_path, added):
 
 def test_listed_path_must_exist(tmp_path):
     assert check(tmp_path, "", "fn sample::purge") == ["listed as new, but released or not public: fn sample::purge"]
+
+
+def test_full_lists_are_rebuilt_from_the_changes(tmp_path):
+    releases = {
+        "0.8.0-c": {"struct sample::Queue", "fn sample::purge"},
+        "0.9.0-b": {"type sample::Queue"},
+        "0.10.0-a": {"type sample::Queue", "fn sample::purge"},
+    }
+    before = set()
+    for name, lines in releases.items():
+        (tmp_path / f"{name}.txt").write_text("\n".join(changes(before, lines)))
+        before = lines
+    assert (tmp_path / "0.10.0-a.txt").read_text() == "fn sample::purge"
+    assert list(by_commit(tmp_path).items()) == list(zip("cba", releases.values(), strict=True))
+
+
+def test_each_release_has_a_list():
+    assert list(by_commit()) == [release.commit for release in RELEASES]
