@@ -21,38 +21,42 @@ use crate::common::report_duration;
 use crate::nodes;
 use crate::nodes::*;
 
-/// Not a test: the child process that runs node 2. It exits when its stdin closes.
+/// `Process::start` runs this test again in the child process, where it is node 2.
 #[test]
-#[ignore = "a part of other tests"]
-fn child_process() {
-    let Ok(ports) = std::env::var("LEVERET_TEST_PORTS") else {
-        return;
-    };
-    let ports: Vec<u16> = ports
-        .split(' ')
-        .map(|p| p.parse().expect("a port"))
-        .collect();
+fn peer_in_a_child_process_comes_up() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let listener = loop {
-            // The port may still be held by the process before.
-            match tokio::net::TcpListener::bind(local(ports[1])).await {
-                Ok(listener) => break listener,
-                Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
-            }
-        };
-        let port = listener.local_addr().expect("an address").port();
-        let peers = Peers::new(config(2), Handlers::default());
-        peers.listen(listener);
-        peers.set_peers([peer(1, ports[0])]);
-        println!("\nlistens on {port} as {}", peers.me().boot);
-        let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
-        peers.stop().await;
+        match std::env::var("LEVERET_TEST_PORTS") {
+            Ok(ports) => run_node_2(&ports).await,
+            Err(_) => drop(with_process().await),
+        }
     });
+}
+
+/// Runs node 2 until the process's stdin closes.
+async fn run_node_2(ports: &str) {
+    let ports: Vec<u16> = ports
+        .split(' ')
+        .map(|p| p.parse().expect("a port"))
+        .collect();
+    let listener = loop {
+        // The port may still be held by the process before.
+        match tokio::net::TcpListener::bind(local(ports[1])).await {
+            Ok(listener) => break listener,
+            Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+        }
+    };
+    let port = listener.local_addr().expect("an address").port();
+    let peers = Peers::new(config(2), Handlers::default());
+    peers.listen(listener);
+    peers.set_peers([peer(1, ports[0])]);
+    println!("\nlistens on {port} as {}", peers.me().boot);
+    let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
+    peers.stop().await;
 }
 
 struct Process {
@@ -67,8 +71,7 @@ impl Process {
         let mut child = Command::new(program)
             .args([
                 "--exact",
-                "peers::child_process",
-                "--ignored",
+                "peers::peer_in_a_child_process_comes_up",
                 "--nocapture",
             ])
             .env("LEVERET_TEST_PORTS", format!("{first} {own}"))

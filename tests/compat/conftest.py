@@ -9,8 +9,6 @@ from previous_release import RELEASES
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if collection_path.name == "test_other_platform.py" and not os.environ.get("LEVERET_TEST_OTHER_BINARY"):
-        return True
     is_long = collection_path.name in ("test_public_api.py", "test_installed.py")
     is_long |= collection_path.name == "test_rolling_upgrade.py" and not any(os.environ.get(release.variable) for release in RELEASES)
     is_long |= collection_path.name in ("test_link_upgrade.py", "test_shovel_upgrade.py") and not os.environ.get(RELEASES[1].variable)

@@ -8,7 +8,11 @@ import pytest
 from harness.cluster import Cluster, equal_mirrors
 from harness.servers import Leveret
 
-pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.leveret_only,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(not os.environ.get("LEVERET_TEST_OTHER_BINARY"), reason="needs the build of `.ci/platforms arm`"),
+]
 
 QUEUES = {"classic": {}, "priorities": {"x-max-priority": 5}, "quorum": {"x-queue-type": "quorum"}}
 BODIES = [bytes([number]) * number**3 for number in range(50)]
