@@ -4,6 +4,7 @@ mod acks;
 mod connection;
 mod ctl;
 mod embedded;
+mod lapin;
 mod leader;
 mod node;
 mod power_cut;

@@ -141,7 +141,7 @@ class Run:
         command = ["cargo", "test", *WORKSPACE, "--no-fail-fast", *(["--quiet"] if self.options.quiet else [])]
         environment = {"LEVERET_TEST_BROKER": self.shared_url(), "LEVERET_SIM_SEEDS": str(plan.GATE_SEEDS)}
         if self.options.server == "leveret" and not self.options.broker:
-            environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
+            environment |= {"LEVERET_TEST_BINARY": str(self.binary())}
         # rustdoc takes a second for each crate, although few have a doctest.
         count = self.cargo_test([*command, "--doc"], {}) if self.options.full else Count()
         targets = ["--tests"]

@@ -1,1 +1,1 @@
-//! Tests that cross crates: real clients, crashes, interoperability.
+//! Empty. The simulation can enable a feature of this package only if the package has a library.

@@ -1,8 +1,7 @@
-//! lapin, the Rust client, at real work against a running broker.
+//! lapin, the Rust client, against a broker in this process.
 //!
-//! `LEVERET_TEST_BROKER` is the broker's AMQP URL; `tests/run` sets it. Without it the tests say so and do nothing,
-//! unless `LEVERET_TEST_RUN` is set, with which a missing address is a failure. The restart test starts the binary that
-//! `LEVERET_TEST_BINARY` names.
+//! `LEVERET_TEST_BROKER` gives the AMQP URL of another broker instead, such as RabbitMQ.
+//! `LEVERET_TEST_BINARY` gives another binary to the test that kills its broker.
 
 use std::{
     env,
@@ -29,19 +28,6 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 const DEADLINE: Duration = Duration::from_secs(60);
 const LARGE_BYTES: usize = 10 * 1024 * 1024;
 
-/// The value of a variable that `tests/run` sets. None, with a word on stderr, outside of it.
-fn setting(name: &str) -> Option<String> {
-    let value = env::var(name).ok();
-    if value.is_none() {
-        assert!(
-            env::var_os("LEVERET_TEST_RUN").is_none(),
-            "{name} is not set"
-        );
-        eprintln!("SKIPPED: {name} is not set; tests/run sets it");
-    }
-    value
-}
-
 /// A name that no other test, and no other run, has.
 fn unique(name: &str) -> ShortString {
     static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -65,10 +51,12 @@ async fn scenario<F>(body: impl FnOnce(String) -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    match setting("LEVERET_TEST_BROKER") {
-        Some(url) => tokio::time::timeout(DEADLINE, body(url)).await?,
-        None => Ok(()),
+    if let Ok(url) = env::var("LEVERET_TEST_BROKER") {
+        return tokio::time::timeout(DEADLINE, body(url)).await?;
     }
+    let broker = leveret::Broker::start()?;
+    tokio::time::timeout(DEADLINE, body(broker.url().to_owned())).await??;
+    Ok(broker.stop()?)
 }
 
 fn persistent() -> BasicProperties {
@@ -432,9 +420,8 @@ impl Drop for Broker {
 
 #[tokio::test]
 async fn durable_queue_survives_a_kill() -> Result<(), Failure> {
-    let Some(binary) = setting("LEVERET_TEST_BINARY") else {
-        return Ok(());
-    };
+    let binary = env::var("LEVERET_TEST_BINARY")
+        .unwrap_or_else(|_| env!("CARGO_BIN_EXE_leveret").to_owned());
     tokio::time::timeout(DEADLINE, async {
         let data = tempfile::tempdir()?;
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
