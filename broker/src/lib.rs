@@ -22,6 +22,8 @@
 //! | [`BrokerBuilder`] | Adds a data directory or settings. |
 //! | [`BrokerError`] | Says why a start or a stop failed. |
 //!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
+//!
 //! # The parts of the binary
 //!
 //! The modules make up the `leveret` binary; `ARCHITECTURE.md` describes the crates below them.

@@ -18,6 +18,8 @@
 //! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
 //! replica on every member unless they are [placed](is_placed), and an entry is committed once a
 //! majority of the group has it.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

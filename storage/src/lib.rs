@@ -7,6 +7,8 @@
 //!
 //! The crate is independent of AMQP and Raft: a record has a kind, a group, an index, a term and a
 //! payload. It has no retention policy; the caller decides which segments to remove.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![deny(unsafe_code)]

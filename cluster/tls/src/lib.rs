@@ -11,6 +11,8 @@
 //! - no error quotes a key or a password.
 //!
 //! The crate fetches nothing from the network, so it has no OCSP and no CRL downloads.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 

@@ -8,6 +8,8 @@
 //!
 //! A simulated node runs in one thread. Code must therefore hold no ordinary lock while it blocks:
 //! see [`sync::WaitMutex`].
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 pub mod disk;
 mod invariant;

@@ -12,6 +12,8 @@
 //! decodes LDAP responses, and this crate encodes the three requests. The client `ldap3` 0.12 is
 //! not used because it panics on malformed responses and does not bound their nesting, so a faulty
 //! directory could abort the broker.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 

@@ -10,6 +10,8 @@
 //! - An invalid TLS configuration never replaces a working one.
 //!
 //! AMQP and its handshake timeout are not part of this crate.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

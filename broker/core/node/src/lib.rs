@@ -23,6 +23,8 @@
 //! | `clients` | The registry, outboxes and counters of open connections. |
 //!
 //! `compat` keeps the items of earlier releases, and may use every folder.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

@@ -11,6 +11,8 @@
 //! The broker itself uses the message types in `protocol/`, through `internal.rs`. The types in
 //! [`message`], and the traits and methods that name them, convert to those (`compat/`).
 //!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
+//!
 //! # A publish
 //!
 //! 1. A connection calls [`Session::submit_for_client`]. The session numbers the batch, keeps it,

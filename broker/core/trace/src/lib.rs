@@ -6,6 +6,8 @@
 //! connection reads [`Tracing::epoch`] once per poll and rebuilds its [`Tap`] when the epoch has
 //! changed. Code that applies an entry reads one flag, [`Tracing::has_watches`].
 //!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
+//!
 //! # Invariants
 //! - While nothing is traced, tracing costs only those two atomic loads.
 //! - All stored state is bounded.

@@ -6,6 +6,8 @@
 //! The available libraries build owned trees, which costs several allocations for each message, and
 //! have no nesting limit. `serde_amqp` 0.18 allocates the length that a string claims, and
 //! `ntex-amqp-codec` 3.0 needs Rust 1.95. A check that made either safe would be most of this crate.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 

@@ -6,6 +6,8 @@
 //!
 //! The crate is pure. Times are arguments, in microseconds of the node's steady clock.
 //!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
+//!
 //! # Invariants
 //! - Of a body, only the method, the ids and the class of an error are kept.
 //! - Every collection and every text has a bound.

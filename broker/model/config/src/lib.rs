@@ -9,6 +9,8 @@
 //! with `internal::Configuration`, to which a function that takes a [`Config`] converts it.
 //!
 //! Deliberately absent: changing anything while the node runs.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 

@@ -9,6 +9,8 @@
 //! messages, delivery counts and TTLs. Only the leader has the ready order, consumers, prefetch,
 //! unacked messages and timers. Other crates handle routing, names and permissions (topology),
 //! frames and channels (broker), and the disk (storage).
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

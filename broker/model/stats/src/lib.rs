@@ -2,6 +2,8 @@
 //! reports and login attempts.
 //!
 //! This crate holds data types only. It lets the node fill reports without depending on HTTP.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

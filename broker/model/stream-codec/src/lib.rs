@@ -5,6 +5,8 @@
 //!
 //! `rabbitmq-stream-protocol` is not used because it is a client's codec, which decodes each message
 //! into an owned tree. A broker has to keep the published bytes.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![allow(
     missing_docs,

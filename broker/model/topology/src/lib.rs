@@ -16,6 +16,8 @@
 //!
 //! Messages and consumers belong to the queue state machine. The caller counts open connections for
 //! the limit checks, and handles direct reply-to.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -17,6 +17,8 @@
 //!
 //! Not implemented, by design: `eval`, Erlang distribution and configuration encryption (`encode`,
 //! `decode`).
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 

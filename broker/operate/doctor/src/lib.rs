@@ -3,6 +3,8 @@
 //! The crate is pure. The binary gathers the facts, and the CLI, the HTTP API and the web page show
 //! the result. A condition that needs time to be a problem, such as growth, is judged over a
 //! *window* that ends now.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -14,6 +14,8 @@
 //! passwords, and only administrators see their hashes.
 //!
 //! Deliberately absent: BERT.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

@@ -3,6 +3,8 @@
 //! `docs/reference/mqtt.md` has the mapping to exchanges and queues, and
 //! `docs/internals/stored-sessions.md` the reasons why QoS 2 holds when a node fails. Section
 //! numbers refer to MQTT 5.0.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

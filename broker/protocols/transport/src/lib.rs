@@ -2,6 +2,8 @@
 //!
 //! One task serves each connection, whatever its protocol. [`accept`] and [`dial`] are not generic,
 //! so the tasks are compiled here, with this crate's optimisation level.
+//!
+//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
