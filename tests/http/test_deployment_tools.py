@@ -1,8 +1,10 @@
 """The calls that Ansible, Puppet, Kubernetes, Nagios and the Go client rabbit-hole make."""
 
+import json
 import os
 import shlex
 import subprocess
+from pathlib import Path
 
 import pytest
 from harness.management import start
@@ -21,6 +23,14 @@ def plugins(managed, tmp_path):
     tool = tmp_path / "rabbitmq-plugins"
     tool.symlink_to(os.path.abspath(managed.server.binary))
     return lambda *words: ctl(managed, *words, tool=tool)
+
+
+def test_directories_names_the_file_that_enable_changes(plugins):
+    path = Path(json.loads(plugins("directories", "--quiet", "--formatter", "json").stdout)["enabled_plugins_file"])
+    plugins("enable", "rabbitmq_tracing")
+    assert "rabbitmq_tracing" in path.read_text()
+    plugins("disable", "rabbitmq_tracing")
+    assert "rabbitmq_tracing" not in path.read_text()
 
 
 def test_ansibles_plugin_module_converges(plugins):

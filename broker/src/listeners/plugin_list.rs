@@ -22,7 +22,7 @@ static LIST: OnceLock<PluginList> = OnceLock::new();
 pub(crate) struct PluginList {
     names: Mutex<Vec<String>>,
     /// The file that the next start reads, unless the variable replaces it.
-    file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
     /// The protocols' settings without the listed plugins.
     pub(crate) protocols: Protocols,
     /// Whether the settings enable the event exchange without the list.

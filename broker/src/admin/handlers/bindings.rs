@@ -229,7 +229,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "enable" => plugins::enable,
         "disable" => plugins::disable,
         "set" => plugins::set,
-        "directories" => |_, _| plugins::directories(),
+        "directories" => |node, _| plugins::directories(node),
         "list_feature_flags" => upgrade::list_feature_flags,
         "enable_feature_flag" => upgrade::enable_feature_flag,
         "finalize_upgrade" => |node, _| upgrade::finalize(node),

@@ -364,10 +364,18 @@ pub fn set(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// `directories`.
-pub fn directories() -> Result {
-    let text = "Plugin archives directory: (none: what there is is built in)\nPlugin expansion directory: (none)\nEnabled plugins file: (none)\n";
-    let value = json!({"result": "ok", "plugins_dir": Value::Null, "plugins_expand_dir": Value::Null, "enabled_plugins_file": Value::Null});
-    let text = text.to_owned();
+/// `directories`. The file is the one in which `enable` records a plugin.
+pub fn directories(node: &Node) -> Result {
+    let listed = plugin_list::get().and_then(|list| list.file.clone());
+    let file = listed.unwrap_or_else(|| node.configuration().node.data_dir.join(EXPLICIT_FILE));
+    let file = file.display().to_string();
+    let text = format!(
+        "Plugin archives directory: (none: plugins are built in)\n\
+         Plugin expansion directory: (none)\nEnabled plugins file: {file}\n"
+    );
+    let value = json!({
+        "result": "ok", "plugins_dir": null, "plugins_expand_dir": null,
+        "enabled_plugins_file": file,
+    });
     Ok(Output::Report { text, value }.into())
 }

@@ -64,7 +64,7 @@ pub(super) const PLUGINS: &[Command] = &[
         .tools(&[Plugins])
         .banner("Enabling plugins on node {node}:\n{lines}"),
     command("directories")
-        .about("Reports that Leveret has no plugin directories")
+        .about("Displays the file that lists the enabled plugins")
         .switches(PLUGIN_SWITCHES)
         .tools(&[Plugins])
         .properties(&[ReadOnly])
