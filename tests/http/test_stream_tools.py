@@ -202,6 +202,7 @@ def test_each_node_of_a_cluster_shows_all_clients(pytestconfig, tmp_path):
                 api.eventually("/stream/%2F/orders/tracking?lags=true", lambda found: found["lags"] == {"billing": 3})
             until(lambda: len({row["node"] for row in listed(third, "list_stream_connections")}) == 2, "both connections are listed")
             assert {"type": "sequence", "reference": "shop", "value": 5} in listed(third, "stream_status", "orders", "--tracking")
+            until(lambda: [(row["offset"], row["committed_offset"]) for row in listed(third, "stream_status", "orders")] == [(4, 4)] * 3, "all replicas have the last message")
             with pytest.raises(ConnectionError):
                 consumer.stats("none")
             for series, owner in (('leveret_stream_consumer_offset_lag{vhost="/",queue="orders",name="billing"} 3', 1),

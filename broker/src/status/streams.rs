@@ -70,6 +70,16 @@ fn extent(stats: StreamStats) -> StreamExtent {
     }
 }
 
+/// The offset of a stream's last committed message, or -1 if it has none. Returns `None` for another
+/// type of queue, and if the leader does not answer.
+pub(crate) fn last_offset(node: &Node, queue: Arc<QueueInfo>) -> Option<i64> {
+    if queue.kind != leveret_topology::QueueType::Stream {
+        return None;
+    }
+    let stats = StreamAdmin::stats_of(node.queues(), &[queue], LEADERS_TIMEOUT).pop()??;
+    Some(stats.last.map_or(-1, u64::cast_signed))
+}
+
 /// Asks the streams' leaders for their ends, and gives each consumer its lag.
 pub(crate) fn with_lag(
     node: &Node,

@@ -398,7 +398,7 @@ def test_replicas_of_streams(single):
         shown, _ = tools.call(f"{S} stream_status stream")
         assert [line.split()[3] for line in shown.splitlines()[3:] if len(line.split()) > 3] == [node.tool_name]
         (row,) = tools.json(f"{S} stream_status stream")
-        assert (row["role"], row["node"]) == ("writer", node.tool_name)
+        assert (row["role"], row["node"], row["offset"], row["committed_offset"]) == ("writer", node.tool_name, -1, -1)
         tools.call(f"{S} add_replica stream {node.tool_name}")
         tools.call(f"{S} delete_replica stream {node.tool_name}", 69)
         channel.queue_delete("stream")

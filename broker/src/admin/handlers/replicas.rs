@@ -128,20 +128,24 @@ pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
     Output::Rows { columns, rows }
 }
 
-/// `stream_status`: the output of `quorum_status` in other columns. Offsets are indexes of the
-/// group's log.
+/// `stream_status`: the members of `quorum_status`, with the offset of the stream's last message.
+/// As in RabbitMQ, that is -1 for an empty stream. An offset that is unknown is left empty.
 pub fn stream_status(node: &Node, request: &Request) -> Result {
     if request.flag("tracking") {
         return super::streams::tracking_status(node, request);
     }
+    let committed = crate::status::streams::last_offset(node, queue_of(node, request)?);
     let mut of_group = request.clone();
     "quorum_status".clone_into(&mut of_group.verb);
     let output = super::cluster_wide::run(node, &of_group)?.output;
     let Output::Rows { rows: members, .. } = output else {
         return Ok(output.into());
     };
+    // The indexes are newer than the offset, so a log that reaches this index has that message.
+    let commit_indexes = members.iter().filter_map(|row| row.get(3)?.as_u64());
+    let commit_index = commit_indexes.max();
     let of_member = |row: Vec<Value>| {
-        let [name, state, last, committed, ..] = &*row else {
+        let [name, state, last_index, ..] = &*row else {
             return row;
         };
         let role = match state.as_str() {
@@ -149,7 +153,9 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
             Some("follower") => json!("replica"),
             _ => state.clone(),
         };
-        vec![role, name.clone(), last.clone(), committed.clone()]
+        let committed = committed.filter(|_| state != "noproc");
+        let offset = committed.filter(|_| state == "leader" || last_index.as_u64() >= commit_index);
+        vec![role, name.clone(), json!(offset), json!(committed)]
     };
     let columns = ["role", "node", "offset", "committed_offset"];
     rows(&columns, members.into_iter().map(of_member).collect())

@@ -131,7 +131,7 @@ pub(super) const QUEUES: &[Command] = &[
         .banner("Status of quorum queue {0} on node {node} ...")
         .examples(&["orders"]),
     command("stream_status")
-        .about("Displays the members of a stream's Raft group, or its stored offsets")
+        .about("Displays a stream's replicas and last offset, or its stored offsets")
         .usage("[--vhost <vhost>] [--tracking] <queue>")
         .switches(&[flag("tracking")])
         .args(1, 1)
