@@ -2,9 +2,12 @@
 
 import json
 import subprocess
+import time
 
 import pika
 import pytest
+from harness.amqp10 import Client
+from harness.clock import HostClock
 from harness.cluster import ctl, rows
 from harness.federation import until
 from harness.management import DEADLINE_S, start
@@ -84,6 +87,31 @@ def test_events_of_operators_alarms_and_shovels(node):
         assert listener.until("shovel.worker.removed")[-1][1]["name"] == "s"
 
 
+def test_headers_follow_the_connection_and_the_settings(launch):
+    node = start(launch, "headers", **{"leveret.event_exchange": "true", "default_queue_type": "quorum"})
+    with node.server, node.connect() as connection:
+        listener = Listener(connection, "connection.created", "vhost.created")
+        node.api.put("/vhosts/new")
+        assert listener.until("vhost.created")[-1][1]["default_queue_type"] == "quorum"
+        node.api.put("/parameters/shovel/%2F/s", {"value": {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}})
+        assert listener.until("connection.created")[-1][1]["type"] == "direct"
+
+
+def test_connection_event_has_the_figures_of_the_list_after_a_clock_step(launch):
+    with launch("stepped", **{"leveret.event_exchange": "true"}) as node:
+        clock = HostClock(node)
+        clock.set(0)
+        node.start(clock.prefix)
+        with pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
+            listener = Listener(connection, "connection.created")
+            clock.set(2)
+            until(lambda: rows(node, "list_connections", "connected_at")[0]["connected_at"] / 1000 > time.time() + 3600, "the node sees the step")
+            with Client(node):
+                ((_, event),) = listener.until("connection.created")
+                (listed,) = rows(node, "list_amqp10_connections", "connected_at", "channel_max")
+    assert (event["channel_max"], event["connected_at"]) == (listed["channel_max"], pytest.approx(listed["connected_at"], abs=60_000))
+
+
 def test_deleted_vhost_clears_its_only_limit_max_bytes(node):
     node.api.put("/vhosts/limited")
     node.api.put("/vhost-limits/limited/max-bytes", {"value": 1})
@@ -125,6 +153,7 @@ def test_offline_enable_precedes_the_definitions(node, tmp_path):
     with subprocess.Popen(["rabbitmq-server"], **process) as server:
         try:
             until(lambda: serves(port), "the start")
+            assert f"Enabled plugins file: {etc}/enabled_plugins\n" in run("rabbitmq-plugins directories")
             run("rabbitmqctl add_user u p")
             until(lambda: "q\t1" in run("rabbitmqctl list_queues -p ops"), "the event")
         finally:

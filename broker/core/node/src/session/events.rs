@@ -21,6 +21,10 @@ fn host(address: SocketAddr) -> String {
     format!("{{{parts}}}")
 }
 
+fn connection_type(is_in_process: bool) -> &'static str {
+    if is_in_process { "direct" } else { "network" }
+}
+
 fn client_properties(info: &ConnectionInfo) -> Option<Value> {
     let fields = serde_json::from_str(&info.client_properties).ok()?;
     Some(terms(table_from_json(&fields).ok()?.as_table()))
@@ -43,7 +47,7 @@ pub(super) fn login(
         json!({
             "name": user, "error": error, "auth_mechanism": mechanism, "ssl": peer.tls,
             "connection_name": peer.name(), "protocol": protocol.term().0, "host": host(peer.local),
-            "connection_type": if peer.within { "direct" } else { "network" },
+            "connection_type": connection_type(peer.within),
             "peer_host": host(peer.peer), "peer_port": peer.peer.port(),
         })
     });
@@ -59,12 +63,14 @@ pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
     emit(base, info, "connection.created", || {
         json!({
             "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
-            "user": info.user, BY: info.user, "vhost": info.vhost, "type": "network",
+            "user": info.user, BY: info.user, "vhost": info.vhost,
+            "type": connection_type(info.traffic.is_in_process),
             "host": host(info.local), "port": info.local.port(), "ssl": info.tls,
             "peer_host": host(info.peer), "peer_port": info.peer.port(),
             "protocol": info.protocol().term().0,
-            "auth_mechanism": info.auth_mechanism, "connected_at": info.opened_ms,
-            "channel_max": info.channel_max, "frame_max": info.frame_max,
+            "auth_mechanism": info.auth_mechanism,
+            "connected_at": base.queue_time().steady_to_wall(info.opened_ms),
+            "channel_max": info.announced_channel_max(), "frame_max": info.frame_max,
             "timeout": info.heartbeat_s, "user_provided_name": info.client_name,
             "client_properties": client_properties(info),
         })

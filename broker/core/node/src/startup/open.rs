@@ -155,7 +155,7 @@ pub(super) fn open(
     let name = config.node.name.clone().unwrap_or_else(default_name);
     let store = Arc::new(store);
     let alarms = Arc::new(Alarms::new(&config.resources, memory_bytes));
-    let events = Arc::new(Events::new(&name, &config.event_exchange.vhost, &topology));
+    let events = Arc::new(Events::new(&name, &config, &topology));
     let (connections, readiness) = (Arc::default(), Arc::default());
     let mode = Mode::new(&store);
     let peers = Arc::<Mode>::downgrade(&mode);

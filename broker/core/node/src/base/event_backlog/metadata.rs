@@ -6,7 +6,7 @@ use leveret_audit::without_secrets;
 use leveret_topology::internal::{Command, is_reserved_parameter};
 use leveret_topology::{
     BindingChange, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost, QueueChange,
-    QueueInfo, SetPolicy, Topology, VHost,
+    QueueInfo, QueueType, SetPolicy, Topology, VHost,
 };
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ impl Events {
     pub(crate) fn before(&self, command: &Command, topology: &Topology) -> Option<Before> {
         self.is_on().then(|| Before {
             user: self.take_user(command),
-            drafts: of_command(command, topology),
+            drafts: of_command(command, topology, self.default_queue_type),
         })
     }
 
@@ -185,9 +185,9 @@ fn put_user(put: &PutUser, topology: &Topology) -> Vec<Draft> {
     drafts
 }
 
-fn put_vhost(put: &PutVhost, topology: &Topology) -> Vec<Draft> {
+fn put_vhost(put: &PutVhost, topology: &Topology, node_type: QueueType) -> Vec<Draft> {
     let old = topology.vhost(&put.name);
-    let old_type = old.and_then(VHost::default_queue_type).unwrap_or_default();
+    let old_type = old.and_then(VHost::default_queue_type).unwrap_or(node_type);
     let was_protected = old.is_some_and(VHost::protected_from_deletion);
     let headers = json!({
         "name": put.name, "description": put.description, "tags": put.tags,
@@ -230,7 +230,7 @@ fn delete_vhost(vhost: &VHost) -> Vec<Draft> {
     drafts
 }
 
-fn of_command(command: &Command, topology: &Topology) -> Vec<Draft> {
+fn of_command(command: &Command, topology: &Topology, node_type: QueueType) -> Vec<Draft> {
     match command {
         Command::PutUser(it) => put_user(it, topology),
         Command::DeleteUser(it) => vec![("user.deleted", json!({"name": it.name}))],
@@ -242,7 +242,7 @@ fn of_command(command: &Command, topology: &Topology) -> Vec<Draft> {
             let named = json!({"name": "limits", "username": it.user});
             vec![(key, merged(json!(it.limits), named))]
         }
-        Command::PutVhost(it) => put_vhost(it, topology),
+        Command::PutVhost(it) => put_vhost(it, topology, node_type),
         Command::DeleteVhost(it) => topology.vhost(&it.name).map_or(Vec::new(), delete_vhost),
         Command::SetVhostLimits(it) => {
             let limits = (!it.limits.is_empty()).then(|| json!(it.limits));

@@ -16,10 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Via};
+use leveret_config::internal::Configuration;
 use leveret_host::Age;
 use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::internal::Command;
-use leveret_topology::{EVENT_EXCHANGE, INTERNAL_USER, Name, Topology};
+use leveret_topology::{EVENT_EXCHANGE, INTERNAL_USER, Name, QueueType, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -56,6 +57,8 @@ struct Backlog {
 pub struct Events {
     node: Name,
     pub(crate) vhost: Name,
+    /// The queue type of a virtual host that has no default of its own.
+    default_queue_type: QueueType,
     is_on: AtomicBool,
     switched: Notify,
     backlog: Mutex<Backlog>,
@@ -80,10 +83,16 @@ fn acting_user() -> String {
 }
 
 impl Events {
-    pub(crate) fn new(node: &str, vhost: &str, topology: &Topology) -> Events {
+    pub(crate) fn new(node: &str, config: &Configuration, topology: &Topology) -> Events {
+        let default_queue_type = if config.behaviour.defaults_to_quorum {
+            QueueType::Quorum
+        } else {
+            QueueType::Classic
+        };
         let events = Events {
             node: node.into(),
-            vhost: vhost.into(),
+            vhost: config.event_exchange.vhost.as_str().into(),
+            default_queue_type,
             ..Events::default()
         };
         events.follow(topology);

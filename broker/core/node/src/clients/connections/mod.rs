@@ -150,7 +150,7 @@ pub(crate) type Fact = (&'static str, Box<str>);
 #[derive(Debug, Default)]
 pub struct Traffic {
     protocol: ProtocolName,
-    is_in_process: bool,
+    pub(crate) is_in_process: bool,
     facts: Box<[Fact]>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
