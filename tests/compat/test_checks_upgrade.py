@@ -2,6 +2,7 @@
 
 import pytest
 from harness.cluster import Cluster, ctl, name_of
+from harness.management import Three
 from previous_release import RELEASES
 
 # The first test builds release 0.4.0.
@@ -23,5 +24,17 @@ def test_older_node_counts_for_a_majority_and_refuses_a_dry_run(pytestconfig, tm
             assert "needs a node of release 0.5.0" in ctl(via, "-n", name_of(old), "delete_vhost", "kept", "--dry-run", code=69)
         assert "would lose no messages" in ctl(old, "-n", name_of(new), "delete_vhost", "kept", "--dry-run")
         assert "kept" in ctl(old, "list_vhosts")
+    finally:
+        cluster.close()
+
+
+def test_api_shows_the_release_of_each_node(pytestconfig, tmp_path):
+    cluster = Three(pytestconfig.getoption("--binary"), tmp_path)
+    cluster.nodes[2].binary = str(RELEASES[3].binary())
+    try:
+        cluster.start()
+        own = cluster.apis[0].get("/overview").json["product_version"]
+        nodes = cluster.apis[0].eventually("/nodes", lambda found: [node["running"] for node in found] == [True] * 3)
+        assert [node["applications"][0]["version"] for node in nodes] == [own, own, RELEASES[3].name]
     finally:
         cluster.close()

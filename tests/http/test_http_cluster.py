@@ -7,7 +7,7 @@ import time
 import pika
 import pytest
 from harness.benchmark import report_figure
-from harness.cluster import ctl, name_of
+from harness.cluster import ctl, name_of, rows
 from harness.management import DEADLINE_S, GROUPS, q
 from harness.servers import serves
 from prometheus_client.parser import text_string_to_metric_families
@@ -444,6 +444,11 @@ def test_a_minority_says_so(three):
     nodes = api.eventually("/nodes", lambda all: sum(node["running"] for node in all) == 1)
     (own,) = [node for node in nodes if node["running"]]
     assert own["being_in_minority"] is True
+    assert own["partitions"] == rows(three.nodes[0], "cluster_status")["partitions"][own["name"]]
+    assert api.get("/vhosts/%2F").json["cluster_state"] == {own["name"]: "stopped"}
+    assert rows(three.nodes[0], "list_vhosts", "cluster_state")[0]["cluster_state"] == [f"{own['name']}: stopped"]
+    assert b'vhost_status{vhost="/"} 0' in three.metrics[0].send("GET", "/metrics/detailed?family=vhost_status").body
+    assert [row["Term"] for row in rows(three.nodes[0], "metadata_store_status") if row["Raft State"] == "noproc"] == [None, None]
     check = api.get("/health/checks/is-in-service")
     assert (check.status, check.json["reason"]) == (503, "the node cannot reach a majority of its cluster")
     for check in ("check_running", "node_health_check"):
@@ -459,3 +464,4 @@ def test_a_minority_says_so(three):
     three.whole()
     api.eventually("/health/checks/ready-to-serve-clients", lambda check: check["status"] == "ok")
     ctl(three.nodes[0], "node_health_check")
+    api.eventually("/nodes", lambda all: [node.get("partitions") for node in all] == [[], [], []])

@@ -36,6 +36,15 @@ def test_nodes(api):
     assert api.get(f"/nodes/{q(node['name'])}").json["name"] == node["name"]
 
 
+@pytest.mark.leveret_only
+def test_metadata_without_a_virtual_host_is_initialized_and_has_no_data(launch):
+    node = start(launch, "empty")
+    with node.server:
+        assert node.api.get("/nodes").json[0]["applications"][0]["version"] == node.api.get("/overview").json["product_version"]
+        ctl(node.server, "delete_vhost", "/")
+        assert [node.api.get(f"/health/checks/metadata-store/initialized{kind}").status for kind in ("", "/with-data")] == [200, 503]
+
+
 def test_memory_in_percent(api):
     node = q(api.get("/overview").json["node"])
     absolute, relative = (api.get(f"/nodes/{node}/memory{of}").json["memory"] for of in ("", "/relative"))

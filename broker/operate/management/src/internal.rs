@@ -10,6 +10,7 @@ pub use crate::api::{
 pub use crate::call_source::CallSource;
 pub use crate::handlers::ctl::VISIBLE_VHOSTS;
 pub use crate::handlers::health::queue_at_risk;
+pub use crate::handlers::vhosts::vhost_state;
 pub use crate::operations::parameters::parameters_of;
 pub use crate::operations::permissions::{PermissionKind, PermissionsHandle};
 pub use crate::operations::policies::policies_of;

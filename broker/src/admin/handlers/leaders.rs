@@ -189,7 +189,7 @@ pub fn metadata_status(node: &Node) -> Result {
             json!(name),
             json!(state),
             json!(membership),
-            json!(group.term),
+            json!((state != "noproc").then_some(group.term)),
         ]
     });
     rows(&columns, members.collect())

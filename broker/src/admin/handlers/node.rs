@@ -228,6 +228,11 @@ pub fn status(node: &Node, request: &Request) -> Result {
     let connections = node.connections().len();
     let version = env!("CARGO_PKG_VERSION");
     let pid = std::process::id();
+    let os = match std::env::consts::OS {
+        "linux" => "Linux",
+        "macos" => "macOS",
+        other => other,
+    };
     let maintenance = node.admin().overview().is_under_maintenance();
     let (active, logs) = (
         super::plugins::enabled(node),
@@ -238,7 +243,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
 
     let mut text = String::new();
     let runtime = format!(
-        "OS PID: {pid}\nOS: Linux\nUptime (seconds): {}\nIs under maintenance?: {maintenance}\n\
+        "OS PID: {pid}\nOS: {os}\nUptime (seconds): {}\nIs under maintenance?: {maintenance}\n\
          RabbitMQ version: {rabbitmq_version}\nLeveret version: {version}\nNode name: {}\n",
         node.base().uptime_s(),
         node.name()
@@ -300,7 +305,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
         "processes": {"used": sockets, "limit": fd_total},
         "tags": Vec::from_iter(details.tags),
         "raft_data_directory": data_dir,
-        "os": "Linux",
+        "os": os,
         "uptime": node.base().uptime_s(),
         "is_under_maintenance": maintenance,
         "product_name": "Leveret",

@@ -58,12 +58,11 @@ pub fn protect(node: &Node, request: &Request, on: bool) -> Result {
 }
 
 pub fn list(node: &Node, request: &Request) -> Result {
+    let state = leveret_management::internal::vhost_state(node.alarms().minority());
+    let nodes = node.admin().overview().nodes().into_iter();
+    let running = nodes.filter(|member| member.running || member.name == node.name());
+    let states = Vec::from_iter(running.map(|member| format!("{}: {state}", member.name)));
     let topology = node.topology();
-    let up = topology.nodes().filter(|info| info.up);
-    let mut states: Vec<String> = up.map(|info| format!("{}: running", info.name)).collect();
-    if states.is_empty() {
-        states.push(format!("{}: running", node.name()));
-    }
     pick(request, topology.vhosts(), |vhost, column| match column {
         "name" => json!(vhost.name()),
         "description" => json!(vhost.description()),

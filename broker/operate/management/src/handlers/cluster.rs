@@ -221,6 +221,24 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
     node.critical.clone()
 }
 
+/// The members that the metadata mark as up, and that `node` does not reach.
+fn partitions(call: &Call, node: &NodeReport, details: &NodeDetails) -> Vec<String> {
+    let topology = call.topology();
+    let up = topology.nodes().filter(|member| member.up);
+    up.map(|member| member.name.to_string())
+        .filter(|name| *name != node.name && details.links.iter().all(|link| link.0 != *name))
+        .collect()
+}
+
+/// The release that `node` runs. It differs between the nodes during an upgrade.
+fn release(call: &Call, node: &NodeReport) -> String {
+    let mut members = call.broker().versions().nodes.into_iter();
+    let member = members.find(|member| member.name == node.name);
+    let build = member.and_then(|member| member.build);
+    let release = build.as_deref().and_then(|build| build.split('+').next());
+    release.unwrap_or("unknown").to_owned()
+}
+
 /// Renders `node`, which is one of `nodes`.
 fn node_value(
     call: &Call,
@@ -257,7 +275,10 @@ fn node_value(
     let unsafe_because = why_not_stopped(call, node);
     set("safe_to_stop", json!(unsafe_because.is_none()));
     set("unsafe_because", json!(unsafe_because));
-    set("partitions", json!([]));
+    let lost = details
+        .get(&node.name)
+        .map(|details| partitions(call, node, details));
+    set("partitions", json!(lost.unwrap_or_default()));
     set("os_pid", json!(node.os_pid.to_string()));
     set("uptime", json!(node.uptime_ms));
     set("mem_limit", json!(node.mem_limit));
@@ -278,7 +299,7 @@ fn node_value(
     set("db_dir", json!(node.db_dir));
     set("config_files", json!(node.config_files));
     let application = json!({
-        "name": "leveret", "description": "Leveret", "version": env!("CARGO_PKG_VERSION"),
+        "name": "leveret", "description": "Leveret", "version": release(call, node),
     });
     set("applications", json!([application]));
     set("rabbitmq_version", json!(call.broker().rabbitmq_version()));

@@ -301,12 +301,16 @@ fn has_target_size(broker: &dyn Broker, names_nodes: bool) -> Result {
     failed("nodes of the cluster are missing", more)
 }
 
-pub fn metadata(call: &Call) -> Result {
-    let there = call.topology().vhosts().next().is_some();
-    match there {
-        true => ok(),
-        false => failed("the metadata is not there yet", Value::Null),
+/// A node opens its HTTP listeners only after it has loaded its metadata.
+pub fn metadata(_: &Call) -> Result {
+    ok()
+}
+
+pub fn metadata_with_data(call: &Call) -> Result {
+    if call.topology().vhosts().next().is_none() {
+        return failed("the metadata is not there yet", Value::Null);
     }
+    ok()
 }
 
 /// Checks that queues have leaders: those that match the path's pattern, or all.

@@ -2,7 +2,7 @@
 
 use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
 use leveret_topology::internal::Compatibility;
-use leveret_topology::{NodeInfo, Topology, VHost};
+use leveret_topology::{NodeInfo, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -15,17 +15,23 @@ use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
 use crate::totals::Totals;
 
-/// The nodes on which virtual hosts run: those that are up and reachable. Uses the caller's
-/// metadata guard, because a second read lock would deadlock with a waiting writer.
-fn states(call: &Call, topology: &Topology) -> Map<String, Value> {
+/// The state of every virtual host on a node. A node in a minority serves none.
+pub fn vhost_state(is_in_minority: bool) -> &'static str {
+    if is_in_minority { "stopped" } else { "running" }
+}
+
+/// The state of the virtual hosts on each node that is up and reachable. The caller must not hold
+/// the metadata lock, because a second read lock would deadlock with a waiting writer.
+fn states(call: &Call) -> Map<String, Value> {
+    let state = vhost_state(call.broker().node().alarms.minority);
+    let topology = call.topology();
     let is_up = |node: &&NodeInfo| node.up && call.broker().is_heard(node.id);
     let up = topology.nodes().filter(is_up);
     let mut names: Vec<String> = up.map(|node| node.name.to_string()).collect();
     if names.is_empty() {
         names.push(call.broker().node_name().to_owned());
     }
-    let state = |name| (name, json!("running"));
-    names.into_iter().map(state).collect()
+    names.into_iter().map(|name| (name, json!(state))).collect()
 }
 
 /// A virtual host's default queue type. RabbitMQ 4 shows that of the node for one that has none.
@@ -145,8 +151,8 @@ fn put_flow(
 pub fn list(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let (mut items, queues): (Vec<_>, Vec<_>) = {
+        let states = states(call);
         let topology = call.topology();
-        let states = states(call, &topology);
         let seen = topology
             .vhosts()
             .filter(|vhost| call.caller.sees(&topology, vhost.name()));
@@ -175,12 +181,10 @@ pub fn list(call: &Call) -> Result {
 pub fn get(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let (mut item, queues) = {
+        let states = states(call);
         let topology = call.topology();
         let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-        (
-            basic(call, vhost, &states(call, &topology)),
-            queues_of(vhost),
-        )
+        (basic(call, vhost, &states), queues_of(vhost))
     };
     if call.is_set("disable_stats") {
         return call.one(Value::Object(item));
@@ -234,11 +238,10 @@ pub fn start(call: &Call) -> Result {
     let node = call.param("node");
     let members = call.broker().member_names();
     let known = members.iter().any(|name| name == node);
-    let topology = call.topology();
-    if topology.vhost(call.vhost()).is_none() || !known {
+    if call.topology().vhost(call.vhost()).is_none() || !known {
         return Err(Failure::missing());
     }
-    match states(call, &topology).contains_key(node) {
+    match states(call).contains_key(node) {
         true => Ok(Reply::Done),
         false => Err(Failure::bad_request(format!(
             "Request to node {node} failed with nodedown"

@@ -290,8 +290,9 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "vhost_status" => {
                 text.prefix = "rabbitmq_cluster_";
                 text.head("vhost_status", "gauge", "Whether a given vhost is running");
+                let status = u8::from(crate::checks::virtual_hosts_run(&api.broker().node()));
                 for vhost in api.broker().topology().vhosts() {
-                    text.line("vhost_status", &labels(&[("vhost", vhost.name())]), 1);
+                    text.line("vhost_status", &labels(&[("vhost", vhost.name())]), status);
                 }
                 text.prefix = "rabbitmq_detailed_";
             }
