@@ -16,7 +16,7 @@ use leveret_queue::{
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
 use leveret_replication::BodyStore;
-use leveret_replication::internal::{self, GroupExt, LeaderHost, suspend_node};
+use leveret_replication::internal::{self, LeaderHost};
 use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
@@ -895,7 +895,7 @@ fn lease_probe_is_answered_only_under_the_leader_lease() {
 #[test]
 fn suspect_keeps_its_messages_and_no_new_consumer_overtakes_them() {
     let (group, own) = with_message_held_on_node_2();
-    suspend_node(&group.group, 2, NOW_MS);
+    group.group.suspend_node(2, NOW_MS);
     group.publishes(own, 1);
     group.consumes(own, 8, QUEUE);
     assert_eq!((group.delivered(), group.last_number(own)), (vec![], 1));

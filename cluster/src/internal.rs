@@ -3,8 +3,4 @@
 
 pub use leveret_bytes::internal::{ClusterFeature, DataFeature};
 
-pub use crate::peers::exits::{is_presumed_exited, proven_state};
-pub use crate::peers::repeats::{RepeatFinder, find_repeats_with};
-pub use crate::peers::reverse::needs_reverse_connection;
-pub use crate::raft::group::reads::confirm_leadership;
-pub use crate::raft::network::window::limit_windows_by;
+pub use crate::peers::repeats::RepeatFinder;

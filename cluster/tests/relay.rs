@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_cluster::internal::{DataFeature, needs_reverse_connection};
+use leveret_cluster::internal::DataFeature;
 use leveret_cluster::peers::{
     Handlers, Inbound, PeerState, Peers, PeersConfig, RequestError, Timing,
 };
@@ -161,17 +161,17 @@ async fn reverse_connections_carry_requests(tls: Option<&Certificates>) {
     first.set_peers([peer(3, closed_port)]);
     third.set_peers([peer(1, first_port), peer(3, third_port)]);
     all_up(&third).await;
-    assert!(!needs_reverse_connection(&first, 3), "before the finalize");
+    assert!(!first.needs_reverse_connection(3), "before the finalize");
     for peers in [&first, &third] {
         peers.set_data_version(DataFeature::ReverseConnections.since());
     }
-    until("a refusal is seen", || needs_reverse_connection(&first, 3)).await;
+    until("a refusal is seen", || first.needs_reverse_connection(3)).await;
     first.reach_through(3, 3);
     asks(&first).await;
     assert_eq!(first.through(3), Some(3));
     third.stop().await;
     until("it is gone", || first.state(3).0 == PeerState::Gone).await;
-    until("it is not asked", || !needs_reverse_connection(&first, 3)).await;
+    until("it is not asked", || !first.needs_reverse_connection(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

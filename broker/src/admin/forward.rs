@@ -9,7 +9,7 @@ use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::internal::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::{AdminRequest, PeerCalls};
+use leveret_node::internal::AdminRequest;
 
 use super::audit;
 use super::handlers::Handled;

@@ -9,9 +9,7 @@ use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
 use leveret_management::{ApiSlot, Reach, Traces};
 use leveret_node::Node;
-use leveret_node::internal::{
-    AdminRequest, RequestHandler, answer_message_tools, answer_node_query, set_request_handler,
-};
+use leveret_node::internal::{AdminRequest, RequestHandler};
 use serde_json::to_vec;
 
 use super::forward::{ForwardedCommand, OK_START};
@@ -25,7 +23,7 @@ use crate::{doctor, shovels};
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {
     leveret_node::set_build(crate::version::BUILD.as_str());
-    set_request_handler(node, Arc::new(Handler));
+    node.set_request_handler(Arc::new(Handler));
 }
 
 struct Handler;
@@ -37,7 +35,7 @@ impl RequestHandler for Handler {
             AdminRequest::CommandPart(json) => answer_here(node, json),
             AdminRequest::Query(json) => answer_query(node, json),
             AdminRequest::SearchStep(_) | AdminRequest::ToolQuery(_) => {
-                answer_message_tools(node, request)
+                node.messages().answer_request(request)
             }
         }
     }
@@ -95,7 +93,7 @@ pub fn answer_query(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     if let Ok(query) = serde_json::from_slice(body) {
         answer_status_query(node, query)
     } else if let Ok(query) = serde_json::from_slice(body) {
-        answer_node_query(node, query)
+        node.answer_query(query)
     } else {
         leveret_federation::answer_request(node, body)
     }

@@ -12,7 +12,6 @@ use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Failure, REQUEST_BYTES_MAX, Reply, Request, SOCKET_NAME, exit};
 use leveret_ctl::short_socket_path;
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use leveret_node::panic_scope::read_only;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::UCred;

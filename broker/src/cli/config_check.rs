@@ -84,7 +84,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
             "command line or variable",
         )
     };
-    let trial = leveret_node::internal::try_definitions(&config, check_import);
+    let trial = DefinitionsTrial::from_configuration(&config, check_import);
     config.warnings.extend(warnings(&config, &trial));
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
@@ -159,7 +159,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
             .map(|line| one_line(line)),
     );
     let has_key = |prefixes| config.given.iter().any(|(key, _)| is_in(prefixes, key));
-    let source = match leveret_node::internal::source_mode(trial) {
+    let source = match trial.source_mode() {
         _ if has_key(RABBITMQ_43_KEYS) => Compatibility::RABBITMQ_43,
         Some(mode) => mode,
         // These keys fit both modes.

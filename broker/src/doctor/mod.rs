@@ -18,11 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
-use leveret_doctor::internal::later_facts;
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
-use leveret_node::internal::{Configured, PeerCalls, calls_of};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::sample_disk;
 
@@ -82,11 +80,11 @@ pub(crate) fn diagnose(
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
-    startup::gather(node, later_facts(&mut more));
-    moves::gather(&node.topology(), later_facts(&mut more));
-    symptoms::gather(node, &facts, later_facts(&mut more));
+    startup::gather(node, more.later_mut());
+    moves::gather(&node.topology(), more.later_mut());
+    symptoms::gather(node, &facts, more.later_mut());
     if scope.nodes && facts.not_started.is_none() {
-        later_facts(&mut more).stalled_calls = calls_of(node).stalls(window_s);
+        more.later_mut().stalled_calls = node.calls().stalls(window_s);
     }
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =

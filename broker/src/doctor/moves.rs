@@ -2,20 +2,20 @@
 
 use leveret_doctor::internal::LaterFacts;
 use leveret_topology::Topology;
-use leveret_topology::internal::{MoveDestination, Moves, destination, is_misplaced};
+use leveret_topology::internal::{MoveDestination, Moves};
 
 pub(super) fn gather(topology: &Topology, facts: &mut LaterFacts) {
     let wishes = &Moves::of(topology).wishes;
     let nodes = topology.nodes().count();
     for queue in topology
         .queues()
-        .filter(|queue| !wishes.contains_key(&queue.id) && is_misplaced(topology, queue))
+        .filter(|queue| !wishes.contains_key(&queue.id) && topology.is_misplaced(queue))
     {
         facts.misplaced_queues.insert(queue.id.0);
         let replicas = topology
             .placed_group(queue.group)
             .map_or(nodes, |group| group.replicas_wanted().min(nodes));
-        if matches!(destination(topology, queue), MoveDestination::Class(class) if usize::from(class.count) < replicas)
+        if matches!(topology.destination_of(queue), MoveDestination::Class(class) if usize::from(class.count) < replicas)
         {
             facts.oversized_queues.insert(queue.id.0);
         }

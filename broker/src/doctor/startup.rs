@@ -3,7 +3,6 @@
 use leveret_cluster::bootstrap::Waiting;
 use leveret_doctor::internal::{LaterFacts, StartObstacle};
 use leveret_node::Node;
-use leveret_node::internal::StartObstacles;
 
 pub(super) fn gather(node: &Node, later: &mut LaterFacts) {
     let readiness = node.base().readiness();

@@ -6,7 +6,6 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_doctor::facts::{Facts, Queue};
 use leveret_doctor::internal::{Discards, LaterFacts, Symptoms, TopPublisher};
 use leveret_node::Node;
-use leveret_queue::internal::QueueMeasures;
 use leveret_topology::Topology;
 
 use crate::status::query::StatusQuery;

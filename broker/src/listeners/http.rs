@@ -11,10 +11,9 @@ use leveret_config::internal::{Configuration, ExplicitAddress, ListenerSettings}
 use leveret_config::{HttpConfig, HttpLimits};
 use leveret_host::sync::WaitMutex;
 use leveret_management::{CONNECTIONS_MAX, Http};
+use leveret_net::Listeners;
 use leveret_net::Serving;
-use leveret_net::internal::bind_listeners;
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -98,7 +97,7 @@ impl Endpoint {
             if let Some(previous) = previous {
                 previous.stop().await;
             }
-            let open = bind_listeners(&settings).await.map(|listeners| {
+            let open = Listeners::from_settings(&settings).await.map(|listeners| {
                 listeners.accept(move |accepted| {
                     let service = service.clone();
                     async move {

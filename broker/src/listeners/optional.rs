@@ -10,11 +10,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_config::internal::Service;
 use leveret_config::{NetConfig, Protocols};
 use leveret_ctl::enabled_plugins::implies;
-use leveret_net::internal::bind_listeners;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
-use leveret_node::internal::{Configured, service_of};
+use leveret_node::internal::service_of;
 use tokio::runtime::Handle;
 
 use super::{admission, plugin_list};
@@ -57,7 +56,7 @@ pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
     for protocol in Service::OPTIONAL {
         if let Some(listener) = node.configuration().listener(protocol) {
-            let bound = bind_listeners(&listener).await;
+            let bound = Listeners::from_settings(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
             sockets.bound.insert(protocol, bound);
             sockets.settings.insert(protocol, listener.net);
@@ -167,7 +166,7 @@ async fn reconcile(node: &Arc<Node>) {
         let bound = match (bound, sockets.stopped.get(&protocol)) {
             (Some(bound), _) => Ok(bound),
             (None, Some(stopped)) => Listeners::again(stopped).await,
-            (None, None) => bind_listeners(&listener).await,
+            (None, None) => Listeners::from_settings(&listener).await,
         };
         sockets.settings.insert(protocol, listener.net);
         admission::record(node, protocol, bound.as_ref());

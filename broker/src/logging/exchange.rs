@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_node::Node;
-use leveret_node::internal::{Configured, LogSink, log_sink};
+use leveret_node::internal::LogSink;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -18,7 +18,7 @@ static LOST: AtomicU64 = AtomicU64::new(0);
 /// Publishes the process's log through `node`, if its settings ask for that.
 pub(crate) fn attach(node: &Node) {
     if node.configuration().logging.exchange.is_on {
-        SINK.get_or_init(|| log_sink(node.base()));
+        SINK.get_or_init(|| node.base().log_sink());
     }
 }
 

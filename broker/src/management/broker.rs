@@ -15,8 +15,6 @@ use leveret_management::{
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
-use leveret_node::internal::Configured;
-use leveret_node::internal::SubmitCommands;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::internal::ConnectionStatus;

@@ -16,7 +16,6 @@ use leveret_management::internal::{
 };
 use leveret_management::{Api, Http};
 use leveret_node::Node;
-use leveret_node::internal::{Configured, calls_of, needed_nodes};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
@@ -92,12 +91,12 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
     set_stream_source(&api, Box::new(status::streams::Source(Arc::clone(node))));
     set_command_sink(&api, Box::new(move |command| broker.commit(command)));
-    set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(calls_of(node)))));
+    set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(node.calls()))));
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));
     let source = Arc::clone(node);
-    set_needed_nodes(&api, Box::new(move || needed_nodes(source.admin())));
+    set_needed_nodes(&api, Box::new(move || source.admin().needed_nodes()));
     node.extension::<leveret_management::ApiSlot>().set(&api);
     set_queue_source(&api, Box::new(status::selected::Leaders(Arc::clone(node))));
     let source = Arc::clone(node);

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 
 /// Logs the version, as the first line of a start.
 pub(super) fn starting() {

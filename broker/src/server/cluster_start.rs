@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::internal::Configuration;
-use leveret_node::internal::{cancel_blocked_threads, open_listed, open_member};
+use leveret_node::internal::{open_listed, open_member};
 use leveret_node::{Member, Node, Presence, StartReport, external_commands};
 use leveret_shovel::registry::check_import;
 
@@ -41,7 +41,7 @@ pub(super) async fn start(
     if let Some(node) = open_listed(&config, memory_bytes)? {
         let stop = Arc::clone(node.stop());
         let begun = convert(Arc::new(node), presence, signals, frontend).await;
-        cancel_blocked_threads(&stop).await;
+        stop.cancel_blocked_threads().await;
         return begun;
     }
     let opened = open_member(config, memory_bytes, join_targets, presence, check_import);
@@ -53,7 +53,7 @@ pub(super) async fn start(
     let stop = Arc::clone(member.node().stop());
     let begun = take_part(member, report, signals, frontend).await;
     if !matches!(begun, Ok(Begun::Serves(..))) {
-        cancel_blocked_threads(&stop).await;
+        stop.cancel_blocked_threads().await;
     }
     begun
 }

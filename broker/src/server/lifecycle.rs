@@ -8,8 +8,7 @@ use leveret_config::internal::Configuration;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
 use leveret_node::internal::{
-    Configured, apply_join_file, cancel_blocked_threads, finish_conversion, may_be_member,
-    start_standalone, wait_before_first_start,
+    apply_join_file, finish_conversion, may_be_member, start_standalone, wait_before_first_start,
 };
 use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
@@ -129,7 +128,7 @@ pub(super) fn run(
         }
         if let Some(why) = node.formation().refusal()? {
             let served = block_on(runtime, serve_control_only(&node, why, signals, frontend));
-            block_on(runtime, cancel_blocked_threads(node.stop()));
+            block_on(runtime, node.stop().cancel_blocked_threads());
             return served.map(|()| Exit::after(node.stop()));
         }
         (node, report, None, signals)
@@ -147,7 +146,7 @@ pub(super) fn run(
     log_recovery(&node, &report, started.age());
     let stop = Arc::clone(node.stop());
     let served = block_on(runtime, serve(node, ctl, signals, frontend));
-    block_on(runtime, cancel_blocked_threads(&stop));
+    block_on(runtime, stop.cancel_blocked_threads());
     served.map(|()| Exit::after(&stop))
 }
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use leveret_config::PartitionHandling;
 use leveret_config::internal::Service;
-use leveret_net::internal::bind_listeners;
 use leveret_net::{Listeners, Serving};
-use leveret_node::internal::Configured;
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
 use crate::listeners::{admission, optional};
@@ -128,7 +126,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             {
                 let listeners = match &stopped {
                     Some(stopped) => Listeners::again(stopped).await,
-                    None => bind_listeners(&node.configuration().amqp_listener()).await,
+                    None => Listeners::from_settings(&node.configuration().amqp_listener()).await,
                 };
                 match listeners {
                     Ok(listeners) => {

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
-use leveret_net::internal::bind_listeners;
 use leveret_node::external_commands;
-use leveret_node::internal::{Configured, finish_dead_letters};
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -33,7 +31,7 @@ struct Services {
 
 /// Binds the configured listeners of all protocols, and returns those of AMQP.
 async fn bind(node: &Node) -> Result<Listeners, String> {
-    let listeners = bind_listeners(&node.configuration().amqp_listener())
+    let listeners = Listeners::from_settings(&node.configuration().amqp_listener())
         .await
         .map_err(|e| e.to_string())?;
     optional::bind(node).await?;
@@ -76,7 +74,7 @@ pub(super) async fn serve(
     leveret_topology::wording::choose(node.configuration().compatibility().has_reworded_texts);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
-    let calls = Arc::clone(leveret_node::internal::calls_of(&node)).start();
+    let calls = Arc::clone(node.calls()).start();
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
     let (listeners, services) = match started {
         Ok(started) => started,
@@ -107,9 +105,7 @@ pub(super) async fn serve(
         }
     };
     node.serving_state().set_listening(accepts_clients);
-    let jobs = leveret_host::spawn(leveret_node::internal::resume_jobs(Arc::clone(
-        node.messages(),
-    )));
+    let jobs = leveret_host::spawn(Arc::clone(node.messages()).resume_jobs());
     node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
     frontend.listening(&node);
@@ -203,7 +199,7 @@ pub(super) async fn serve(
     vhost_bytes.abort();
     calls.abort();
     let _dead_letter_pauses = if failure.is_none() {
-        finish_dead_letters(node.queues()).await
+        node.queues().finish_dead_letters().await
     } else {
         Vec::new()
     };

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
-use leveret_node::internal::SubmitCommands;
 use leveret_shovel::shovel::Host;
-use leveret_topology::internal::{Command, ShovelId, shovel_position};
+use leveret_topology::internal::{Command, ShovelId};
 use leveret_topology::{QueueId, QueueType};
 use serde_json::Value;
 use tokio::io::DuplexStream;
@@ -38,7 +37,11 @@ impl InProcess {
 
 impl Host for InProcess {
     fn position(&self, vhost: &str, name: &str) -> Option<Value> {
-        let stored = shovel_position(&self.node.topology(), &self.shovel_id(vhost, name)).cloned();
+        let stored = self
+            .node
+            .topology()
+            .shovel_position(&self.shovel_id(vhost, name))
+            .cloned();
         (ClusterFeature::ShovelPositions.is_on(self.node.base()))
             .then(|| stored.unwrap_or_default())
     }

@@ -24,11 +24,10 @@ use leveret_host::spawn_on;
 use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_node::internal::{Configured, SubmitCommands};
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
-use leveret_topology::internal::{Command, LINK_IS_PAUSED, LinkId, ShovelId, shovel_position};
+use leveret_topology::internal::{Command, LINK_IS_PAUSED, LinkId, ShovelId};
 use leveret_topology::{ClearParameter, Name};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -220,7 +219,7 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
         .vhost(&vhost)
         .and_then(|it| it.parameter(COMPONENT, &name).cloned());
     let id = ShovelId::new(&vhost, &name);
-    if new.is_none() && shovel_position(&node.topology(), &id).is_some() {
+    if new.is_none() && node.topology().shovel_position(&id).is_some() {
         let clear = Command::ClearShovelPosition(id);
         leveret_host::spawn_blocking(move || node.metadata().submit_and_wait(&clear).is_ok());
     }

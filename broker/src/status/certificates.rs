@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use leveret_config::TlsConfig;
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use leveret_node::internal::port_between_nodes;
 use leveret_tls::{ca_file_expiry, chain_file_expiry};
 

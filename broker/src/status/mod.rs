@@ -9,8 +9,6 @@ pub(crate) mod report;
 pub(crate) mod selected;
 pub(crate) mod streams;
 
-use leveret_node::internal::Configured;
-
 /// The value of `cluster_formation.target_cluster_size_hint`.
 pub(crate) fn target_cluster_size(node: &leveret_node::Node) -> Option<usize> {
     node.configuration().target_cluster_size?.try_into().ok()

@@ -8,7 +8,6 @@ use leveret_management::{
     AlarmReport, ChannelReport, Channels, Churn, ConsumerReport, Flow, Histogram, ListenerReport,
     MessageStats, NodeReport, QueueReport, Samples, Window,
 };
-use leveret_node::internal::Configured;
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_protocol::FieldTable;

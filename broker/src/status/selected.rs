@@ -7,7 +7,7 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_management::Reach;
 use leveret_management::internal::{Cursors, GroupChanges, QueueRow, QueueSource, SampledFigures};
 use leveret_node::Node;
-use leveret_node::internal::{ChangedViews, changed_views, queue_rows};
+use leveret_node::internal::ChangedViews;
 use leveret_queue::internal::Cursor;
 
 use super::queries::{ask_all, gather};
@@ -58,7 +58,7 @@ pub(crate) fn own_changes(node: &Node, cursors: &Cursors) -> BTreeMap<u32, Group
             .map(|(id, view)| (id, view.map(figures)))
             .collect(),
     };
-    let groups = changed_views(node.queue_reports(), &cursor_of).into_iter();
+    let groups = node.queue_reports().changed_views(&cursor_of).into_iter();
     groups
         .map(|(group, changed)| (group, changes(changed)))
         .collect()
@@ -71,7 +71,8 @@ pub(crate) fn own_rows(node: &Node, ids: &[u64]) -> Vec<QueueRow> {
         details,
         age_ms,
     };
-    queue_rows(node.queue_reports(), ids)
+    node.queue_reports()
+        .rows(ids)
         .into_iter()
         .map(row)
         .collect()

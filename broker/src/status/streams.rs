@@ -9,8 +9,8 @@ use leveret_config::internal::StreamSettings;
 use leveret_management::Reach;
 use leveret_management::internal::StreamSource;
 use leveret_node::Node;
-use leveret_node::internal::streams::{StreamAdmin, StreamStats, place_partition};
-use leveret_node::internal::{Configured, StreamClients};
+use leveret_node::internal::StreamClients;
+use leveret_node::internal::streams::{StreamAdmin, StreamStats};
 use leveret_stats::internal::{
     StreamConsumerReport, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };
@@ -146,6 +146,8 @@ impl StreamSource for Source {
     }
 
     fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
-        place_partition(self.0.queues(), super_stream, order, declare);
+        self.0
+            .queues()
+            .place_partition(super_stream, order, declare);
     }
 }

@@ -40,7 +40,7 @@ mod config;
 mod dial;
 mod entry;
 mod events;
-pub(crate) mod exits;
+mod exits;
 mod handlers;
 mod inbound;
 mod link;
@@ -52,7 +52,7 @@ mod pulse;
 mod rejection;
 mod relay;
 pub(crate) mod repeats;
-pub(crate) mod reverse;
+mod reverse;
 mod versions;
 
 pub use config::{Me, Peer, PeersConfig, Timing};

@@ -26,9 +26,13 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 /// overlap. A range that is not repeated costs time, and never changes what the peer gets.
 pub type RepeatFinder = fn(&[u8], &mut dyn FnMut(Range<usize>));
 
-/// Makes all connections leave out the repeats that `finder` reports, once the data version allows it.
-pub fn find_repeats_with(peers: &Peers, finder: RepeatFinder) {
-    peers.0.repeat_finder.get_or_init(|| finder);
+impl Peers {
+    /// Makes all connections leave out the repeats that `finder` reports, once the data version
+    /// allows it.
+    #[doc(hidden)]
+    pub fn find_repeats_with(&self, finder: RepeatFinder) {
+        self.0.repeat_finder.get_or_init(|| finder);
+    }
 }
 
 /// The sending end of one connection. The default leaves nothing out.

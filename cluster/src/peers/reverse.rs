@@ -82,13 +82,16 @@ pub(super) fn is_connected(inner: &Inner, entry: &Entry) -> bool {
     is_recent && entry.reverse.open_inbound().is_some()
 }
 
-/// Whether `node` can connect to this node, but not the other way round. [`Peers::reach_through`]
-/// then takes `node` as its own relay.
-pub fn needs_reverse_connection(peers: &Peers, node: NodeId) -> bool {
-    DataFeature::ReverseConnections.is_in(peers.data_version())
-        && peers.0.entry(node).is_some_and(|entry| {
-            entry.reverse.is_needed.load(Ordering::Relaxed) && is_connected(&peers.0, &entry)
-        })
+impl Peers {
+    /// Whether `node` can connect to this node, but not the other way round.
+    /// [`Peers::reach_through`] then takes `node` as its own relay.
+    #[doc(hidden)]
+    pub fn needs_reverse_connection(&self, node: NodeId) -> bool {
+        DataFeature::ReverseConnections.is_in(self.data_version())
+            && self.0.entry(node).is_some_and(|entry| {
+                entry.reverse.is_needed.load(Ordering::Relaxed) && is_connected(&self.0, &entry)
+            })
+    }
 }
 
 /// Asks the peer for a connection, and waits for it.

@@ -1,6 +1,5 @@
 //! Idle groups, whose leases the nodes extend. The tests drive the clock.
 
-use leveret_cluster::internal::confirm_leadership;
 use leveret_cluster::peers::{Handler, Inbound};
 use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
 use leveret_cluster::ticks::next_beat;
@@ -212,7 +211,7 @@ async fn lost_member_wakes_a_quiet_leader() {
 async fn leader_with_a_valid_lease_is_confirmed_only_by_a_majority() {
     let idle = Idle::at(V6).await;
     let confirm = async |term| {
-        let confirmed = confirm_leadership(&idle.leader, term);
+        let confirmed = idle.leader.confirm_leadership(term);
         tokio::join!(confirmed, pass(1000)).0
     };
     assert!(confirm(idle.term).await);

@@ -30,13 +30,14 @@ pub struct Files {
     issuers: Option<PathBuf>,
 }
 
-/// Has the chain completed from the CA file `path` if `files` has none to verify peers with.
-pub fn complete_chain_from(files: &mut Files, path: Option<&Path>) {
-    let is_needed = files.ca.is_none() && files.certificate.is_some();
-    files.issuers = path.filter(|_| is_needed).map(Path::to_owned);
-}
-
 impl Files {
+    /// Has the chain completed from the CA file `path` if there is none to verify peers with.
+    #[doc(hidden)]
+    pub fn complete_chain_from(&mut self, path: Option<&Path>) {
+        let is_needed = self.ca.is_none() && self.certificate.is_some();
+        self.issuers = path.filter(|_| is_needed).map(Path::to_owned);
+    }
+
     /// The files and directories that [`Files::load`] reads.
     pub fn paths(&self) -> Vec<PathBuf> {
         let own = [&self.ca, &self.certificate, &self.key, &self.issuers].into_iter();

@@ -2,6 +2,5 @@
 //! release.
 
 pub use crate::chain::chain_gap;
-pub use crate::credentials::complete_chain_from;
 pub use crate::pem::certificates_as_text;
 pub use crate::watch::leave_sighup_to_program;

@@ -163,39 +163,40 @@ impl Step {
     }
 }
 
-/// Builds the configured backends, without contacting them. Returns `None` if only stored users
-/// may log in.
-///
-/// # Errors
-/// Names the first setting that is missing or invalid.
-pub fn build_backends(config: &Configuration) -> Result<Option<Arc<Auth>>, String> {
-    let (amqp, http) = (config.auth.amqp_chain(), config.auth.http_chain());
-    if amqp
-        .iter()
-        .chain(&http)
-        .all(|pair| *pair == BackendPair::INTERNAL)
-    {
-        return Ok(None);
-    }
-    let mut builder = Builder {
-        config,
-        built: HashMap::new(),
-        guards: Vec::new(),
-        cache: None,
-    };
-    Ok(Some(Arc::new(Auth {
-        amqp: builder.chain(&amqp)?,
-        http: builder.chain(&http)?,
-        sso: SingleSignOn::new(config, &mut builder.guards)?,
-        accepts_tokens: builder.built.contains_key(&(BackendKind::OAuth2, false)),
-        guards: builder.guards,
-        cache: builder.cache,
-        cleared: watch::Sender::default(),
-        worker: Worker::start()?,
-    })))
-}
-
 impl Auth {
+    /// Builds the configured backends, without contacting them. Returns `None` if only stored users
+    /// may log in.
+    ///
+    /// # Errors
+    /// Names the first setting that is missing or invalid.
+    #[doc(hidden)]
+    pub fn from_configuration(config: &Configuration) -> Result<Option<Arc<Auth>>, String> {
+        let (amqp, http) = (config.auth.amqp_chain(), config.auth.http_chain());
+        if amqp
+            .iter()
+            .chain(&http)
+            .all(|pair| *pair == BackendPair::INTERNAL)
+        {
+            return Ok(None);
+        }
+        let mut builder = Builder {
+            config,
+            built: HashMap::new(),
+            guards: Vec::new(),
+            cache: None,
+        };
+        Ok(Some(Arc::new(Auth {
+            amqp: builder.chain(&amqp)?,
+            http: builder.chain(&http)?,
+            sso: SingleSignOn::new(config, &mut builder.guards)?,
+            accepts_tokens: builder.built.contains_key(&(BackendKind::OAuth2, false)),
+            guards: builder.guards,
+            cache: builder.cache,
+            cleared: watch::Sender::default(),
+            worker: Worker::start()?,
+        })))
+    }
+
     /// Starts `work` on the backends' thread.
     pub fn spawn<T: Send + 'static>(
         &self,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_config::Config;
 use leveret_config::internal::Configuration;
 
-use crate::chain::{Auth, build_backends};
+use crate::chain::Auth;
 
 impl Auth {
     /// Builds the configured backends, without contacting them. Returns `None` if only stored users
@@ -14,6 +14,6 @@ impl Auth {
     /// # Errors
     /// Names the first setting that is missing or invalid.
     pub fn new(config: &Config) -> Result<Option<Arc<Auth>>, String> {
-        build_backends(&Configuration::from_released(config))
+        Auth::from_configuration(&Configuration::from_released(config))
     }
 }

@@ -246,16 +246,18 @@ impl Identity {
             &self.recheck_permits,
         ))
     }
-}
 
-/// The address from which a user has logged in.
-pub fn peer_of(identity: &Identity) -> std::net::IpAddr {
-    identity.subject.peer
-}
+    /// The address from which a user has logged in.
+    #[doc(hidden)]
+    pub fn peer(&self) -> std::net::IpAddr {
+        self.subject.peer
+    }
 
-/// Makes the next checks ask the backend again. If it fails, the earlier permissions stand.
-pub fn expire_decisions(identity: &Identity) {
-    identity.decisions.lock().expire();
+    /// Makes the next checks ask the backend again. If it fails, the earlier permissions stand.
+    #[doc(hidden)]
+    pub fn expire_decisions(&self) {
+        self.decisions.lock().expire();
+    }
 }
 
 /// A text that is equal for equal requests. Jobs store it.

@@ -14,7 +14,6 @@ use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use crate::backend::now_ms;
-use crate::chain::build_backends;
 use crate::{Auth, Denial, Host, Identity, Login, Protocol};
 
 pub(crate) fn config(text: &str) -> Configuration {
@@ -125,7 +124,9 @@ struct Broker(Arc<Auth>, Arc<Node>);
 impl Broker {
     fn new(settings: &str) -> Broker {
         Broker(
-            build_backends(&config(settings)).unwrap().unwrap(),
+            Auth::from_configuration(&config(settings))
+                .unwrap()
+                .unwrap(),
             Arc::default(),
         )
     }
@@ -181,7 +182,7 @@ fn node_with_only_stored_users_has_no_backends() {
         "",
         "auth_backends.1 = internal\nauth_ldap.servers.1 = unused",
     ] {
-        assert!(build_backends(&config(text)).unwrap().is_none());
+        assert!(Auth::from_configuration(&config(text)).unwrap().is_none());
     }
 }
 
@@ -203,7 +204,7 @@ fn unusable_settings_are_refused_by_name() {
             "auth_cache.cached_backend = cache",
         ),
     ] {
-        let error = build_backends(&config(&format!("{base}\n{line}"))).unwrap_err();
+        let error = Auth::from_configuration(&config(&format!("{base}\n{line}"))).unwrap_err();
         assert!(error.contains(line.split(' ').next().unwrap()), "{error}");
         assert!(!error.contains("s3cret"), "{error}");
     }

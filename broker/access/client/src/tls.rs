@@ -5,7 +5,6 @@ use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
 pub use leveret_tls::CrlCheck;
-use leveret_tls::internal::complete_chain_from;
 use leveret_tls::{Credentials, FileError, Files, Loaded, Watched};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -78,7 +77,7 @@ impl TlsOptions {
         files.certificate.clone_from(&self.cert_file);
         files.key = key.map(Path::to_owned);
         files.password = password.map(str::to_owned);
-        complete_chain_from(&mut files, self.ca_file.as_deref());
+        files.complete_chain_from(self.ca_file.as_deref());
         Ok(files)
     }
 }

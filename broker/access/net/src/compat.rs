@@ -3,7 +3,7 @@
 use leveret_config::internal::ListenerSettings;
 use leveret_config::{Config, TlsLimits};
 
-use crate::listeners::{ListenError, Listeners, bind_listeners};
+use crate::listeners::{ListenError, Listeners};
 
 impl Listeners {
     /// Listens on every address of `config`, and reads the certificates if any is for TLS.
@@ -24,6 +24,6 @@ impl Listeners {
             tls: config.tls.clone(),
             limits: limits.clone(),
         };
-        bind_listeners(&settings).await
+        Listeners::from_settings(&settings).await
     }
 }

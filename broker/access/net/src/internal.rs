@@ -2,5 +2,4 @@
 //! release.
 
 pub use crate::descriptors::connections_at_hard_limit;
-pub use crate::listeners::bind_listeners;
 pub use crate::work_tracker::{Work, WorkTracker};

@@ -92,28 +92,29 @@ struct Shared {
     outer_limit: OnceLock<ConnectionLimit>,
 }
 
-/// Listens on every address of `settings`, and reads the certificates if any is for TLS.
-///
-/// # Errors
-/// The first address or file that cannot be used.
-pub async fn bind_listeners(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
-    let tls = match settings.net.tls_listeners.is_empty() {
-        true => None,
-        false => Some(TlsState::load_with(&settings.tls, &settings.limits)?),
-    };
-    let stats = Arc::default();
-    let shared = Shared {
-        net: settings.net.clone(),
-        tls,
-        handshakes: Handshakes::new(),
-        gate: Gate::new(&stats, settings.net.connection_max),
-        stats,
-        outer_limit: OnceLock::new(),
-    };
-    Ok(Listeners::listen(Arc::new(shared)).await?)
-}
-
 impl Listeners {
+    /// Listens on every address of `settings`, and reads the certificates if any is for TLS.
+    ///
+    /// # Errors
+    /// The first address or file that cannot be used.
+    #[doc(hidden)]
+    pub async fn from_settings(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
+        let tls = match settings.net.tls_listeners.is_empty() {
+            true => None,
+            false => Some(TlsState::load_with(&settings.tls, &settings.limits)?),
+        };
+        let stats = Arc::default();
+        let shared = Shared {
+            net: settings.net.clone(),
+            tls,
+            handshakes: Handshakes::new(),
+            gate: Gate::new(&stats, settings.net.connection_max),
+            stats,
+            outer_limit: OnceLock::new(),
+        };
+        Ok(Listeners::listen(Arc::new(shared)).await?)
+    }
+
     /// Reopens stopped listeners. Open connections still count towards the limit, and the loaded
     /// certificates stay in use until valid new ones replace them.
     ///

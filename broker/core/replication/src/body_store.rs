@@ -17,7 +17,6 @@ use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimErro
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::internal::with_budgets;
 use leveret_queue::memory::Area;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
@@ -143,7 +142,7 @@ impl BodyStore {
             compactor: Compactor::default(),
             pager_compactor: Compactor::default(),
             pager_pause: Mutex::new(leveret_host::now()),
-            under_way: with_budgets(UnderWay::default(), tenants.clone()),
+            under_way: UnderWay::default().with_budgets(tenants.clone()),
             tenants,
             clock: AtomicCell::default(),
             pins: Pins::default(),
@@ -154,7 +153,7 @@ impl BodyStore {
     /// Replaces the default limits on dead letters in flight.
     #[must_use]
     pub fn with_dead_letter_limits(mut self, limits: UnderWay) -> Self {
-        self.under_way = with_budgets(limits, self.tenants.clone());
+        self.under_way = limits.with_budgets(self.tenants.clone());
         self
     }
 

@@ -63,13 +63,14 @@ impl MemoryBudget {
         let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
         bodies + self.other_bytes.load(Ordering::Relaxed) > self.limit_bytes.load(Ordering::Relaxed)
     }
-}
 
-/// The bytes by which all windows of one kind may together grow for distant peers: a 32nd of the
-/// watermark, and nothing while memory is critical.
-pub fn window_growth_limit(budget: &MemoryBudget) -> usize {
-    match budget.is_critical() {
-        true => 0,
-        false => (budget.watermark() / 32).min(64 << 20) as usize,
+    /// The bytes by which all windows of one kind may together grow for distant peers: a 32nd of
+    /// the watermark, and nothing while memory is critical.
+    #[doc(hidden)]
+    pub fn window_growth_limit(&self) -> usize {
+        match self.is_critical() {
+            true => 0,
+            false => (self.watermark() / 32).min(64 << 20) as usize,
+        }
     }
 }

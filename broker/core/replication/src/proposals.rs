@@ -15,7 +15,7 @@
 
 mod compat;
 pub(crate) mod entry;
-pub(crate) mod submit;
+mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -99,13 +99,12 @@ impl Tenants {
     }
 }
 
-/// Creates a group's lock whose warnings name the queues of `store`.
-pub fn group_lock<T>(
-    store: &BodyStore,
-    group: leveret_cluster::GroupId,
-    value: T,
-) -> TimedMutex<T> {
-    let mut lock = TimedMutex::new(group, value);
-    lock.tenants = Some(Arc::clone(&store.tenants));
-    lock
+impl BodyStore {
+    /// Creates a group's lock whose warnings name the queues of this store.
+    #[doc(hidden)]
+    pub fn group_lock<T>(&self, group: leveret_cluster::GroupId, value: T) -> TimedMutex<T> {
+        let mut lock = TimedMutex::new(group, value);
+        lock.tenants = Some(Arc::clone(&self.tenants));
+        lock
+    }
 }

@@ -150,7 +150,7 @@ impl Link {
     /// can store them.
     pub async fn connect_downstream(&self, node: &Node) -> Result<Client, Closed> {
         let mut local = self.connector().local().await?;
-        if leveret_node::internal::stores_all_originals(node.base()) {
+        if node.base().stores_all_originals() {
             local.carry_originals();
         }
         Ok(local)

@@ -13,7 +13,6 @@ use leveret_node::Node;
 use leveret_protocol::FieldTable;
 use leveret_protocol::method::{BasicCancel, BasicConsume, BasicPublish, QueueDeclare};
 use leveret_shovel::definition::{AckMode, Forward};
-use leveret_shovel::internal::wind_down;
 use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::QueueInfo;
 use tokio::time::{Instant, sleep};
@@ -95,7 +94,7 @@ pub(crate) async fn run(
     if is_consuming {
         transfer.source().put(cancel);
     }
-    wind_down(transfer).await?;
+    transfer.wind_down().await?;
     source.close().await.map_err(Failure::Source)?;
     local.close().await.map_err(Failure::Destination)
 }

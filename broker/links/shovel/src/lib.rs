@@ -23,8 +23,6 @@ mod compat;
 pub mod connect;
 mod declared;
 pub mod definition;
-#[doc(hidden)]
-pub mod internal;
 pub mod migrate;
 mod position;
 pub mod registry;

@@ -140,30 +140,33 @@ impl Totals {
     }
 }
 
-/// A queue's counters in the order of their stored and peer encodings.
-pub fn counter_fields(counters: &mut crate::Counters) -> [&mut u64; 10] {
-    let crate::Counters {
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    } = counters;
-    [
-        published,
-        delivered,
-        delivered_no_ack,
-        got,
-        got_no_ack,
-        got_empty,
-        redelivered,
-        acked,
-        expired,
-        dropped,
-    ]
+impl crate::Counters {
+    /// A queue's counters in the order of their stored and peer encodings.
+    #[doc(hidden)]
+    pub fn fields_mut(&mut self) -> [&mut u64; 10] {
+        let crate::Counters {
+            published,
+            delivered,
+            delivered_no_ack,
+            got,
+            got_no_ack,
+            got_empty,
+            redelivered,
+            acked,
+            expired,
+            dropped,
+        } = self;
+        [
+            published,
+            delivered,
+            delivered_no_ack,
+            got,
+            got_no_ack,
+            got_empty,
+            redelivered,
+            acked,
+            expired,
+            dropped,
+        ]
+    }
 }

@@ -4,7 +4,7 @@
 //! locations of the messages that are on disk, and a reference to the others. The caller must keep
 //! [`QueueCapture::segments`] from being removed until it has read them.
 
-pub(crate) mod notes;
+mod notes;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -15,7 +15,6 @@ use crate::amendment::QueueAmendments;
 use crate::dedup::SeenKeys;
 use crate::delay::RETRY_TIME;
 use crate::handover::SeqSet;
-use crate::machine::handover::backup_pieces_of;
 use crate::message_state::{MessageState, Standing};
 use crate::ready::Hot;
 use crate::{
@@ -101,7 +100,7 @@ impl QueueCapture {
         let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
         capture.amendments = replica.amendments().0.get(&id).cloned();
         capture.keys = replica.seen_keys().only(id);
-        capture.rates = backup_pieces_of(replica, id);
+        capture.rates = replica.backup_pieces(id);
         if let Some(notes) = replica.notes(id) {
             capture.marks.clone_from(&notes.marks);
         }

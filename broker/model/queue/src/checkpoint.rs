@@ -15,7 +15,7 @@
 //! Runs, returns and TTLs ascend by number.
 
 mod compact;
-pub(crate) mod sections;
+mod sections;
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Released items that the broker does not use. They convert to the working types.
 
-use crate::internal::{MachineExt, SettledRange};
+use crate::internal::SettledRange;
 use crate::{ConsumerSlot, Effects, Machine, QueueId, Seq, Settle, Store};
 
 /// A range of consecutive sequence numbers that a consumer settles.

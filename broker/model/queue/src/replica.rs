@@ -19,7 +19,6 @@ use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader, tracking};
 use crate::handover::Notes;
-use crate::machine::changes::BacklogBytes;
 use crate::state::{self, Keeps, Target, Targets};
 use crate::table::{QueueTable, Tracked};
 use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
@@ -129,13 +128,14 @@ impl Tracked for Mirrored {
     }
 }
 
-impl BacklogBytes for Replica {
-    fn backlog_bytes(&mut self) -> u64 {
+impl Replica {
+    /// An estimate of the bytes of the journaled messages, counted once for each queue. It visits
+    /// the queues that have changed since the last call.
+    #[doc(hidden)]
+    pub fn backlog_bytes(&mut self) -> u64 {
         self.queues.backlog_bytes()
     }
-}
 
-impl Replica {
     /// A group without queues and sessions.
     pub fn new() -> Self {
         Replica::default()

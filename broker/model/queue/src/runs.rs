@@ -87,17 +87,6 @@ impl Run {
     }
 }
 
-/// The first run that ends after `seq`. Returns `None` if its block is not in the page cache, and
-/// loads that block in the background.
-pub fn cached_run_after(runs: &RunSet, seq: Seq) -> Option<Run> {
-    let Older { front, blocks } = runs.older();
-    let block = blocks.get(blocks.partition_point(|block| block.end() <= seq));
-    if plain::next_from(front, seq).is_none() && block.is_some_and(|block| !block.is_ready()) {
-        return None;
-    }
-    runs.iter_from(seq).next()
-}
-
 /// The number of recent runs that stay unpacked.
 const RECENT_RUNS_MAX: usize = 16;
 
@@ -128,6 +117,18 @@ impl std::fmt::Debug for RunSet {
 }
 
 impl RunSet {
+    /// The first run that ends after `seq`. Returns `None` if its block is not in the page cache,
+    /// and loads that block in the background.
+    #[doc(hidden)]
+    pub fn cached_run_after(&self, seq: Seq) -> Option<Run> {
+        let Older { front, blocks } = self.older();
+        let block = blocks.get(blocks.partition_point(|block| block.end() <= seq));
+        if plain::next_from(front, seq).is_none() && block.is_some_and(|block| !block.is_ready()) {
+            return None;
+        }
+        self.iter_from(seq).next()
+    }
+
     /// The number of messages.
     pub fn len(&self) -> u64 {
         self.count

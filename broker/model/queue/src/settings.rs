@@ -88,7 +88,7 @@ const TWO_PRIORITIES: u32 = 1 << 29;
 /// The remaining bits hold the limit. With all of them set, there is none.
 const NO_LIMIT: u32 = TWO_PRIORITIES - 1;
 
-/// The top bits of a `delivery_limit` that mark [`as_rabbitmq_43`], and their mask.
+/// The top bits of a `delivery_limit` that mark [`Settings::into_rabbitmq_43`], and their mask.
 const RABBITMQ_43: u32 = 0b110 << 29;
 const RABBITMQ_43_MASK: u32 = 0b111 << 29;
 /// The bit of such a limit that selects [`Priorities::Strict`]. The lower bits hold the limit.
@@ -117,23 +117,24 @@ pub(crate) enum Priorities {
     Strict,
 }
 
-/// The settings of a queue as a quorum queue of RabbitMQ 4.3. They differ from those of
-/// [`Settings::rabbitmq_4`] in the priorities, and in that only failed deliveries count.
-#[must_use]
-pub fn as_rabbitmq_43(settings: Settings) -> Settings {
-    let limit = settings.delivery_limit.unwrap_or(u32::MAX);
-    let (max_priority, priorities) = match settings.max_priority {
-        0 => (STRICT_PRIORITY_MAX, STRICT_PRIORITIES),
-        declared => (declared, 0),
-    };
-    Settings {
-        max_priority,
-        delivery_limit: Some(RABBITMQ_43 | priorities | limit.min(STRICT_PRIORITIES - 1)),
-        ..settings
-    }
-}
-
 impl Settings {
+    /// The settings of a queue as a quorum queue of RabbitMQ 4.3. They differ from those of
+    /// [`Settings::rabbitmq_4`] in the priorities, and in that only failed deliveries count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_rabbitmq_43(self) -> Settings {
+        let limit = self.delivery_limit.unwrap_or(u32::MAX);
+        let (max_priority, priorities) = match self.max_priority {
+            0 => (STRICT_PRIORITY_MAX, STRICT_PRIORITIES),
+            declared => (declared, 0),
+        };
+        Settings {
+            max_priority,
+            delivery_limit: Some(RABBITMQ_43 | priorities | limit.min(STRICT_PRIORITIES - 1)),
+            ..self
+        }
+    }
+
     /// The settings of this queue as a quorum queue of RabbitMQ 4.2. It has two priorities unless
     /// it declares its own, redelivers in the order of the requeues, and makes a consumer of higher
     /// priority the single active one. The choice is fixed when the queue is created.
@@ -154,13 +155,14 @@ impl Settings {
         }
     }
 
-    /// Whether the settings have the mark of [`as_rabbitmq_43`].
+    /// Whether the settings have the mark of [`Settings::into_rabbitmq_43`].
     pub(crate) fn is_rabbitmq_43(&self) -> bool {
         self.delivery_limit
             .is_some_and(|n| n & RABBITMQ_43_MASK == RABBITMQ_43)
     }
 
-    /// Splits the mark of [`Settings::rabbitmq_4`] or [`as_rabbitmq_43`] from the delivery limit.
+    /// Splits the mark of [`Settings::rabbitmq_4`] or [`Settings::into_rabbitmq_43`] from the
+    /// delivery limit.
     pub(crate) fn unmarked(self) -> (Settings, Option<Priorities>) {
         let marked = self.delivery_limit.unwrap_or(0);
         let (bit, built_in) = match marked & RABBITMQ_4_MASK {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
-use leveret_queue::internal::{Tenant, with_budgets};
+use leveret_queue::internal::Tenant;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Overflow, QueueId, Seq, Settings,
     UnackedRange, UnderWay,
@@ -391,7 +391,7 @@ fn tenant_sends_its_share_while_another_fills_the_in_flight_limit() {
         tenants: [(1, first.clone()), (2, first), (3, second)].into(),
     };
     let limits = UnderWay::new(100, QUEUE_BYTES_MAX, 80_000);
-    store.under_way = with_budgets(limits, Arc::new(budgets));
+    store.under_way = limits.with_budgets(Arc::new(budgets));
     for id in 1..4 {
         sender.publish(id, 0..10, 10_000);
         sender.update(

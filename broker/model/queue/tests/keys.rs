@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leveret_queue::dispatch::{Rate, Rules};
-use leveret_queue::internal::{Tenant, with_budgets};
+use leveret_queue::internal::Tenant;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
     Settle, Shed, UnackedRange,
@@ -305,7 +305,7 @@ fn spent_keys_do_not_fill_the_budget() {
         key_indexes_limit: 100,
         tenants: [(Q, Arc::new(Tenant::new(&Arc::default())))].into(),
     };
-    store.under_way = with_budgets(Default::default(), Arc::new(budgets));
+    store.under_way = leveret_queue::UnderWay::default().with_budgets(Arc::new(budgets));
     keyed.consume(0);
     keyed.put("a");
     assert_eq!(keyed.after(0), [1]);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_queue::internal::MachineExt;
 use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId, Seq, Settings, Settle, UnackedRange};
 
 use crate::common::{FakeLink, Node, durable, message, spec};

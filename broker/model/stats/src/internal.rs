@@ -5,7 +5,6 @@ pub use crate::activity::{
     NodeTotals, PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity, WaitReport,
 };
 pub use crate::connection::{ConnectionProfile, ConnectionStatus};
-pub use crate::priorities::{priority_figures, set_ready_by_priority};
 pub use crate::streams::{
     StreamConsumerReport, StreamEndpoint, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };

@@ -40,46 +40,48 @@ impl Default for DefaultContent {
     }
 }
 
-/// Returns the commands that create `content`. They may be repeated as long as no vhost
-/// exists. The caller supplies a random salt.
-pub fn default_commands(content: &DefaultContent, salt: [u8; SALT_SIZE]) -> Vec<Command> {
-    let (user, vhost) = (
-        Name::from(content.user.as_str()),
-        Name::from(content.vhost.as_str()),
-    );
-    let password = PasswordHash::new(&content.password, salt, HashingAlgorithm::Sha256);
-    vec![
-        Command::PutUser(PutUser {
-            name: user.clone(),
-            password: Some(password),
-            tags: Some(
-                content
-                    .tags
-                    .iter()
-                    .map(|tag| Name::from(tag.as_str()))
-                    .collect(),
-            ),
-            must_be_new: false,
-            must_exist: false,
-        }),
-        Command::PutVhost(PutVhost {
-            name: vhost.clone(),
-            description: "Default virtual host".to_owned(),
-            tags: Vec::new(),
-            default_queue_type: None,
-            tracing: None,
-            protected_from_deletion: None,
-            // Grant access with the vhost, in case the next command is never applied.
-            user: Some(user.clone()),
-        }),
-        Command::SetPermissions(SetPermissions {
-            user,
-            vhost,
-            configure: content.configure.clone(),
-            write: content.write.clone(),
-            read: content.read.clone(),
-        }),
-    ]
+impl DefaultContent {
+    /// Returns the commands that create this content. They may be repeated as long as no vhost
+    /// exists. The caller supplies a random salt.
+    #[doc(hidden)]
+    pub fn default_commands(&self, salt: [u8; SALT_SIZE]) -> Vec<Command> {
+        let (user, vhost) = (
+            Name::from(self.user.as_str()),
+            Name::from(self.vhost.as_str()),
+        );
+        let password = PasswordHash::new(&self.password, salt, HashingAlgorithm::Sha256);
+        vec![
+            Command::PutUser(PutUser {
+                name: user.clone(),
+                password: Some(password),
+                tags: Some(
+                    self.tags
+                        .iter()
+                        .map(|tag| Name::from(tag.as_str()))
+                        .collect(),
+                ),
+                must_be_new: false,
+                must_exist: false,
+            }),
+            Command::PutVhost(PutVhost {
+                name: vhost.clone(),
+                description: "Default virtual host".to_owned(),
+                tags: Vec::new(),
+                default_queue_type: None,
+                tracing: None,
+                protected_from_deletion: None,
+                // Grant access with the vhost, in case the next command is never applied.
+                user: Some(user.clone()),
+            }),
+            Command::SetPermissions(SetPermissions {
+                user,
+                vhost,
+                configure: self.configure.clone(),
+                write: self.write.clone(),
+                read: self.read.clone(),
+            }),
+        ]
+    }
 }
 
 #[cfg(test)]

@@ -30,10 +30,13 @@ pub fn is_history_queue(name: &str) -> bool {
     name.starts_with(QUEUE_PREFIX)
 }
 
-/// The history queue of an exchange, if it has one.
-pub fn history_of(topology: &Topology, vhost: &str, exchange: &str) -> Option<Arc<QueueInfo>> {
-    let name = topology.exchange(vhost, exchange)?.history_queue()?;
-    topology.queue(vhost, &name).cloned()
+impl Topology {
+    /// The history queue of an exchange, if it has one.
+    #[doc(hidden)]
+    pub fn history_of(&self, vhost: &str, exchange: &str) -> Option<Arc<QueueInfo>> {
+        let name = self.exchange(vhost, exchange)?.history_queue()?;
+        self.queue(vhost, &name).cloned()
+    }
 }
 
 /// Whether a message enters the history.

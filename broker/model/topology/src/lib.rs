@@ -24,7 +24,6 @@
 
 mod access;
 mod budget;
-mod call_view;
 mod codec;
 mod command;
 mod compat;

@@ -177,6 +177,37 @@ impl Topology {
             )),
         }
     }
+
+    /// Checks that `command` creates no queue in a vhost that has twice its `max-queues`, including
+    /// the queues that have outlived their owners. That leaves room to replace each queue once.
+    ///
+    /// Earlier releases lack this check, so the state machine makes it only from cluster version 9.
+    /// A standalone node makes it before it journals a command, and never in a replay.
+    ///
+    /// # Errors
+    /// 406 at the limit.
+    #[doc(hidden)]
+    pub fn check_ending_queues(&self, command: &Command) -> Result<(), Refusal> {
+        let Some((vhost, queue)) = command.declared_queue() else {
+            return Ok(());
+        };
+        let Some(vhost) = self.vhost(&vhost) else {
+            return Ok(());
+        };
+        let limit = reached(vhost.limits().max_queues, vhost.queues.len() as u64 / 2);
+        let Some(limit) = limit.filter(|_| vhost.queues.get(&queue).is_none()) else {
+            return Ok(());
+        };
+        // The declare has RabbitMQ's refusal, in RabbitMQ's order, if the other queues reach the
+        // limit.
+        if vhost.check_queue_limit(&queue).is_err() {
+            return Ok(());
+        }
+        Err(Refusal::precondition(format!(
+            "{}, because its amq.ending.* queues still hold dead letters",
+            vhost.queue_limit_text(&queue, limit)
+        )))
+    }
 }
 
 impl VHost {
@@ -213,35 +244,6 @@ impl VHost {
             self.name
         )
     }
-}
-
-/// Checks that `command` creates no queue in a vhost that has twice its `max-queues`, including the
-/// queues that have outlived their owners. That leaves room to replace each queue once.
-///
-/// Earlier releases lack this check, so the state machine makes it only from cluster version 9. A
-/// standalone node makes it before it journals a command, and never in a replay.
-///
-/// # Errors
-/// 406 at the limit.
-pub fn check_ending_queues(topology: &Topology, command: &Command) -> Result<(), Refusal> {
-    let Some((vhost, queue)) = command.declared_queue() else {
-        return Ok(());
-    };
-    let Some(vhost) = topology.vhost(&vhost) else {
-        return Ok(());
-    };
-    let limit = reached(vhost.limits().max_queues, vhost.queues.len() as u64 / 2);
-    let Some(limit) = limit.filter(|_| vhost.queues.get(&queue).is_none()) else {
-        return Ok(());
-    };
-    // The declare has RabbitMQ's refusal, in RabbitMQ's order, if the other queues reach the limit.
-    if vhost.check_queue_limit(&queue).is_err() {
-        return Ok(());
-    }
-    Err(Refusal::precondition(format!(
-        "{}, because its amq.ending.* queues still hold dead letters",
-        vhost.queue_limit_text(&queue, limit)
-    )))
 }
 
 #[cfg(test)]

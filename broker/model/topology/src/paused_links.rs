@@ -80,12 +80,14 @@ impl LinkId {
     }
 }
 
-/// The paused links of all vhosts.
-pub fn paused_links(topology: &Topology) -> impl Iterator<Item = LinkId> {
-    topology
-        .global_parameters
-        .keys()
-        .filter_map(|name| LinkId::read(name))
+impl Topology {
+    /// The paused links of all vhosts.
+    #[doc(hidden)]
+    pub fn paused_links(&self) -> impl Iterator<Item = LinkId> {
+        self.global_parameters
+            .keys()
+            .filter_map(|name| LinkId::read(name))
+    }
 }
 
 /// Ends the pauses of the links that an applied command has deleted.

@@ -8,20 +8,26 @@ use crate::{Destination, ExchangeInfo, QueueInfo, Topology};
 /// The name of the exchange whose bindings with an empty key are pins.
 pub const PIN_EXCHANGE: &str = "leveret-migrate.pins";
 
-/// Whether the bindings of an exchange are pins.
-pub fn pins_queues(exchange: &ExchangeInfo) -> bool {
-    exchange.internal && exchange.name.as_str() == PIN_EXCHANGE
+impl ExchangeInfo {
+    /// Whether the bindings of an exchange are pins.
+    #[doc(hidden)]
+    pub fn pins_queues(&self) -> bool {
+        self.internal && self.name.as_str() == PIN_EXCHANGE
+    }
 }
 
-/// Whether a queue must stay although it is unused.
-pub fn is_pinned(topology: &Topology, queue: &QueueInfo) -> bool {
-    let exchange = topology.exchange(&queue.vhost, PIN_EXCHANGE);
-    exchange.is_some_and(|exchange| pins_queues(exchange))
-        && !queue.is_ending()
-        && topology.vhost(&queue.vhost).is_some_and(|vhost| {
-            let bindings = vhost.bindings_with_key(&Destination::Queue(queue.name.clone()), "");
-            bindings
-                .iter()
-                .any(|binding| binding.id.source.as_str() == PIN_EXCHANGE)
-        })
+impl Topology {
+    /// Whether a queue must stay although it is unused.
+    #[doc(hidden)]
+    pub fn is_pinned(&self, queue: &QueueInfo) -> bool {
+        let exchange = self.exchange(&queue.vhost, PIN_EXCHANGE);
+        exchange.is_some_and(|exchange| exchange.pins_queues())
+            && !queue.is_ending()
+            && self.vhost(&queue.vhost).is_some_and(|vhost| {
+                let bindings = vhost.bindings_with_key(&Destination::Queue(queue.name.clone()), "");
+                bindings
+                    .iter()
+                    .any(|binding| binding.id.source.as_str() == PIN_EXCHANGE)
+            })
+    }
 }

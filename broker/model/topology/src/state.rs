@@ -337,6 +337,12 @@ impl VHost {
         outcome.bindings_deleted.push(change);
         outcome.changed = true;
     }
+
+    /// Whether the view of calls is on.
+    #[doc(hidden)]
+    pub fn has_call_view(&self) -> bool {
+        self.call_view
+    }
 }
 
 /// Bindings in the order of their creation.

@@ -245,14 +245,13 @@ fn check_access<'a>(
     checked
 }
 
-/// The streams that are bound to the exchange `name`, in the order of partitions.
-pub fn partitions_of(
-    topology: &Topology,
-    vhost: &str,
-    name: &str,
-) -> Result<Vec<Arc<QueueInfo>>, Refusal> {
-    let bound = bound_streams(topology, vhost, name)?;
-    Ok(bound.into_iter().map(|(_, stream)| stream).collect())
+impl Topology {
+    /// The streams that are bound to the exchange `name`, in the order of partitions.
+    #[doc(hidden)]
+    pub fn partitions_of(&self, vhost: &str, name: &str) -> Result<Vec<Arc<QueueInfo>>, Refusal> {
+        let bound = bound_streams(self, vhost, name)?;
+        Ok(bound.into_iter().map(|(_, stream)| stream).collect())
+    }
 }
 
 /// A stream, after the partition order of its binding.

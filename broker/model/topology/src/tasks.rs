@@ -37,12 +37,11 @@ pub struct ChangeTask {
     pub value: Option<Value>,
 }
 
-/// All tasks, in the order of their names.
-pub fn tasks(topology: &Topology) -> impl Iterator<Item = Task<'_>> {
-    topology
-        .global_parameters
-        .iter()
-        .filter_map(|(name, stored)| {
+impl Topology {
+    /// All tasks, in the order of their names.
+    #[doc(hidden)]
+    pub fn tasks(&self) -> impl Iterator<Item = Task<'_>> {
+        self.global_parameters.iter().filter_map(|(name, stored)| {
             Some(Task {
                 name: name.as_str().strip_prefix(TASK)?,
                 id: stored.get("id")?.as_u64()?,
@@ -50,17 +49,19 @@ pub fn tasks(topology: &Topology) -> impl Iterator<Item = Task<'_>> {
                 value: stored.get("value")?,
             })
         })
-}
+    }
 
-/// The task with this name.
-pub fn task<'t>(topology: &'t Topology, name: &str) -> Option<Task<'t>> {
-    tasks(topology).find(|task| task.name == name)
+    /// The task with this name.
+    #[doc(hidden)]
+    pub fn task<'t>(&'t self, name: &str) -> Option<Task<'t>> {
+        self.tasks().find(|task| task.name == name)
+    }
 }
 
 impl ChangeTask {
     /// The change of the task's parameter, for a command at the metadata index `index`.
     pub(crate) fn stored(&self, topology: &Topology, index: u64) -> Result<Command, Refusal> {
-        let before = task(topology, &self.name);
+        let before = topology.task(&self.name);
         let (id, revision) = before.map_or((index, 0), |task| (task.id, task.revision));
         if revision != self.revision {
             return Err(Refusal::precondition(
@@ -103,7 +104,7 @@ mod tests {
         }
         assert_eq!(applied, [true, false, true, false, false]);
         let restored = Topology::restore(&topology.snapshot()).unwrap();
-        let found = task(&restored, "job a").unwrap();
+        let found = restored.task("job a").unwrap();
         assert_eq!((found.id, found.revision, found.value), (5, 2, &json!(7)));
         assert_eq!(restored.global_parameters().count(), 0);
     }

@@ -3,7 +3,7 @@
 use leveret_protocol::{FieldTable, FieldValue};
 
 use crate::command::{ChangeBinding, Command, DeclareExchange, DeclareQueue, SetPolicy};
-use crate::defaults::{DefaultContent, default_commands};
+use crate::defaults::DefaultContent;
 use crate::model::{Arguments, Destination, Key, Name, OwnerId};
 use crate::outcome::Outcome;
 use crate::policy::ApplyTo;
@@ -23,7 +23,7 @@ impl State {
             topology: Topology::new(),
             index: 0,
         };
-        for command in default_commands(&DefaultContent::default(), [1, 2, 3, 4]) {
+        for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
             state.apply(command);
         }
         state

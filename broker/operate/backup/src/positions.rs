@@ -1,6 +1,6 @@
 //! The positions of shovels in streams, which a backup carries as commands.
 
-use leveret_topology::internal::{Command, ShovelId, shovel_positions};
+use leveret_topology::internal::{Command, ShovelId};
 use leveret_topology::{Topology, VHost};
 use rustc_hash::FxHashSet;
 use serde_json::Value;
@@ -20,5 +20,5 @@ pub(crate) fn capture(topology: &Topology) -> Vec<Command> {
         topology.vhost(shovel.vhost())?;
         Some(Command::SetShovelPosition(shovel, fields.into()))
     };
-    shovel_positions(topology).filter_map(command).collect()
+    topology.positions_by_shovel().filter_map(command).collect()
 }

@@ -1,7 +1,7 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::stream_options::{SuperStreamOptions, stream_and_reference};
+pub use crate::stream_options::SuperStreamOptions;
 
 /// The protocol of the liveness socket.
 pub mod liveness {

@@ -27,10 +27,13 @@ pub(crate) fn one_kind_of_tracking(request: &Request) -> Result<(), Failure> {
     at_most_one_of(request, &["all", "offset", "writer"])
 }
 
-/// The values of `--stream` and `--reference`, which are both required.
-pub fn stream_and_reference(request: &Request) -> Result<(&str, &str), Failure> {
-    let both = request.option("stream").zip(request.option("reference"));
-    both.ok_or_else(|| usage("Specify --stream and --reference."))
+impl Request {
+    /// The values of `--stream` and `--reference`, which are both required.
+    #[doc(hidden)]
+    pub fn stream_and_reference(&self) -> Result<(&str, &str), Failure> {
+        let both = self.option("stream").zip(self.option("reference"));
+        both.ok_or_else(|| usage("Specify --stream and --reference."))
+    }
 }
 
 /// The switches of `add_super_stream`.

@@ -391,4 +391,10 @@ impl MoreFacts {
         let all = self.services.values().flat_map(|it| &it.sessions);
         all.map(|session| (&*session.pid, session)).collect()
     }
+
+    /// The facts that programs cannot set.
+    #[doc(hidden)]
+    pub fn later_mut(&mut self) -> &mut crate::later::LaterFacts {
+        &mut self.later
+    }
 }

@@ -4,7 +4,6 @@ use leveret_amqp10_codec::Value::{self, Encoded, Null};
 use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
 use leveret_amqp10_codec::message::table::{put_table, text, to_table};
-use leveret_node::internal::bound_arguments;
 use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, FaultCause, Location,
     QueueSpec, SessionChannel,
@@ -221,7 +220,8 @@ impl Request {
         if self.arguments.is_none() {
             self.arguments = match parameter(segment, ';', "args").unwrap_or_default() {
                 "" => Some(FieldTable::new()),
-                wanted => bound_arguments(client, &spec, true)?
+                wanted => client
+                    .bound_arguments(&spec, true)?
                     .into_iter()
                     .find(|it| digest(it) == wanted),
             };
@@ -373,7 +373,7 @@ fn list_bindings(client: &mut ClientSession, query: &str) -> Result<Response> {
             ("location", location.as_str().into()),
         ])
     };
-    let bindings = Vec::from_iter(bound_arguments(client, &spec, false)?.iter().map(describe));
+    let bindings = Vec::from_iter(client.bound_arguments(&spec, false)?.iter().map(describe));
     Ok(Response(
         "200",
         Some(encode::list(bindings.iter().map(|it| Encoded(it)))),

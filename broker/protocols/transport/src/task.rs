@@ -18,7 +18,6 @@ use std::time::Duration;
 use leveret_config::Protocol;
 use leveret_net::worker;
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use leveret_node::scheduler::TrafficMeter;
 use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -4,7 +4,6 @@ use leveret_calls::internal::{CallReport, Quantiles, Summary, SummaryRow};
 use leveret_ctl::format::escaped;
 use leveret_ctl::protocol::{Output, Request};
 use leveret_node::Node;
-use leveret_node::internal::calls_of;
 use serde_json::json;
 
 use super::operations::{find_vhost, worded};
@@ -45,7 +44,7 @@ pub(super) fn switch(node: &Node, request: &Request, is_on: bool) -> Result {
 pub(super) fn show(node: &Node, request: &Request) -> Result {
     let (vhost, id) = (request.vhost(), request.arg(0));
     expect_vhost(&node.topology(), vhost)?;
-    let summary = calls_of(node).summary(vhost, id);
+    let summary = node.calls().summary(vhost, id);
     let mut lines = Vec::from_iter(
         summary
             .gaps

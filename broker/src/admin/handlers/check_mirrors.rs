@@ -7,7 +7,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
-use leveret_node::internal::{MirrorReport, check_mirrors};
+use leveret_node::internal::MirrorReport;
 use serde_json::{Value, json};
 
 use super::checks::queues_of;
@@ -26,7 +26,7 @@ pub fn check(node: &Node, request: &Request) -> Result {
     let timeout = reply_timeout(request)
         .unwrap_or(CATCH_UP_TIMEOUT)
         .min(CATCH_UP_TIMEOUT_MAX);
-    let Some(report) = check_mirrors(node.admin(), timeout) else {
+    let Some(report) = node.admin().check_mirrors(timeout) else {
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message, "groups": []});
         let text = format!("{message}\n");

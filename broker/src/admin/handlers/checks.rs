@@ -9,7 +9,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{VISIBLE_VHOSTS, queue_at_risk};
 use leveret_management::{ListenerReport, checks, plain_time};
 use leveret_node::admin::StopRisk;
-use leveret_node::internal::{await_stop_risk, name_queues};
+use leveret_node::internal::name_queues;
 use leveret_node::{GroupId, Node};
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
@@ -117,7 +117,7 @@ pub fn await_quorum_plus_one(node: &Node, request: &Request) -> Result {
     /// Longer than the slowest supported fsync, and shorter than the client's timeout of a poll.
     const WAIT_MAX: Duration = Duration::from_secs(6);
     let timeout = reply_timeout(request).map_or(WAIT_MAX, |timeout| timeout.min(WAIT_MAX));
-    match await_stop_risk(node.admin(), timeout) {
+    match node.admin().await_stop_risk(timeout) {
         StopRisk::OnlyNode => not_applicable(format!("{ONLY_NODE}, the command does not apply\n")),
         StopRisk::Safe => Ok(Output::Done.into()),
         StopRisk::LosesQuorum { reason, groups } => {

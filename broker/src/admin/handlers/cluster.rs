@@ -8,7 +8,6 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::NodeStatus;
-use leveret_node::internal::Configured;
 use leveret_topology::NodeState;
 use serde_json::{Map, Value, json};
 

@@ -3,7 +3,6 @@
 use leveret_ctl::long_output::write_json_report;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::import_if_changed;
 
 use super::{Handled, Result};
 
@@ -23,7 +22,7 @@ pub fn export(node: &Node, request: &Request) -> Result {
 pub fn import(node: &Node, request: &Request) -> Result {
     let file = request.option("definitions").unwrap_or_default().as_bytes();
     let result = match request.flag("skip-if-unchanged") {
-        true => import_if_changed(node.definitions(), file),
+        true => node.definitions().import_if_changed(file),
         false => node
             .definitions()
             .import_with_warnings(file, None, None)

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use serde_json::{Map, Value, json};
 
 use super::Result;

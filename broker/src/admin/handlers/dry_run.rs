@@ -8,7 +8,6 @@ use leveret_node::Node;
 use leveret_node::admin::{AdminError, StopRisk};
 use leveret_node::internal::{DryRun, Extent, QueueLoss, check_delete};
 use leveret_topology::QueueId;
-use leveret_topology::internal::is_pinned;
 use serde_json::{Value, json};
 
 use super::{Result, arg, cluster, expect_vhost, failure, queues};
@@ -77,7 +76,7 @@ fn auto_deleted(node: &Node, name: &str) -> Vec<QueueLoss> {
     let mut losses = DryRun(node.admin()).of_queues(|queue| {
         (queue.auto_delete && is_abandoned.get(&queue.id) == Some(&true)).then_some(Extent::All)
     });
-    losses.retain(|loss| loss.messages != Some(0) && !is_pinned(&node.topology(), &loss.queue));
+    losses.retain(|loss| loss.messages != Some(0) && !node.topology().is_pinned(&loss.queue));
     losses
 }
 

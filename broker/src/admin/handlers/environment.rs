@@ -6,7 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_ctl::protocol::{Failure, Output, exit};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use rustls::crypto::ring;
 use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leveret_cluster::METADATA_GROUP;
 use leveret_ctl::protocol::{Answer, Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::internal::{AdminRequest, PeerCalls, hand_over_leadership, keep_leadership};
+use leveret_node::internal::AdminRequest;
 use leveret_topology::Pattern;
 use serde_json::json;
 
@@ -35,9 +35,9 @@ pub fn transfer(node: &Node, request: &Request) -> Result {
     let group = group.map_err(super::refused)?;
     if let Some(step) = request.option(STEP) {
         if step == KEEP {
-            keep_leadership(admin, group);
+            admin.keep_leadership(group);
         } else if let Some(id) = admin.peers().find(|name| name == target) {
-            hand_over_leadership(admin, group, id);
+            admin.hand_over_leadership(group, id);
         }
         return Ok(Output::Done.into());
     }

@@ -203,10 +203,10 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
         "leader" => json!(node.queue_reports().leader_of(queue).unwrap_or_default()),
         "members" => json!(node.queue_reports().members_of(queue).0),
         "online" => json!(node.queue_reports().members_of(queue).1),
-        "requested_replicas" => {
-            leveret_topology::internal::requested_replicas(&node.topology(), queue)
-                .map_or(json!(""), |r| r.to_json())
-        }
+        "requested_replicas" => node
+            .topology()
+            .requested_replicas(queue)
+            .map_or(json!(""), |r| r.to_json()),
         "replica_move" => json!(
             leveret_topology::internal::Moves::of(&node.topology())
                 .status(queue.id)

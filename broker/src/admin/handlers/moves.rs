@@ -6,9 +6,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::internal::{PlannedMove, QueueMoves, name_queues};
-use leveret_topology::internal::{
-    MoveDestination, Moves, ReplicaChoice, destination, is_misplaced, replica_count,
-};
+use leveret_topology::internal::{MoveDestination, Moves, ReplicaChoice};
 use leveret_topology::{Pattern, QueueId, QueueInfo};
 use serde_json::json;
 
@@ -96,8 +94,8 @@ pub(super) fn naming_shrunk_queues(node: &Node, change: impl FnOnce() -> Result)
     let shrinks = |(id, group): &(QueueId, u32)| {
         topology.queue_by_id(*id).is_some_and(|queue| {
             (queue.group != *group || Moves::of(&topology).wishes.contains_key(id))
-                && replica_count(&topology, &destination(&topology, queue))
-                    < replica_count(&topology, &MoveDestination::Group(*group))
+                && topology.replica_count(&topology.destination_of(queue))
+                    < topology.replica_count(&MoveDestination::Group(*group))
         })
     };
     let shrunk = BTreeSet::from_iter(before.into_iter().filter(shrinks).map(|(id, _)| id));
@@ -130,7 +128,7 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
     let has_fewer = |queue: &QueueInfo| {
         let topology = node.topology();
         let is_growing = Moves::of(&topology).wishes.contains_key(&queue.id)
-            && match destination(&topology, queue) {
+            && match topology.destination_of(queue) {
                 MoveDestination::Everywhere => true,
                 MoveDestination::Class(class) => class.count > wanted,
                 MoveDestination::Group(_) => false,
@@ -152,7 +150,7 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
 pub fn apply_policies(node: &Node, request: &Request) -> Result {
     let differs = |queue: &QueueInfo| {
         let topology = node.topology();
-        is_misplaced(&topology, queue) && !Moves::of(&topology).wishes.contains_key(&queue.id)
+        topology.is_misplaced(queue) && !Moves::of(&topology).wishes.contains_key(&queue.id)
     };
     choose(
         node,

@@ -7,7 +7,6 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
 use leveret_management::ListenerReport;
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use serde_json::{Value, json};
 
 use super::{Result, arg};

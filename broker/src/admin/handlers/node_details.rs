@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use leveret_config::Protocol;
 use leveret_host::internal::{Activity, threads};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use leveret_stats::NodeDetails;
 
 use crate::status::queries::ask_all;

@@ -4,7 +4,6 @@ use leveret_ctl::protocol::{Failure, Output, exit};
 use leveret_management::internal::{Backend, OperationError, Operations, VhostHandle};
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
-use leveret_node::internal::SubmitCommands;
 use leveret_protocol::ReplyCode;
 use leveret_topology::internal::Command;
 use leveret_topology::{HashingAlgorithm, Refusal, Topology};

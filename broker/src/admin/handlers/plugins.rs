@@ -11,7 +11,6 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
-use leveret_node::internal::Configured;
 use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::Pattern;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::admin::ReplicaRole;
-use leveret_node::internal::{QueueMoves, synchronise};
+use leveret_node::internal::QueueMoves;
 use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
@@ -37,7 +37,10 @@ pub fn sync(node: &Node, request: &Request) -> Result {
         .wait(&[queue.id], timeout)
         .map_err(move_failure)?;
     let left = until.saturating_duration_since(leveret_host::now());
-    if synchronise(node.admin(), queue_of(node, request)?.group, left) {
+    if node
+        .admin()
+        .synchronise(queue_of(node, request)?.group, left)
+    {
         return Ok(Output::Done.into());
     }
     let text = format!(

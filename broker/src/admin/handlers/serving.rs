@@ -37,7 +37,9 @@ pub fn drain(node: &Node, request: &Request) -> Result {
 /// `prepare_stop`: one attempt. The client polls, so every failure is temporary: after any other,
 /// a stop hook would end and its supervisor would stop the node.
 pub fn prepare_stop(node: &Node) -> Result {
-    let clearance = leveret_node::internal::prepare_stop(node.admin())
+    let clearance = node
+        .admin()
+        .prepare_stop()
         .map_err(|error| Failure::new(exit::TEMPORARY, error.to_string()))?;
     let why = match clearance {
         StopClearance::Drained => {

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use leveret_ctl::internal::stream_and_reference;
 use leveret_ctl::protocol::{Request, cell};
 use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_stats::internal::{StreamConsumerReport, StreamEndpoint};
-use leveret_topology::internal::partitions_of;
 use serde_json::{Value, json};
 
 use super::Result;
@@ -99,7 +97,10 @@ pub fn consumers(node: &Node, request: &Request) -> Result {
 /// The position of a consumer's stream in the super stream that the consumer names.
 fn partition_index(node: &Node, consumer: &StreamConsumerReport) -> Option<usize> {
     let (super_stream, endpoint) = (consumer.properties.get("super-stream")?, &consumer.endpoint);
-    let partitions = partitions_of(&node.topology(), &endpoint.vhost, super_stream).ok()?;
+    let partitions = node
+        .topology()
+        .partitions_of(&endpoint.vhost, super_stream)
+        .ok()?;
     partitions
         .iter()
         .position(|stream| stream.id.0 == endpoint.stream_id)
@@ -126,7 +127,7 @@ pub fn groups(node: &Node, request: &Request) -> Result {
 }
 
 pub fn group_consumers(node: &Node, request: &Request) -> Result {
-    let (stream, name) = stream_and_reference(request)?;
+    let (stream, name) = request.stream_and_reference()?;
     let mut members = consumers_in_vhost(node, request);
     members
         .retain(|member| member.endpoint.stream.as_str() == stream && member.group() == Some(name));

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_ctl::internal::{SuperStreamOptions, stream_and_reference};
+use leveret_ctl::internal::SuperStreamOptions;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{OperationError, Partitioning};
 use leveret_node::Node;
-use leveret_node::internal::streams::{StreamAdmin, StreamError, place_partition};
+use leveret_node::internal::streams::{StreamAdmin, StreamError};
 use leveret_topology::internal::SuperStream;
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ pub(super) fn tracking_status(node: &Node, request: &Request) -> Result {
 }
 
 pub fn reset_offset(node: &Node, request: &Request) -> Result {
-    let (stream, reference) = stream_and_reference(request)?;
+    let (stream, reference) = request.stream_and_reference()?;
     let stream = find(node, request, stream)?;
     let admin = StreamAdmin::new(node.queues(), &stream);
     let offsets = admin.tracking().map_err(worded)?.offsets;
@@ -81,7 +81,7 @@ pub fn reset_offset(node: &Node, request: &Request) -> Result {
 }
 
 pub fn activate_consumer(node: &Node, request: &Request) -> Result {
-    let (stream, group) = stream_and_reference(request)?;
+    let (stream, group) = request.stream_and_reference()?;
     let stream = find(node, request, stream).map_err(|_| no_such_group())?;
     match StreamAdmin::new(node.queues(), &stream)
         .activate_consumer(group)
@@ -104,7 +104,7 @@ pub fn add_super_stream(node: &Node, request: &Request) -> Result {
         .map_or(Partitioning::Count(options.partitions), Partitioning::Keys);
     let keys = partitioning.keys(partitions_max(node)).map_err(failed)?;
     let vhost = find_vhost(node, request.vhost())?;
-    let place = |order, declare: &mut _| place_partition(node.queues(), name, order, declare);
+    let place = |order, declare: &mut _| node.queues().place_partition(name, order, declare);
     vhost
         .add_super_stream(None, name, &keys, &options.arguments, &place)
         .map_err(failed)?;

@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use leveret_config::internal::{Configuration, Service};
 use leveret_node::Node;
-use leveret_node::internal::Configured;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 

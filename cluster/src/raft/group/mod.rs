@@ -29,7 +29,7 @@ mod members;
 mod pause;
 mod propose;
 mod quiet;
-pub(crate) mod reads;
+mod reads;
 mod role;
 
 use std::collections::BTreeSet;

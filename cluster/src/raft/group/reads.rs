@@ -13,21 +13,21 @@ use super::RaftGroup;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::Term;
 
-/// Whether a majority has answered a request that this leader of `term` sent after the call. If
-/// so, no later leader had been elected at the time of the call.
-///
-/// It writes nothing, and wakes no quiet group. Without a majority it fails after one lease.
-pub async fn confirm_leadership<R: AsyncRuntime, M: Machine>(
-    group: &RaftGroup<R, M>,
-    term: Term,
-) -> bool {
-    // A leader that withholds its heartbeats must not renew the leases of its followers.
-    let may_send = group.raft.runtime_config().is_heartbeat_enabled();
-    let option = LinearizerOption::new(Some(Duration::ZERO), may_send);
-    if group.raft.get_read_linearizer(option).await.is_err() {
-        return false;
+impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+    /// Whether a majority has answered a request that this leader of `term` sent after the call. If
+    /// so, no later leader had been elected at the time of the call.
+    ///
+    /// It writes nothing, and wakes no quiet group. Without a majority it fails after one lease.
+    #[doc(hidden)]
+    pub async fn confirm_leadership(&self, term: Term) -> bool {
+        // A leader that withholds its heartbeats must not renew the leases of its followers.
+        let may_send = self.raft.runtime_config().is_heartbeat_enabled();
+        let option = LinearizerOption::new(Some(Duration::ZERO), may_send);
+        if self.raft.get_read_linearizer(option).await.is_err() {
+            return false;
+        }
+        // This member may have been deposed and elected again.
+        let vote = self.log.with_index(|log| log.vote());
+        vote.is_some_and(|vote| vote.leader_id.term == term)
     }
-    // This member may have been deposed and elected again.
-    let vote = group.log.with_index(|log| log.vote());
-    vote.is_some_and(|vote| vote.leader_id.term == term)
 }

@@ -20,7 +20,7 @@ mod leases;
 mod pipeline;
 mod quorum;
 mod service;
-pub(crate) mod window;
+mod window;
 
 use std::collections::BTreeMap;
 use std::io;

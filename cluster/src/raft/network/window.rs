@@ -14,9 +14,12 @@ use super::Network;
 /// receiver's disk adds two round trips to an answer.
 const ROUND_TRIPS: u32 = 3;
 
-/// Lets all windows together exceed their minimums by the bytes that `limit` currently returns.
-pub fn limit_windows_by(network: &Network, limit: Box<dyn Fn() -> usize + Send + Sync>) {
-    network.0.window_budget.limit.get_or_init(|| limit);
+impl Network {
+    /// Lets all windows together exceed their minimums by the bytes that `limit` currently returns.
+    #[doc(hidden)]
+    pub fn limit_windows_by(&self, limit: Box<dyn Fn() -> usize + Send + Sync>) {
+        self.0.window_budget.limit.get_or_init(|| limit);
+    }
 }
 
 /// The bytes in flight beyond the minimums. Without a limit, no window grows.

@@ -6,7 +6,7 @@
 //!
 //! Input is bounded: frames by 16 MiB, messages by [`MESSAGE_BYTES_MAX`].
 
-pub(crate) mod amqp10;
+mod amqp10;
 mod content;
 pub(crate) mod handshake;
 #[cfg(test)]

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_config::{TlsConfig, TlsLimits, TlsVersion};
-use leveret_tls::internal::complete_chain_from;
 use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::SingleCertAndKey;
@@ -59,7 +58,7 @@ pub(super) fn files(config: &TlsConfig, limits: &TlsLimits) -> Result<Files, Tls
         files.crl_check = CrlCheck::from_setting(limits.files.crl_check.as_deref());
         files.crl_sources.clone_from(&limits.files.crl_sources);
     }
-    complete_chain_from(&mut files, config.ca_file.as_deref());
+    files.complete_chain_from(config.ca_file.as_deref());
     Ok(files)
 }
 

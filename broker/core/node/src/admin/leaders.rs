@@ -5,18 +5,22 @@ use leveret_cluster::GroupId;
 
 use super::Admin;
 
-/// Exempts a group that this node leads, or is about to lead, from automatic balancing.
-pub fn keep_leadership(admin: &Admin, group: GroupId) {
-    if let Some(cluster) = admin.mode.member() {
-        cluster.leadership.chosen.add(group);
+impl Admin {
+    /// Exempts a group that this node leads, or is about to lead, from automatic balancing.
+    #[doc(hidden)]
+    pub fn keep_leadership(&self, group: GroupId) {
+        if let Some(cluster) = self.mode.member() {
+            cluster.leadership.chosen.add(group);
+        }
     }
-}
 
-/// Starts to transfer a group that this node leads, and returns whether that was possible. Blocks:
-/// do not call on a runtime thread.
-pub fn hand_over_leadership(admin: &Admin, group: GroupId, to: u64) -> bool {
-    admin.mode.member().is_some_and(|cluster| {
-        let transfer = cluster.leadership.transfer_to_chosen(group, to);
-        cluster.rpc.block_on(transfer).unwrap_or(false)
-    })
+    /// Starts to transfer a group that this node leads, and returns whether that was possible.
+    /// Blocks: do not call on a runtime thread.
+    #[doc(hidden)]
+    pub fn hand_over_leadership(&self, group: GroupId, to: u64) -> bool {
+        self.mode.member().is_some_and(|cluster| {
+            let transfer = cluster.leadership.transfer_to_chosen(group, to);
+            cluster.rpc.block_on(transfer).unwrap_or(false)
+        })
+    }
 }

@@ -12,7 +12,7 @@ pub(crate) mod audit;
 pub(crate) mod dry_run;
 mod error;
 mod groups;
-pub(crate) mod leaders;
+mod leaders;
 mod listeners;
 mod membership;
 pub(crate) mod moves;
@@ -20,7 +20,7 @@ mod overview;
 pub(crate) mod peers;
 pub(crate) mod queues;
 pub(crate) mod redundancy;
-pub(crate) mod serving;
+mod serving;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -87,35 +87,24 @@ impl Peers {
         self.rpc()
             .map_or_else(BTreeMap::new, |rpc| rpc.query_all(query))
     }
-}
 
-/// The requests that the other crates send through [`Peers`].
-pub trait PeerCalls {
     /// Sends a request and does not wait for its answer.
-    fn notify(&self, node: u64, request: AdminRequest<'_>);
-
-    /// One peer's answer, or `None` if it gives none within `timeout`.
-    fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes>;
-
-    /// Runs a CLI command on each reachable peer. Returns the outputs that arrive in time, in JSON.
-    fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)>;
-
-    /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
-    fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64>;
-}
-
-impl PeerCalls for Peers {
-    fn notify(&self, node: u64, request: AdminRequest<'_>) {
+    #[doc(hidden)]
+    pub fn notify(&self, node: u64, request: AdminRequest<'_>) {
         if let Some(rpc) = self.rpc() {
             rpc.send(node, &PeerRequest::Admin(request), Box::new(drop));
         }
     }
 
-    fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes> {
+    /// One peer's answer, or `None` if it gives none within `timeout`.
+    #[doc(hidden)]
+    pub fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes> {
         self.rpc()?.ask(node, &PeerRequest::Admin(request), timeout)
     }
 
-    fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)> {
+    /// Runs a CLI command on each reachable peer. Returns the outputs that arrive in time, in JSON.
+    #[doc(hidden)]
+    pub fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)> {
         match (self.rpc(), serde_json::to_vec(command)) {
             (Some(rpc), Ok(json)) => {
                 rpc.ask_all(&PeerRequest::Admin(AdminRequest::CommandPart(&json)))
@@ -124,7 +113,9 @@ impl PeerCalls for Peers {
         }
     }
 
-    fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64> {
+    /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
+    #[doc(hidden)]
+    pub fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64> {
         decode_wall_ms(&self.rpc()?.ask(node, &PeerRequest::Clock, timeout)?)
     }
 }

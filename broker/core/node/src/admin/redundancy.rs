@@ -8,7 +8,7 @@ use leveret_host::Age;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
 
-/// The result of [`check_mirrors`].
+/// The result of [`Admin::check_mirrors`].
 #[derive(Debug, Default)]
 pub struct MirrorReport {
     /// The comparison of each group's replicas.
@@ -19,55 +19,62 @@ pub struct MirrorReport {
     pub needed_nodes: BTreeMap<String, String>,
 }
 
-/// Compares the replicas of every group, and waits up to `timeout` until no group lacks one.
-/// Returns `None` if nothing is replicated.
-pub fn check_mirrors(admin: &Admin, timeout: Duration) -> Option<MirrorReport> {
-    let (cluster, begun) = (admin.mode.member()?, leveret_host::now());
-    let (majorities, left) = (&cluster.majorities, || timeout.saturating_sub(begun.age()));
-    let are_equal = |groups: &[GroupCheck]| groups.iter().all(|g| g.verdict() == Verdict::Equal);
-    let mut report = MirrorReport {
-        groups: cluster.mirror_check.compare(timeout),
-        ..MirrorReport::default()
-    };
-    if !are_equal(&report.groups) {
-        return Some(report);
+impl Admin {
+    /// Compares the replicas of every group, and waits up to `timeout` until no group lacks one.
+    /// Returns `None` if nothing is replicated.
+    #[doc(hidden)]
+    pub fn check_mirrors(&self, timeout: Duration) -> Option<MirrorReport> {
+        let (cluster, begun) = (self.mode.member()?, leveret_host::now());
+        let (majorities, left) = (&cluster.majorities, || timeout.saturating_sub(begun.age()));
+        let are_equal =
+            |groups: &[GroupCheck]| groups.iter().all(|g| g.verdict() == Verdict::Equal);
+        let mut report = MirrorReport {
+            groups: cluster.mirror_check.compare(timeout),
+            ..MirrorReport::default()
+        };
+        if !are_equal(&report.groups) {
+            return Some(report);
+        }
+        let (incomplete, mut views) = majorities.await_synchronised(|_| true, left());
+        if !incomplete.is_empty() {
+            report.incomplete = incomplete;
+            return Some(report);
+        }
+        let has_new_voters = views.iter().any(|view| {
+            let check = report.groups.iter().find(|check| check.group == view.id);
+            let mut voters = view.configs.iter().flatten();
+            check.is_none_or(|check| voters.any(|node| !check.members.contains_key(node)))
+        });
+        if has_new_voters {
+            report.groups = cluster.mirror_check.compare(left());
+            // A peer may have hung during the comparison.
+            (report.incomplete, views) = majorities.await_synchronised(|_| true, left());
+        }
+        report.needed_nodes = majorities.needed_nodes(&views);
+        Some(report)
     }
-    let (incomplete, mut views) = majorities.await_synchronised(|_| true, left());
-    if !incomplete.is_empty() {
-        report.incomplete = incomplete;
-        return Some(report);
+
+    /// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
+    #[doc(hidden)]
+    pub fn needed_nodes(&self) -> BTreeMap<String, String> {
+        let majorities = self.mode.member().map(|cluster| &cluster.majorities);
+        majorities.map_or_else(BTreeMap::new, |majorities| majorities.survey_needed_nodes())
     }
-    let has_new_voters = views.iter().any(|view| {
-        let check = report.groups.iter().find(|check| check.group == view.id);
-        let mut voters = view.configs.iter().flatten();
-        check.is_none_or(|check| voters.any(|node| !check.members.contains_key(node)))
-    });
-    if has_new_voters {
-        report.groups = cluster.mirror_check.compare(left());
-        // A peer may have hung during the comparison.
-        (report.incomplete, views) = majorities.await_synchronised(|_| true, left());
+
+    /// Waits up to `timeout` until a group has all its replicas, and those on reachable nodes are
+    /// current and a majority. Returns whether that is so.
+    #[doc(hidden)]
+    pub fn synchronise(&self, group: GroupId, timeout: Duration) -> bool {
+        self.mode.member().is_none_or(|cluster| {
+            let majorities = &cluster.majorities;
+            let (open, _) = majorities.await_synchronised(|id| id == group, timeout);
+            open.is_empty()
+        })
     }
-    report.needed_nodes = majorities.needed_nodes(&views);
-    Some(report)
-}
 
-/// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
-pub fn needed_nodes(admin: &Admin) -> BTreeMap<String, String> {
-    let majorities = admin.mode.member().map(|cluster| &cluster.majorities);
-    majorities.map_or_else(BTreeMap::new, |majorities| majorities.survey_needed_nodes())
-}
-
-/// Waits up to `timeout` until a group has all its replicas, and those on reachable nodes are
-/// current and a majority. Returns whether that is so.
-pub fn synchronise(admin: &Admin, group: GroupId, timeout: Duration) -> bool {
-    admin.mode.member().is_none_or(|cluster| {
-        let majorities = &cluster.majorities;
-        let (open, _) = majorities.await_synchronised(|id| id == group, timeout);
-        open.is_empty()
-    })
-}
-
-/// Whether this node can stop, after waiting up to `timeout` for peers that are catching up.
-pub fn await_stop_risk(admin: &Admin, timeout: Duration) -> StopRisk {
-    admin.overview.stop_risk_within(timeout)
+    /// Whether this node can stop, after waiting up to `timeout` for peers that are catching up.
+    #[doc(hidden)]
+    pub fn await_stop_risk(&self, timeout: Duration) -> StopRisk {
+        self.overview.stop_risk_within(timeout)
+    }
 }

@@ -11,22 +11,23 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of the awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs one attempt of `prepare_stop`: drains the node if it can stop.
-///
-/// # Errors
-/// Returns the reason why the stop must wait.
-pub fn prepare_stop(admin: &Admin) -> Result<StopClearance, AdminError> {
-    let Some(drainer) = (admin.drainer)() else {
-        return Ok(StopClearance::NoMember);
-    };
-    if let Some(clearance) = drainer.await_turn()? {
-        return Ok(clearance);
-    }
-    let _guard = admin.begin("drain")?;
-    Ok(drainer.reserve_stop()?)
-}
-
 impl Admin {
+    /// Runs one attempt of `prepare_stop`: drains the node if it can stop.
+    ///
+    /// # Errors
+    /// Returns the reason why the stop must wait.
+    #[doc(hidden)]
+    pub fn prepare_stop(&self) -> Result<StopClearance, AdminError> {
+        let Some(drainer) = (self.drainer)() else {
+            return Ok(StopClearance::NoMember);
+        };
+        if let Some(clearance) = drainer.await_turn()? {
+            return Ok(clearance);
+        }
+        let _guard = self.begin("drain")?;
+        Ok(drainer.reserve_stop()?)
+    }
+
     /// Polls until `done` holds. Returns `None` on timeout, or if the node is stopping.
     fn wait_until(&self, done: impl Fn() -> bool) -> Option<()> {
         let end = leveret_host::now() + TIMEOUT;

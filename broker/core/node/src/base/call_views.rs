@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_calls::internal::View;
-use leveret_topology::internal::has_call_view;
 use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -61,7 +60,9 @@ impl CallViews {
     pub(crate) fn follow_vhost(&self, topology: &Topology, vhost: &Name) {
         let (mut views, is_on) = (
             self.views.lock(),
-            topology.vhost(vhost).is_some_and(has_call_view),
+            topology
+                .vhost(vhost)
+                .is_some_and(|vhost| vhost.has_call_view()),
         );
         if is_on == views.contains_key(vhost) {
             return;

@@ -25,5 +25,5 @@ pub(crate) mod start_error;
 pub(crate) mod stop;
 pub(crate) mod topology;
 
-pub use shared::{Base, Configured};
+pub use shared::Base;
 pub(crate) use shared::{CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL, default_name};

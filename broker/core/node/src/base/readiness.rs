@@ -14,26 +14,19 @@ pub struct Readiness {
     pub(crate) wiped_peers: Mutex<Vec<String>>,
 }
 
-/// The reasons why this node and its peers do not finish starting.
-pub trait StartObstacles {
+impl Readiness {
     /// The cause of [`Readiness::not_ready_reason`], if the bootstrap has given that.
-    fn bootstrap_wait(&self) -> Option<Waiting>;
-
-    /// The names of the members that run with another disk than the cluster knows.
-    fn wiped_peers(&self) -> Vec<String>;
-}
-
-impl StartObstacles for Readiness {
-    fn bootstrap_wait(&self) -> Option<Waiting> {
+    #[doc(hidden)]
+    pub fn bootstrap_wait(&self) -> Option<Waiting> {
         self.bootstrap_wait.lock().clone()
     }
 
-    fn wiped_peers(&self) -> Vec<String> {
+    /// The names of the members that run with another disk than the cluster knows.
+    #[doc(hidden)]
+    pub fn wiped_peers(&self) -> Vec<String> {
         self.wiped_peers.lock().clone()
     }
-}
 
-impl Readiness {
     /// The reason why this node does not serve clients yet, while it forms or joins a cluster.
     pub fn not_ready_reason(&self) -> Option<String> {
         self.not_ready_reason.lock().clone()

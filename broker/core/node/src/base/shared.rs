@@ -10,7 +10,6 @@ use leveret_config::internal::Configuration;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
-use leveret_topology::internal::kept_cluster_name;
 use leveret_topology::internal::{Budget, Compatibility, QuorumRules, Routing};
 use leveret_topology::{Refusal, Topology};
 use leveret_trace::Tracing;
@@ -63,12 +62,6 @@ pub struct Base {
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
     pub(crate) stop: Arc<Stop>,
-}
-
-/// Gives Leveret's other crates the configuration of a node.
-pub trait Configured {
-    /// The node's configuration.
-    fn configuration(&self) -> &Configuration;
 }
 
 impl std::fmt::Debug for Base {
@@ -262,7 +255,7 @@ impl Base {
         let name = set.and_then(|name| name.as_str());
         let first = topology.nodes().next().map(|node| &*node.name);
         name.or(self.config.node.cluster_name.as_deref())
-            .or(kept_cluster_name(&topology))
+            .or(topology.kept_cluster_name())
             .or(first)
             .unwrap_or(&self.name)
             .to_owned()

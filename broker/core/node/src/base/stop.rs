@@ -37,12 +37,13 @@ struct Next {
     rejoin: bool,
 }
 
-/// Releases the threads that block on a stopped node's runtime, so that it can shut down.
-pub async fn cancel_blocked_threads(stop: &Stop) {
-    stop.blocked.cancel(CANCEL_TIMEOUT).await;
-}
-
 impl Stop {
+    /// Releases the threads that block on a stopped node's runtime, so that it can shut down.
+    #[doc(hidden)]
+    pub async fn cancel_blocked_threads(&self) {
+        self.blocked.cancel(CANCEL_TIMEOUT).await;
+    }
+
     /// Blocks until `future` completes. Returns `None` if the node has stopped first. Use this and
     /// not `leveret_host::block_on`, which panics once `runtime` is shut down.
     pub(crate) fn block_on<T>(

@@ -217,6 +217,6 @@ impl Member {
 impl DefinitionsTrial {
     /// Imports the definitions as a starting node does, but continues after a refused object.
     pub fn run(config: &Config, validate: ParameterValidator) -> DefinitionsTrial {
-        internal::try_definitions(&Configuration::from_released(config), validate)
+        DefinitionsTrial::from_configuration(&Configuration::from_released(config), validate)
     }
 }

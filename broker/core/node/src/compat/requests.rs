@@ -12,8 +12,8 @@ use crate::recovery::local_damage::Scrubber;
 use crate::replicas::rpc::{
     AdminRequest, EncodedRequest, NodeQuery, OnResponse, PeerRpc, QueueQuery,
 };
-use crate::tools::messages::{self, Messages};
-use crate::wiring::node::admin_handler::{RequestHandler, set_request_handler};
+use crate::tools::messages::Messages;
+use crate::wiring::node::admin_handler::RequestHandler;
 use crate::{Node, QueueReports};
 
 /// The type of a request between nodes.
@@ -91,7 +91,7 @@ impl RequestHandler for ReleasedHandler {
 impl Node {
     /// Registers the handler of admin requests. Only the first call has an effect.
     pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
-        set_request_handler(self, Arc::new(ReleasedHandler(handler)));
+        self.set_request_handler(Arc::new(ReleasedHandler(handler)));
     }
 }
 
@@ -152,7 +152,7 @@ impl Messages {
     /// Answers a peer's request of the kind `Command`, if the message tools have sent it.
     pub fn answer_peer(&self, request: &[u8]) -> Option<Vec<u8>> {
         let request = AdminRequest::decode(RequestKind::Command as u8, request)?;
-        messages::answer_peer(self, request)
+        self.answer_request(request)
     }
 }
 

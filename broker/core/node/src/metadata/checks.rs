@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, NewQueue, check_policy_count, names_to_match};
+use leveret_topology::internal::{Command, NewQueue, check_policy_count};
 use leveret_topology::{Name, Pattern, Refusal, SetPolicy};
 
 use crate::MetadataLog;
@@ -180,7 +180,8 @@ impl MetadataLog {
             return Ok(());
         };
         let names: Vec<Name> = match self.base.topology().vhost(&set.vhost) {
-            Some(vhost) => names_to_match(vhost, &pattern)
+            Some(vhost) => vhost
+                .names_to_match(&pattern)
                 .into_iter()
                 .cloned()
                 .collect(),

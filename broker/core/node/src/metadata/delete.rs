@@ -1,8 +1,6 @@
 //! Conditional deletes of local queues. The check and the delete share the topology's write lock.
 
-use leveret_queue::internal::MachineExt;
 use leveret_storage::Location;
-use leveret_topology::internal::is_pinned;
 use leveret_topology::{QueueInfo, Refusal};
 
 use crate::queues::UnusedQueues;
@@ -63,7 +61,7 @@ impl UnusedQueues for MetadataLog {
             return;
         };
         let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
-        let is_pinned = is_pinned(&self.base.topology(), &queue);
+        let is_pinned = self.base.topology().is_pinned(&queue);
         if is_pinned && let Some(group) = self.queues.group(queue.group) {
             let ((), follow_up) = group
                 .with(|machine, store, effects| machine.postpone_end(id, now_ms, store, effects));

@@ -14,7 +14,7 @@ use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, Unfinished, check_ending_queues};
+use leveret_topology::internal::{Command, Unfinished};
 use leveret_topology::{Outcome, Refusal};
 
 use super::internal;
@@ -56,7 +56,7 @@ impl MetadataLog {
         let index = metadata.next_index;
         let mut topology = self.base.topology.write();
         check()?;
-        check_ending_queues(&topology, command)?;
+        topology.check_ending_queues(command)?;
         let durable = command.is_durable(&topology);
         let before = self.base.events.before(command, &topology);
         let (mut outcome, rest) =

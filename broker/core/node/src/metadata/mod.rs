@@ -21,13 +21,11 @@ pub(crate) mod restore_hold;
 pub(crate) mod restrictions;
 mod retries;
 mod slices;
-pub(crate) mod submit;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_replication::internal::Submit;
-use leveret_topology::internal::{Command, kept_cluster_name};
+use leveret_topology::internal::Command;
 use leveret_topology::{CloseConnection, Outcome, OwnerId, Refusal};
 
 use crate::base::blocking_wait::{NoMajority, await_cluster};
@@ -159,7 +157,8 @@ impl MetadataLog {
     /// # Errors
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
-    pub(crate) fn submit_and_wait(&self, command: &Command) -> Proposed {
+    #[doc(hidden)]
+    pub fn submit_and_wait(&self, command: &Command) -> Proposed {
         self.check_proposal(command, 0)?;
         let new_vhost = self.new_vhost(command);
         let proposed = self.submit_chain(&[command]).pop();
@@ -175,7 +174,8 @@ impl MetadataLog {
     ///
     /// # Errors
     /// As [`Self::submit_and_wait`].
-    pub(crate) fn submit_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn submit_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut pending: Vec<&Command> = commands
             .iter()
             .filter(|command| command.is_session_change())
@@ -279,7 +279,7 @@ impl MetadataLog {
         let is_named = {
             let topology = self.base.topology();
             topology.global_parameter("cluster_name").is_some()
-                || kept_cluster_name(&topology).is_some()
+                || topology.kept_cluster_name().is_some()
         };
         if !is_named && self.base.config.node.cluster_name.is_none() {
             self.submit_quietly(&Command::KeepClusterName(self.base.cluster_name()));

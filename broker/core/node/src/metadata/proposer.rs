@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
-use leveret_replication::internal::Submit;
 use leveret_topology::internal::Command;
 use leveret_topology::{Outcome, Refusal};
 use parking_lot::Mutex;

@@ -6,7 +6,6 @@ use leveret_amqp10_codec::message::added;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
-use leveret_queue::internal::uncounted_requeues;
 use leveret_topology::QueueInfo;
 use leveret_topology::internal::QuorumRules;
 
@@ -29,7 +28,7 @@ pub fn count_headers(
 ) -> impl Iterator<Item = (&'static str, i64)> + use<> {
     let counted = i64::from(delivery_count.unwrap_or(0));
     let acquired = match QuorumRules::of(queue).counts_only_failures() {
-        true => counted + i64::from(uncounted_requeues(message)),
+        true => counted + i64::from(message.uncounted_requeues()),
         false => 0,
     };
     let headers = [
@@ -47,7 +46,7 @@ pub(crate) fn with_counts(
     message: &Message,
     delivery_count: Option<u32>,
 ) -> Option<Vec<u8>> {
-    let has_counts = delivery_count.is_some() || uncounted_requeues(message) > 0;
+    let has_counts = delivery_count.is_some() || message.uncounted_requeues() > 0;
     has_counts.then(|| add_counts(properties, queue, message, delivery_count))
 }
 

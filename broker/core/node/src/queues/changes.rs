@@ -1,7 +1,7 @@
 //! Finds the queues of a group that have changed, so that periodic work skips the idle ones.
 
 use leveret_queue::Machine;
-use leveret_queue::internal::{Changed, ChangedQueues, Cursor};
+use leveret_queue::internal::{Changed, Cursor};
 
 use crate::base::random;
 use crate::queues::GroupHandle;

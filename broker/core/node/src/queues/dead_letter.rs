@@ -19,7 +19,6 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
-use leveret_replication::internal::count_unrouted_letter;
 use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -37,24 +36,28 @@ use crate::{Attributes, Base, Counts, FollowUp, Queues};
 /// The longest time for which a stopping cluster member waits for the pacer.
 const MEMBER_FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Prepares a clean stop: routes the dead letters and due messages that have left their queues.
-/// The queues keep all further ones until the result is dropped. [`Queues::run_timers`] must run.
-pub async fn finish_dead_letters(queues: &Queues) -> Vec<Arc<()>> {
-    let now_ms = queues.base.now_ms();
-    let pauses: Vec<_> = queues
-        .group_handles()
-        .filter_map(|group| group.change(now_ms, |_, effects| effects.pause_dead_letters()))
-        .collect();
-    // A standalone node depends on no peer, and the limits on letters in flight bound its work.
-    let timeout = if queues.mode.is_standalone() {
-        Duration::MAX
-    } else {
-        MEMBER_FINISH_TIMEOUT
-    };
-    if !queues.dead_letters.pacer.finish(timeout).await {
-        tracing::info!("stopping with dead letters in flight; they may arrive twice");
+impl Queues {
+    /// Prepares a clean stop: routes the dead letters and due messages that have left their queues.
+    /// The queues keep all further ones until the result is dropped. [`Queues::run_timers`] must
+    /// run.
+    #[doc(hidden)]
+    pub async fn finish_dead_letters(&self) -> Vec<Arc<()>> {
+        let now_ms = self.base.now_ms();
+        let pauses: Vec<_> = self
+            .group_handles()
+            .filter_map(|group| group.change(now_ms, |_, effects| effects.pause_dead_letters()))
+            .collect();
+        // A standalone node depends on no peer, and the limits on letters in flight bound its work.
+        let timeout = if self.mode.is_standalone() {
+            Duration::MAX
+        } else {
+            MEMBER_FINISH_TIMEOUT
+        };
+        if !self.dead_letters.pacer.finish(timeout).await {
+            tracing::info!("stopping with dead letters in flight; they may arrive twice");
+        }
+        pauses
     }
-    pauses
 }
 
 /// Moves dead letters and due messages into their target queues.
@@ -127,7 +130,7 @@ impl DeadLetters {
             if let Some(cluster) = groups.cluster() {
                 letter.leader = cluster.groups.own_leader(letter.source.group);
                 let member = cluster.groups.mirrored(letter.source.group);
-                letter.handover_token = member.map(|member| count_unrouted_letter(&member.group));
+                letter.handover_token = member.map(|member| member.group.count_unrouted_letter());
                 letter.is_admitted =
                     !self.in_flight.has_stalled() && cluster.groups.knows_all_leaders();
             }

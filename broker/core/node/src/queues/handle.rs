@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_queue::internal::MachineExt;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
 };
-use leveret_replication::internal::SessionExt;
 use leveret_storage::AppendError;
 
 use super::follow_up::FollowUp;
@@ -148,7 +146,7 @@ impl GroupHandle<'_> {
         }
     }
 
-    /// See [`MachineExt::set_late`].
+    /// See [`Machine::set_late`].
     pub(crate) fn set_late(
         self,
         queue: QueueId,

@@ -32,7 +32,7 @@ impl KeySweeper {
             .vhosts()
             .flat_map(|vhost| vhost.dedup_exchanges().keys());
         // The receipts of a job end with its task, whose id is a metadata index too.
-        let tasks = leveret_topology::internal::tasks(&topology).map(|task| task.id);
+        let tasks = topology.tasks().map(|task| task.id);
         let owners: FxHashSet<u64> = exchanges.copied().chain(tasks).collect();
         drop(topology);
         let is_deleted = |id: u64| id < next_index && !owners.contains(&id);

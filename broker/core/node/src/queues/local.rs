@@ -19,10 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::{GroupId, GroupLog};
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::internal::allow_notes;
 use leveret_queue::{Effects, Location, Machine, QueueId, Seq};
 use leveret_replication::BodyStore;
-use leveret_replication::internal::keeps_notes;
 use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_storage::AppendError;
 use leveret_trace::Tracing;
@@ -83,8 +81,7 @@ impl QueueGroup {
         let next = machine.next_timer_ms().unwrap_or(u64::MAX);
         QueueGroup {
             id,
-            state: leveret_replication::internal::group_lock(
-                &store,
+            state: store.group_lock(
                 id,
                 State {
                     machine,
@@ -144,7 +141,7 @@ impl QueueGroup {
         if leveret_host::is_simulated() {
             assert_eq!(state.machine.check(), Ok(()), "group {}", self.id);
         }
-        allow_notes(&mut state.effects, || keeps_notes(&self.store));
+        state.effects.allow_notes(|| self.store.keeps_notes());
         Self::log_settles(state);
         self.log_bounds(state);
         state.sync_for_streams();

@@ -10,7 +10,7 @@
 pub(crate) mod amended;
 pub(crate) mod attributes;
 pub(crate) mod changes;
-pub(crate) mod dead_letter;
+mod dead_letter;
 pub(crate) mod dedup;
 pub(crate) mod delayed;
 pub(crate) mod follow_up;

@@ -11,33 +11,32 @@ use rustc_hash::FxBuildHasher;
 use crate::Queues;
 use crate::base::scaling::local_groups;
 
-/// Chooses the group of the partition with the number `order`. Consecutive partitions get
-/// different leaders, whatever the leader locator says.
-pub fn place_partition(
-    queues: &Queues,
-    super_stream: &str,
-    order: usize,
-    declare: &mut DeclareQueue,
-) {
-    let position = order.wrapping_add((FxBuildHasher.hash_one(super_stream) >> 48) as usize);
-    let Some(cluster) = queues.cluster() else {
-        let group = 1 + position as GroupId % local_groups(&queues.base.config);
-        (declare.placement.local, declare.placement.mirrored) = (group, group);
-        return;
-    };
-    let leader_of = |group| Some(cluster.groups.session(group)?.leader()?.node);
-    let topology = queues.base.topology();
-    let class = topology.declared_class(declare);
-    let placed = class
-        .iter()
-        .flat_map(|class| topology.groups_of(class, true));
-    let placed = Vec::from_iter(placed.map(|(group, _)| group));
-    drop(topology);
-    let base = cluster.groups.groups_of_class(true);
-    declare.placement.local = rotate(base.clone(), leader_of, position).unwrap_or(base.start);
-    // While a class lacks some of its groups, the metadata gives each partition a new one instead.
-    declare.placement.mirrored =
-        rotate(placed, leader_of, position).unwrap_or(declare.placement.local);
+impl Queues {
+    /// Chooses the group of the partition with the number `order`. Consecutive partitions get
+    /// different leaders, whatever the leader locator says.
+    #[doc(hidden)]
+    pub fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
+        let position = order.wrapping_add((FxBuildHasher.hash_one(super_stream) >> 48) as usize);
+        let Some(cluster) = self.cluster() else {
+            let group = 1 + position as GroupId % local_groups(&self.base.config);
+            (declare.placement.local, declare.placement.mirrored) = (group, group);
+            return;
+        };
+        let leader_of = |group| Some(cluster.groups.session(group)?.leader()?.node);
+        let topology = self.base.topology();
+        let class = topology.declared_class(declare);
+        let placed = class
+            .iter()
+            .flat_map(|class| topology.groups_of(class, true));
+        let placed = Vec::from_iter(placed.map(|(group, _)| group));
+        drop(topology);
+        let base = cluster.groups.groups_of_class(true);
+        declare.placement.local = rotate(base.clone(), leader_of, position).unwrap_or(base.start);
+        // While a class lacks some of its groups, the metadata gives each partition a new one
+        // instead.
+        declare.placement.mirrored =
+            rotate(placed, leader_of, position).unwrap_or(declare.placement.local);
+    }
 }
 
 /// If a command binds a partition: its vhost and name, and its super stream and number.

@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::GroupId;
-use leveret_queue::internal::{shared_body, visit_messages};
+use leveret_queue::internal::visit_messages;
 use leveret_queue::{Location, Message, QueueId, Run, Seq};
-use leveret_replication::internal::cached_records;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -139,7 +138,7 @@ impl BlockStart {
         let (mut position, owner) = (self.position, (self.group, self.stream));
         loop {
             let before = position;
-            let payloads = cached_records(store, owner, self.run, &mut position, BLOCK_BYTES);
+            let payloads = store.cached_records(owner, self.run, &mut position, BLOCK_BYTES);
             let record_bytes = payloads.iter().map(Bytes::len).sum();
             let mut messages = BlockMessages {
                 payloads,
@@ -149,7 +148,7 @@ impl BlockStart {
                 visited_bytes: 0,
             };
             let mut chunks = Vec::new();
-            let encoded = shared_body(store.gauge(), record_bytes, |out| {
+            let encoded = Message::with_shared_body(store.gauge(), record_bytes, |out| {
                 chunks = encode(&mut messages, out)
             });
             if !chunks.is_empty() {

@@ -6,12 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::internal::confirm_leadership;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_replication::internal::{GroupExt, Submit};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, QueueInfo, Refusal};
@@ -72,7 +70,7 @@ impl<'a> GroupMember<'a> {
         let (sender, outcome) = crossbeam_channel::bounded(1);
         leveret_host::spawn_on(runtime, async move {
             // The caller may have timed out.
-            let _ = sender.send(confirm_leadership(&raft, term).await);
+            let _ = sender.send(raft.confirm_leadership(term).await);
         });
         leveret_host::sync::receive(&outcome, CONFIRMATION_TIMEOUT) == Some(true)
     }
@@ -239,7 +237,7 @@ impl Queues {
         if !cluster.leases.has_metadata_lease(self.base.now_ms()) {
             replica.restart_expiry(id, self.base.now_ms());
         }
-        let is_pinned = leveret_topology::internal::is_pinned(&self.base.topology(), &queue);
+        let is_pinned = self.base.topology().is_pinned(&queue);
         match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::enqueue_copy;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{Publication, QueueInfo, QueueType};
@@ -105,7 +104,7 @@ pub(crate) fn enqueue_by_group(
             let add = |entry: &mut EntryBuilder| add_op(entry, ids, journals, checks, message);
             let entry = sink.entry_for(group, ids);
             if has_copies {
-                enqueue_copy(entry, add)
+                entry.enqueue_copy(add)
             } else {
                 add(entry)
             }

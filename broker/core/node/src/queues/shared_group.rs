@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use leveret_cluster::pace::{NodeTiming, Timings};
 use leveret_cluster::{GroupId, MIRRORED_TRANSIENT, is_durable};
-use leveret_topology::internal::queue_count;
 
 use crate::Queues;
 
@@ -45,7 +44,7 @@ impl Queues {
             let topology = self.base.topology();
             let ids = groups.base_groups().iter().map(|base| base.group.id());
             ids.filter(|id| !is_durable(*id))
-                .map(|id| (queue_count(&topology, id), id))
+                .map(|id| (topology.queue_count(id), id))
                 .max()?
         };
         match queues {

@@ -7,11 +7,10 @@ use std::time::Duration;
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::internal::{
-    MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamMachine, StreamQuery, StreamStats,
-    StreamTracking,
+    MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery, StreamStats, StreamTracking,
 };
 use leveret_queue::{ConsumerSpec, Run, Seq};
-use leveret_replication::internal::{GroupExt, SessionExt, StreamReply};
+use leveret_replication::internal::StreamReply;
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 

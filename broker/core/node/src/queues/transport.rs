@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use leveret_bytes::internal::DataFeature;
-use leveret_cluster::internal::confirm_leadership;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
@@ -14,8 +13,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::internal::{
-    Forwarding, FromLeader, GroupExt, LeaderHost, LeasePeriod, SessionExt, SessionTransport,
-    ToLeader,
+    Forwarding, FromLeader, LeaderHost, LeasePeriod, SessionTransport, ToLeader,
 };
 use leveret_replication::leader::Flow;
 use leveret_replication::message::packed::Packing;
@@ -330,7 +328,7 @@ impl LeaderHost for ClusterTransport {
         let (state, base) = (Arc::clone(&mirrored.group), Arc::clone(&ends.base));
         let term = raft_term(leader.term);
         leveret_host::spawn_on(runtime, async move {
-            while !confirm_leadership(&raft, term).await {
+            while !raft.confirm_leadership(term).await {
                 // The sessions resend their reads to the next leader.
                 if raft.role() == Role::Stopped || state.leader() != Some(leader) {
                     return;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::entry::Overflowed;
-use leveret_queue::internal::Handover;
 use leveret_queue::{Machine, Settings, checkpoint};
 use leveret_replication::index;
 use leveret_storage::checkpoint::{Checkpoint, CheckpointError};

@@ -199,69 +199,72 @@ impl ClientSession {
             topology.expect_exchange(&vhost, &binding.source).map(drop)
         })
     }
-}
 
-/// The arguments of each binding that has the source, destination and key of `spec`. A request that
-/// `unbinds` needs the permissions of that. So does any other, if passive declares need one.
-///
-/// # Errors
-/// 403 ACCESS_REFUSED.
-pub fn bound_arguments(
-    client: &mut ClientSession,
-    spec: &BindingSpec,
-    unbinds: bool,
-) -> Result<Vec<FieldTable>, Fault> {
-    let bindings = client.bindings_between(&spec.source, &spec.destination)?;
-    if unbinds || client.base.compatibility().checks_passive_declares {
-        let vhost = client.session.vhost.clone();
-        client.check(|topology, actor| {
-            let destination = spec.destination.resource(&vhost);
-            topology.check_permission(actor, destination, Permission::Write)?;
-            let source = Resource::exchange(&vhost, &spec.source);
-            topology.check_binding_key(actor, source, spec.key.as_bytes())
-        })?;
+    /// The arguments of each binding that has the source, destination and key of `spec`. A request
+    /// that `unbinds` needs the permissions of that. So does any other, if passive declares need
+    /// one.
+    ///
+    /// # Errors
+    /// 403 ACCESS_REFUSED.
+    #[doc(hidden)]
+    pub fn bound_arguments(
+        &mut self,
+        spec: &BindingSpec,
+        unbinds: bool,
+    ) -> Result<Vec<FieldTable>, Fault> {
+        let bindings = self.bindings_between(&spec.source, &spec.destination)?;
+        if unbinds || self.base.compatibility().checks_passive_declares {
+            let vhost = self.session.vhost.clone();
+            self.check(|topology, actor| {
+                let destination = spec.destination.resource(&vhost);
+                topology.check_permission(actor, destination, Permission::Write)?;
+                let source = Resource::exchange(&vhost, &spec.source);
+                topology.check_binding_key(actor, source, spec.key.as_bytes())
+            })?;
+        }
+        let ids = bindings.iter().map(|binding| &binding.id);
+        let matching = ids.filter(|id| id.routing_key == spec.key);
+        Ok(matching.map(|id| id.arguments.as_table().clone()).collect())
     }
-    let ids = bindings.iter().map(|binding| &binding.id);
-    let matching = ids.filter(|id| id.routing_key == spec.key);
-    Ok(matching.map(|id| id.arguments.as_table().clone()).collect())
-}
 
-/// Names the next server-named queue, which is that of an AMQP 1.0 dynamic source or target.
-///
-/// The mode chooses between `prefix` and `amq.gen-`. A user who has the `needed` permissions only
-/// for the other name gets that one, so permissions that were written for either work.
-///
-/// # Errors
-/// The user has the permissions for neither name, or an external backend has yet to decide.
-pub fn name_dynamic_queue(
-    client: &mut ClientSession,
-    prefix: &str,
-    needed: &[Permission],
-) -> Result<(), Fault> {
-    /// The length of the random end of a generated name. A repeated request keeps it.
-    const RANDOM_BYTES: usize = 22;
-    client.await_metadata()?;
-    let (drawn, vhost) = (client.next_queue_name(), client.session.vhost.clone());
-    let random = drawn
-        .get(drawn.len().saturating_sub(RANDOM_BYTES)..)
-        .unwrap_or_default();
-    let (preferred, other) = match client.base.compatibility().names_dynamic_queues {
-        true => (prefix, "amq.gen-"),
-        false => ("amq.gen-", prefix),
-    };
-    // One check covers both names, because a failed check forgets a backend's refusals.
-    let chosen = client.check(|topology, actor| {
-        let try_prefix = |prefix: &str| -> Result<Name, leveret_topology::Refusal> {
-            let name = Name::from(format!("{prefix}{random}"));
-            for permission in needed {
-                topology.check_permission(actor, Resource::queue(&vhost, &name), *permission)?;
-            }
-            Ok(name)
+    /// Names the next server-named queue, which is that of an AMQP 1.0 dynamic source or target.
+    ///
+    /// The mode chooses between `prefix` and `amq.gen-`. A user who has the `needed` permissions
+    /// only for the other name gets that one, so permissions that were written for either work.
+    ///
+    /// # Errors
+    /// The user has the permissions for neither name, or an external backend has yet to decide.
+    #[doc(hidden)]
+    pub fn name_dynamic_queue(&mut self, prefix: &str, needed: &[Permission]) -> Result<(), Fault> {
+        /// The length of the random end of a generated name. A repeated request keeps it.
+        const RANDOM_BYTES: usize = 22;
+        self.await_metadata()?;
+        let (drawn, vhost) = (self.next_queue_name(), self.session.vhost.clone());
+        let random = drawn
+            .get(drawn.len().saturating_sub(RANDOM_BYTES)..)
+            .unwrap_or_default();
+        let (preferred, other) = match self.base.compatibility().names_dynamic_queues {
+            true => (prefix, "amq.gen-"),
+            false => ("amq.gen-", prefix),
         };
-        try_prefix(preferred).or_else(|refusal| try_prefix(other).map_err(|_| refusal))
-    });
-    client.declaring = Some(chosen?);
-    Ok(())
+        // One check covers both names, because a failed check forgets a backend's refusals.
+        let chosen = self.check(|topology, actor| {
+            let try_prefix = |prefix: &str| -> Result<Name, leveret_topology::Refusal> {
+                let name = Name::from(format!("{prefix}{random}"));
+                for permission in needed {
+                    topology.check_permission(
+                        actor,
+                        Resource::queue(&vhost, &name),
+                        *permission,
+                    )?;
+                }
+                Ok(name)
+            };
+            try_prefix(preferred).or_else(|refusal| try_prefix(other).map_err(|_| refusal))
+        });
+        self.declaring = Some(chosen?);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, client_arguments, history_of, own_queue_of};
+use leveret_topology::internal::Command;
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
     Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
@@ -95,7 +95,7 @@ impl ClientSession {
             durable: spec.durable,
             auto_delete: spec.auto_delete,
             internal: spec.internal,
-            arguments: client_arguments(spec.arguments),
+            arguments: Arguments::from_client(spec.arguments),
             user: Some(self.session.user.clone()),
             ..DeclareExchange::new(&self.session.vhost, &spec.name, &spec.kind)
         };
@@ -127,7 +127,7 @@ impl ClientSession {
         };
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;
-            if own_queue_of(declare).is_some() {
+            if declare.own_queue().is_some() {
                 self.check_queue_share(1)?;
             }
         }
@@ -159,7 +159,10 @@ impl ClientSession {
         let change = self.binding(spec);
         let is_new = self.has_proposed()
             || !self.check(|topology, actor| topology.check_bind(&change, Some(actor)))?;
-        let history = history_of(&self.base.topology(), &change.vhost, &change.source);
+        let history = self
+            .base
+            .topology()
+            .history_of(&change.vhost, &change.source);
         if let Some(history) = history.filter(|_| is_new) {
             return self.bind_with_history(change, history);
         }
@@ -311,7 +314,7 @@ impl ClientSession {
             durable,
             auto_delete: spec.auto_delete,
             exclusive_owner: spec.exclusive.then_some(self.id),
-            arguments: client_arguments(spec.arguments),
+            arguments: Arguments::from_client(spec.arguments),
             placement: Placement {
                 local: group,
                 mirrored: group,

@@ -210,7 +210,7 @@ impl ClientSession {
     /// Restarts the expiry, the rechecks and the decisions after a renewal of the login.
     pub(super) fn restart_external_checks(&mut self) {
         if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
-            leveret_auth::internal::expire_decisions(&identity);
+            identity.expire_decisions();
             external.revoked = None;
         }
         self.close_at_expiry();

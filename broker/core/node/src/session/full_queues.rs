@@ -13,28 +13,31 @@ const CANDIDATES_MAX: usize = 1024;
 /// The most queues that are named.
 const NAMES_MAX: usize = 10;
 
-/// The client's target queues that reject publishes and are at their limits. If this node leads no
-/// such queue, the result has the other targets that reject at a limit.
-#[cold]
-pub fn full_queue_names(client: &ClientSession) -> Vec<String> {
-    let rejecting = client.routes.queues().filter(|queue| {
-        let settings = &queue.settings;
-        !matches!(settings.overflow, Overflow::DropHead)
-            && (settings.max_length.is_some() || settings.max_length_bytes.is_some())
-    });
-    let by_name: BTreeMap<_, _> = rejecting
-        .map(|queue| (queue.name.as_str(), queue))
-        .collect();
-    let (full, others): (Vec<_>, Vec<_>) = by_name
-        .into_values()
-        .take(CANDIDATES_MAX)
-        .partition(|queue| is_full(client, queue) == Some(true));
-    let named = if full.is_empty() { others } else { full };
-    named
-        .iter()
-        .take(NAMES_MAX)
-        .map(|queue| queue.name.to_string())
-        .collect()
+impl ClientSession {
+    /// The client's target queues that reject publishes and are at their limits. If this node leads
+    /// no such queue, the result has the other targets that reject at a limit.
+    #[doc(hidden)]
+    #[cold]
+    pub fn full_queue_names(&self) -> Vec<String> {
+        let rejecting = self.routes.queues().filter(|queue| {
+            let settings = &queue.settings;
+            !matches!(settings.overflow, Overflow::DropHead)
+                && (settings.max_length.is_some() || settings.max_length_bytes.is_some())
+        });
+        let by_name: BTreeMap<_, _> = rejecting
+            .map(|queue| (queue.name.as_str(), queue))
+            .collect();
+        let (full, others): (Vec<_>, Vec<_>) = by_name
+            .into_values()
+            .take(CANDIDATES_MAX)
+            .partition(|queue| is_full(self, queue) == Some(true));
+        let named = if full.is_empty() { others } else { full };
+        named
+            .iter()
+            .take(NAMES_MAX)
+            .map(|queue| queue.name.to_string())
+            .collect()
+    }
 }
 
 /// Whether a further message of the average size exceeds a limit. Only the leader knows that.

@@ -33,7 +33,7 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
-pub(crate) mod full_queues;
+mod full_queues;
 mod history;
 mod holds;
 pub(crate) mod in_flight;
@@ -53,15 +53,15 @@ pub mod publisher;
 mod refusals;
 pub(crate) mod renewal;
 mod replies;
-pub(crate) mod returns;
+mod returns;
 mod routes;
 pub(crate) mod routing;
-pub(crate) mod sasl;
+mod sasl;
 mod shares;
 mod spread;
 mod stored;
 pub(crate) mod stream_access;
-pub(crate) mod stream_listing;
+mod stream_listing;
 mod subscriptions;
 mod wills;
 mod withheld;
@@ -75,7 +75,6 @@ use leveret_config::internal::Configuration;
 use leveret_topology::{Name, OwnerId};
 use leveret_trace::Tap;
 
-use crate::base::Configured;
 use crate::clients::outbox::{Event, Outbox};
 use crate::clients::pending_reply::Asked;
 use crate::session::principal::Principal;
@@ -120,8 +119,8 @@ const STEPS_PER_ENQUEUE: usize = 64;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
-/// The public fields and the hidden methods keep released Rust interfaces. They are for the
-/// [`driver`] and the session's own modules.
+/// Its methods are spread over this folder by subject. The public fields keep released Rust
+/// interfaces. They are for the [`driver`] and the session's own modules.
 #[derive(Debug)]
 pub struct ClientSession {
     pub(crate) base: Arc<Base>,
@@ -237,14 +236,14 @@ pub struct ClientSession {
     moved: moved::Moved,
 }
 
-impl Configured for ClientSession {
+impl ClientSession {
+    /// The node's configuration.
+    #[doc(hidden)]
     #[inline]
-    fn configuration(&self) -> &Configuration {
+    pub fn configuration(&self) -> &Configuration {
         &self.base.config
     }
-}
 
-impl ClientSession {
     /// Creates the session of a client that has just connected. `protocol` is its name in
     /// listings, such as `AMQP 0-9-1`.
     pub fn new(parts: &Arc<Sessions>, protocol: &'static str, peer: Peer) -> ClientSession {

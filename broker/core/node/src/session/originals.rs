@@ -18,21 +18,27 @@ const OMITTED: &str = "x-leveret-omitted-headers";
 /// Half of the smallest frame. The other half is for the headers that the broker adds.
 pub(super) const UNMARKED_BYTES_MAX: usize = 2048;
 
-/// Whether every node can store each kind of original that another broker may send.
-pub fn stores_all_originals(base: &Base) -> bool {
-    ClusterFeature::ForeignOriginals.is_on(base)
+impl Base {
+    /// Whether every node can store each kind of original that another broker may send.
+    #[doc(hidden)]
+    pub fn stores_all_originals(&self) -> bool {
+        ClusterFeature::ForeignOriginals.is_on(self)
+    }
 }
 
-/// Makes the deliveries of a session keep their originals.
-pub fn deliver_originals(client: &mut ClientSession) {
-    client.gets_originals = true;
+impl ClientSession {
+    /// Makes the deliveries of a session keep their originals.
+    #[doc(hidden)]
+    pub fn deliver_originals(&mut self) {
+        self.gets_originals = true;
+    }
 }
 
 /// The properties with the mark by which [`fit_properties`] knows an MQTT or STOMP message.
 #[cold]
 pub(super) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
     let is_amqp = service_of(client.info.as_ref()?.protocol()).carried() == Service::Amqp;
-    (!is_amqp && stores_all_originals(&client.base)).then(|| {
+    (!is_amqp && client.base.stores_all_originals()).then(|| {
         let mut stored = properties.to_vec();
         mark_converted(&mut stored);
         stored

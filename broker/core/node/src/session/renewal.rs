@@ -12,8 +12,8 @@ use leveret_topology::{Actor, Name, Permission, Refusal, Resource, Topology};
 use super::channels::each;
 use super::{Channels, ClientSession, Credentials, Fault, SessionChannel};
 
-/// Why [`log_in_again`] has not succeeded. The protocol closes the connection, unless the fault of
-/// `Vhost` or `Credentials` only waits.
+/// Why [`ClientSession::log_in_again`] has not succeeded. The protocol closes the connection,
+/// unless the fault of `Vhost` or `Credentials` only waits.
 #[derive(Debug)]
 pub enum RenewalError {
     /// The password or the token is refused.
@@ -143,34 +143,35 @@ impl ClientSession {
             _ => Err(RenewalError::OtherUser),
         }
     }
-}
 
-/// Repeats the login of an open connection, for a protocol that names the `used` queues itself.
-/// Returns those of them that the user may not use now. This is a request.
-///
-/// A secret goes through all backends, as at the first login. The other credentials cannot change
-/// while the connection is open.
-///
-/// # Errors
-/// See [`RenewalError`].
-pub fn log_in_again(
-    client: &mut ClientSession,
-    credentials: &Credentials,
-    used: &[(Name, Permission)],
-) -> Result<Vec<Name>, RenewalError> {
-    if !client.has_renewed {
-        if let Credentials::Secret(user, secret) = credentials {
-            client.verify_again(user, secret)?;
+    /// Repeats the login of an open connection, for a protocol that names the `used` queues itself.
+    /// Returns those of them that the user may not use now. This is a request.
+    ///
+    /// A secret goes through all backends, as at the first login. The other credentials cannot
+    /// change while the connection is open.
+    ///
+    /// # Errors
+    /// See [`RenewalError`].
+    #[doc(hidden)]
+    pub fn log_in_again(
+        &mut self,
+        credentials: &Credentials,
+        used: &[(Name, Permission)],
+    ) -> Result<Vec<Name>, RenewalError> {
+        if !self.has_renewed {
+            if let Credentials::Secret(user, secret) = credentials {
+                self.verify_again(user, secret)?;
+            }
+            self.adopt_login();
         }
-        client.adopt_login();
-    }
-    let refused = client.check_renewed(|client, topology| {
-        let actor = Actor::new(&client.session.user, client.id);
-        let refused = used.iter().filter(|(name, needed)| {
-            let queue = Resource::queue(&client.session.vhost, name);
-            topology.check_permission(&actor, queue, *needed).is_err()
+        let refused = self.check_renewed(|client, topology| {
+            let actor = Actor::new(&client.session.user, client.id);
+            let refused = used.iter().filter(|(name, needed)| {
+                let queue = Resource::queue(&client.session.vhost, name);
+                topology.check_permission(&actor, queue, *needed).is_err()
+            });
+            refused.map(|(name, _)| name.clone()).collect()
         });
-        refused.map(|(name, _)| name.clone()).collect()
-    });
-    refused.map_err(RenewalError::Vhost)
+        refused.map_err(RenewalError::Vhost)
+    }
 }

@@ -70,22 +70,17 @@ impl Returns {
     }
 }
 
-/// For a protocol whose returns have no sequence number.
-pub trait OrderedReturns {
-    /// Makes each return wait for the confirms of its channel's earlier publishes. Otherwise the
-    /// publish itself calls [`Encoder::unroutable`].
-    fn order_returns(&mut self);
-
-    /// Sends the waiting returns of `channels`, which are closing and get no further confirms.
-    fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>, out: &mut dyn Encoder);
-}
-
-impl OrderedReturns for ClientSession {
-    fn order_returns(&mut self) {
+impl ClientSession {
+    /// Makes each return wait for the confirms of its channel's earlier publishes, for a protocol
+    /// whose returns have no sequence number. Otherwise the publish calls [`Encoder::unroutable`].
+    #[doc(hidden)]
+    pub fn order_returns(&mut self) {
         self.orders_returns = true;
     }
 
-    fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>, out: &mut dyn Encoder) {
+    /// Sends the waiting returns of `channels`, which are closing and get no further confirms.
+    #[doc(hidden)]
+    pub fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>, out: &mut dyn Encoder) {
         let (first, last) = channels.into_inner();
         while let Some(publish) = self.returns.first_in((first, 0)..=(last, u64::MAX)) {
             self.returns.send(publish, out);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_topology::internal::{Budget, Routing, key_check_steps};
+use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{
     Actor, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, check_exclusive_access,
 };
@@ -78,7 +78,7 @@ pub(crate) fn route(
         };
         // An external backend learns of every undecided key in one run, so no refusal ends the loop.
         while let [key, rest @ ..] = unchecked {
-            budget.begin_unit(key_check_steps(&topology, actor.user, info, key))?;
+            budget.begin_unit(topology.key_check_steps(actor.user, info, key))?;
             let result = topology.check_topic_permission(&actor, info, key, Permission::Write);
             if checked.is_ok() {
                 checked = result;

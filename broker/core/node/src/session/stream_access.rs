@@ -5,7 +5,6 @@ use leveret_topology::internal::{Command, SuperStream};
 use leveret_topology::{Actor, Permission, QueueInfo, Refusal, Resource, Topology};
 
 use super::{ClientSession, Fault, Location};
-use crate::queues::partitions::place_partition;
 
 /// Whether a request has created its object, and the record that the response must wait for.
 type Created = (bool, Option<Location>);
@@ -53,40 +52,17 @@ impl MetadataView<'_> {
     }
 }
 
-/// The session's interface for the stream protocol's commands that do not concern messages.
-pub trait StreamAccess {
+impl ClientSession {
     /// Checks that all nodes can store the protocol's messages and offsets.
-    fn require_stream_protocol(&self) -> Result<(), Fault>;
-
-    /// A request that reads the current metadata. `read` must be safe to repeat.
-    fn read_metadata<R>(
-        &mut self,
-        read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
-    ) -> Result<R, Fault>;
-
-    /// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
-    fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault>;
-
-    /// A request that completes the super stream.
-    fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault>;
-
-    /// A number that changes with the node's metadata.
-    fn metadata_version(&self) -> u64;
-
-    /// Makes the deletion of `stream` wake the connection.
-    fn watch_stream(&mut self, stream: &QueueInfo);
-
-    /// Whether the node has applied the deletion of `stream`.
-    fn is_deleted(&self, stream: &QueueInfo) -> bool;
-}
-
-impl StreamAccess for ClientSession {
-    fn require_stream_protocol(&self) -> Result<(), Fault> {
+    #[doc(hidden)]
+    pub fn require_stream_protocol(&self) -> Result<(), Fault> {
         let version = ClusterFeature::StreamProtocol.since();
         Ok(self.base.require_version(version, "the stream protocol")?)
     }
 
-    fn read_metadata<R>(
+    /// A request that reads the current metadata. `read` must be safe to repeat.
+    #[doc(hidden)]
+    pub fn read_metadata<R>(
         &mut self,
         read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
     ) -> Result<R, Fault> {
@@ -104,20 +80,26 @@ impl StreamAccess for ClientSession {
         })
     }
 
-    fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault> {
+    /// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
+    #[doc(hidden)]
+    pub fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault> {
         self.await_metadata()?;
         let mut declare = new.streams[order].clone();
         if !self.has_proposed() && !self.has_queue(&declare.name)? {
             self.check_queue_share(1)?;
         }
         declare.user = Some(self.session.user.clone());
-        place_partition(&self.parts.queues, &new.declare.name, order, &mut declare);
+        self.parts
+            .queues
+            .place_partition(&new.declare.name, order, &mut declare);
         let (outcome, record) = self.propose_for_outcome(|| declare.into())?;
         self.counts.queues_declared += 1;
         Ok((outcome.changed, record))
     }
 
-    fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault> {
+    /// A request that completes the super stream.
+    #[doc(hidden)]
+    pub fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault> {
         self.await_metadata()?;
         if !self.has_proposed() {
             self.check_exchange_share()?;
@@ -129,12 +111,16 @@ impl StreamAccess for ClientSession {
         Ok((outcome.changed, record))
     }
 
+    /// A number that changes with the node's metadata.
+    #[doc(hidden)]
     #[inline]
-    fn metadata_version(&self) -> u64 {
+    pub fn metadata_version(&self) -> u64 {
         self.base.topology.version()
     }
 
-    fn watch_stream(&mut self, stream: &QueueInfo) {
+    /// Makes the deletion of `stream` wake the connection.
+    #[doc(hidden)]
+    pub fn watch_stream(&mut self, stream: &QueueInfo) {
         self.base
             .connections()
             .readers
@@ -142,7 +128,9 @@ impl StreamAccess for ClientSession {
             .add(stream.id.0, self.id);
     }
 
-    fn is_deleted(&self, stream: &QueueInfo) -> bool {
+    /// Whether the node has applied the deletion of `stream`.
+    #[doc(hidden)]
+    pub fn is_deleted(&self, stream: &QueueInfo) -> bool {
         self.base.topology().queue_by_id(stream.id).is_none()
     }
 }

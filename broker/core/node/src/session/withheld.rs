@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, Delivery, Settle, UnackedRange};
-use leveret_replication::internal::SessionLease;
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::{ClientSession, Fault};

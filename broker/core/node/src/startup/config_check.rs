@@ -66,23 +66,28 @@ pub struct DefinitionsTrial {
     source: Option<&'static Compatibility>,
 }
 
-/// The mode that fits the tried files, if RabbitMQ 4 exported one of them.
-pub fn source_mode(trial: &DefinitionsTrial) -> Option<&'static Compatibility> {
-    trial.source
-}
-
-/// Imports the definitions as a starting node does, but continues after a refused object.
-pub fn try_definitions(config: &Configuration, validate: ParameterValidator) -> DefinitionsTrial {
-    let mut trial = DefinitionsTrial::default();
-    if let Some(path) = &config.definitions.path
-        && let Err(error) = trial.import(config, path, validate)
-    {
-        trial.errors.push(error);
-    }
-    trial
-}
-
 impl DefinitionsTrial {
+    /// Imports the definitions as a starting node does, but continues after a refused object.
+    #[doc(hidden)]
+    pub fn from_configuration(
+        config: &Configuration,
+        validate: ParameterValidator,
+    ) -> DefinitionsTrial {
+        let mut trial = DefinitionsTrial::default();
+        if let Some(path) = &config.definitions.path
+            && let Err(error) = trial.import(config, path, validate)
+        {
+            trial.errors.push(error);
+        }
+        trial
+    }
+
+    /// The mode that fits the tried files, if RabbitMQ 4 exported one of them.
+    #[doc(hidden)]
+    pub fn source_mode(&self) -> Option<&'static Compatibility> {
+        self.source
+    }
+
     fn import(
         &mut self,
         config: &Configuration,

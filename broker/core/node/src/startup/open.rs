@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::internal::Configuration;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
-use leveret_queue::internal::{BoundLog, withdraw_bounds};
+use leveret_queue::internal::BoundLog;
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
 use leveret_replication::internal::Tenants;
@@ -125,7 +125,7 @@ pub(super) fn open(
         // the node is constructed.
         let mut effects = Effects::default();
         if doubts_bounds {
-            withdraw_bounds(&mut machine, &mut effects);
+            machine.withdraw_bounds(&mut effects);
             for entry in BoundLog::of(&mut effects).entries.drain(..) {
                 let journal = store.journal();
                 // A failure of the journal stops the node before it serves.

@@ -7,7 +7,7 @@ use leveret_cluster::GroupId;
 use leveret_queue::{DeadLetter, QueueId, Replica};
 
 use super::message::{FromLeader, SessionId, ToLeader};
-use crate::internal::{GroupExt, LeaderHost};
+use crate::internal::LeaderHost;
 use crate::leader::{Flow, ReplicatedGroup};
 use crate::session::Leader;
 use crate::{BodyStore, protocol};

@@ -6,7 +6,7 @@ use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, QueueId, Waiter};
 
 use super::message::{FromLeader, SessionId, ToLeader};
-use crate::internal::{SessionExt, SessionTransport};
+use crate::internal::SessionTransport;
 use crate::session::{Leader, Session};
 use crate::{Reply, protocol};
 

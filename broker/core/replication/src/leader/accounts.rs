@@ -8,7 +8,7 @@
 //! of its last run of departures, so uncommitted ones before that run can count twice.
 
 use leveret_queue::account::{Account, Reason, Tally};
-use leveret_queue::internal::{Totals, totals_of};
+use leveret_queue::internal::Totals;
 use leveret_queue::{Machine, QueueId, QueueRef, Replica};
 use rustc_hash::FxHashMap;
 
@@ -61,7 +61,7 @@ impl PastAccounts {
     /// Keeps the counts of a machine that is about to be dropped.
     pub(super) fn absorb(&mut self, machine: &Machine, term: u64, replica: &Replica) {
         (self.term, self.uncommitted) = (term, Vec::new());
-        self.totals.add(totals_of(machine));
+        self.totals.add(machine.totals());
         self.deleted.absorb(machine.deleted_account());
         for queue in machine.queues() {
             let (account, rest) = split(&queue, replica);
@@ -103,17 +103,18 @@ impl PastAccounts {
     }
 }
 
-/// The work of a group's queues, over all the times that this node has led it.
-pub fn group_totals(group: &ReplicatedGroup) -> Totals {
-    let state = group.state.lock();
-    let mut totals = state.accounts.totals.clone();
-    if let Some(leading) = &state.leading {
-        totals.add(totals_of(&leading.machine));
-    }
-    totals
-}
-
 impl ReplicatedGroup {
+    /// The work of the group's queues, over all the times that this node has led it.
+    #[doc(hidden)]
+    pub fn totals(&self) -> Totals {
+        let state = self.state.lock();
+        let mut totals = state.accounts.totals.clone();
+        if let Some(leading) = &state.leading {
+            totals.add(leading.machine.totals());
+        }
+        totals
+    }
+
     /// This node's account of one queue.
     pub fn account(&self, id: QueueId) -> Account {
         let state = self.state.lock();

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use leveret_bytes::internal::DataFeature;
 use leveret_host::Age;
-use leveret_queue::internal::{Handover, allow_notes};
 use leveret_queue::{ConsumerSlot, QueueId};
 use rustc_hash::FxHashMap;
 
@@ -22,43 +21,13 @@ use crate::slices::TimedGuard;
 /// The queues whose notes are logged before other threads get the group's lock.
 const SLICE_QUEUES: usize = 512;
 
-/// Whether the node's logs and checkpoints may have the notes of queues.
-pub fn keeps_notes(store: &BodyStore) -> bool {
-    store
-        .index()
-        .store()
-        .is_some_and(|store| DataFeature::LeaderState.is_on(&store))
-}
-
-/// Freezes a group's leader, which may be replaced once the result is drained. Returns `None` if
-/// this node does not lead.
-pub fn begin_handover(group: &ReplicatedGroup) -> Option<DeliveryPause> {
-    if !keeps_notes(&group.store) {
-        return DeliveryPause::begin(group);
-    }
-    let mut guard = group.state.lock_for("become_leader");
-    let leading = guard.leading.as_mut()?;
-    let now_ms = leading.began.0 + leading.began.1.age().as_millis() as u64;
-    let leading = group.hand_over(&mut guard, now_ms)?;
-    let barrier = Arc::default();
-    group.when_committed(
-        leading,
-        SessionId::LEADER,
-        AfterCommit::Release(Arc::clone(&barrier)),
-        now_ms,
-    );
-    group.unlock_and_flush(guard, now_ms);
-    Some(DeliveryPause {
-        _token: Arc::default(),
-        barrier,
-    })
-}
-
-/// Makes a frozen leader of `term` start a new era, because no other node has taken over.
-pub fn cancel_handover(group: &ReplicatedGroup, term: u64) {
-    let is_frozen = |leading: &LeaderState| leading.is_frozen && leading.epoch.term == term;
-    if group.state.lock().leading.as_deref().is_some_and(is_frozen) {
-        group.step_down();
+impl BodyStore {
+    /// Whether the node's logs and checkpoints may have the notes of queues.
+    #[doc(hidden)]
+    pub fn keeps_notes(&self) -> bool {
+        self.index()
+            .store()
+            .is_some_and(|store| DataFeature::LeaderState.is_on(&store))
     }
 }
 
@@ -94,6 +63,40 @@ impl LeaderState {
 }
 
 impl ReplicatedGroup {
+    /// Makes a frozen leader of `term` start a new era, because no other node has taken over.
+    #[doc(hidden)]
+    pub fn cancel_handover(&self, term: u64) {
+        let is_frozen = |leading: &LeaderState| leading.is_frozen && leading.epoch.term == term;
+        if self.state.lock().leading.as_deref().is_some_and(is_frozen) {
+            self.step_down();
+        }
+    }
+
+    /// Freezes the group's leader, which may be replaced once the result is drained. Returns `None`
+    /// if this node does not lead.
+    #[doc(hidden)]
+    pub fn begin_handover(&self) -> Option<DeliveryPause> {
+        if !self.store.keeps_notes() {
+            return DeliveryPause::begin(self);
+        }
+        let mut guard = self.state.lock_for("become_leader");
+        let leading = guard.leading.as_mut()?;
+        let now_ms = leading.began.0 + leading.began.1.age().as_millis() as u64;
+        let leading = self.hand_over(&mut guard, now_ms)?;
+        let barrier = Arc::default();
+        self.when_committed(
+            leading,
+            SessionId::LEADER,
+            AfterCommit::Release(Arc::clone(&barrier)),
+            now_ms,
+        );
+        self.unlock_and_flush(guard, now_ms);
+        Some(DeliveryPause {
+            _token: Arc::default(),
+            barrier,
+        })
+    }
+
     /// Freezes the leader, and adds the notes of all queues to its entries. Needs data version 8.
     /// Returns `None` if the era has ended between two slices.
     pub(super) fn hand_over<'a>(
@@ -108,7 +111,7 @@ impl ReplicatedGroup {
         leveret_host::reached("a leader hands its notes over");
         leading.deferred.clear();
         leading.until_ms = u64::MAX;
-        allow_notes(&mut leading.effects, || true);
+        leading.effects.allow_notes(|| true);
         let names = consumer_names(&leading.peers);
         let name_of = |queue, slot| names.get(&(queue, slot)).copied();
         let epoch = leading.epoch;
@@ -138,7 +141,7 @@ impl ReplicatedGroup {
 
     /// Adds counters to an entry that is due, so that they cost no commit of their own.
     pub(super) fn log_counters(&self, leading: &mut LeaderState, now_ms: u64) {
-        if allow_notes(&mut leading.effects, || keeps_notes(&self.store))
+        if leading.effects.allow_notes(|| self.store.keeps_notes())
             && leading.is_due(now_ms)
             && leading
                 .machine
@@ -147,12 +150,13 @@ impl ReplicatedGroup {
             self.collect_effects(leading, now_ms);
         }
     }
-}
 
-/// Makes a [`DeadLetterPause`] wait for a dead letter of `group` until the result is dropped, even
-/// if its source is deleted meanwhile.
-pub fn count_unrouted_letter(group: &ReplicatedGroup) -> Arc<()> {
-    Arc::clone(&group.unrouted_letters)
+    /// Makes a [`DeadLetterPause`] wait for a dead letter of this group until the result is dropped,
+    /// even if its source is deleted meanwhile.
+    #[doc(hidden)]
+    pub fn count_unrouted_letter(&self) -> Arc<()> {
+        Arc::clone(&self.unrouted_letters)
+    }
 }
 
 /// Keeps a leader from sending dead letters and due messages until it is dropped.

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::MemoryBudget;
-use crate::budget::window_growth_limit;
 use crate::credit::POOL_BYTES;
 use crate::session::CONSUMER_CREDIT_BYTES;
 
@@ -77,7 +76,7 @@ impl Loan {
         self.set_drawn(used.saturating_sub(POOL_BYTES).min(lent.max(self.drawn)));
         let wanted = self.window.saturating_sub(CONSUMER_CREDIT_BYTES as usize);
         let of_others = self.budget.lent_credit.load(Relaxed) - self.drawn;
-        let available = window_growth_limit(&self.budget).saturating_sub(of_others);
+        let available = self.budget.window_growth_limit().saturating_sub(of_others);
         wanted.min(BYTES_MAX).min(available)
     }
 

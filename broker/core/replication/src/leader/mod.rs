@@ -19,7 +19,7 @@
 //! - A message that names a queue missing from the local metadata waits, and so does everything
 //!   that its session sends afterwards.
 
-pub(crate) mod accounts;
+mod accounts;
 mod actions;
 mod capture;
 mod change;
@@ -27,8 +27,7 @@ mod check;
 mod checkpoint;
 mod damage;
 mod dedup;
-pub(crate) mod ext;
-pub(crate) mod handover;
+mod handover;
 pub(crate) mod host;
 mod link;
 mod loading;
@@ -50,7 +49,7 @@ mod requests;
 mod rounds;
 mod state;
 mod storage;
-pub(crate) mod suspects;
+mod suspects;
 mod throttle;
 mod views;
 mod window;
@@ -86,7 +85,6 @@ use super::staging::Staging;
 use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
-use crate::tenants::group_lock;
 
 /// How long settles wait for a publish to share a Raft entry with, in milliseconds. Each entry costs
 /// every replica an fsync.
@@ -186,7 +184,9 @@ impl std::fmt::Debug for ReplicatedGroup {
 }
 
 impl ReplicatedGroup {
-    fn follower(
+    /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
+    #[doc(hidden)]
+    pub fn with_host(
         id: GroupId,
         node: u64,
         replica: Replica,
@@ -198,8 +198,7 @@ impl ReplicatedGroup {
             id,
             node,
             refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
-            state: group_lock(
-                &store,
+            state: store.group_lock(
                 id,
                 State {
                     replica,

@@ -9,7 +9,6 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use leveret_queue::entry::EntryReader;
-use leveret_queue::internal::MachineExt;
 use leveret_queue::{EntryBuf, QueueId, QueueRef};
 
 use super::ReplicatedGroup;
@@ -232,11 +231,12 @@ impl ReplicatedGroup {
     /// Decides the next step of a queue's deletion. An unused queue must have handed on its dead
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
     pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> DeleteStep {
-        self.next_delete_step(false, id, now_ms)
+        self.prepare_delete_unless(false, id, now_ms)
     }
 
     /// Like [`Self::prepare_delete`], but a pinned queue is not deleted for being unused.
-    pub(super) fn next_delete_step(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
+    #[doc(hidden)]
+    pub fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
         let is_removed = guard.removed.contains(id);
         let step = match guard.leading.as_mut() {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
-use leveret_queue::internal::{Handover, report_pause};
 use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -277,7 +276,7 @@ impl ReplicatedGroup {
         let mut consuming = Vec::new();
         if let Some(leading) = state.leading.take() {
             if !leading.is_frozen {
-                report_pause(&leading.machine);
+                leading.machine.report_pause();
             }
             let leader = self.leader_of(leading.epoch);
             let remote = (leading.peers.iter()).filter(|(session, peer)| {

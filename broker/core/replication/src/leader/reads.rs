@@ -106,8 +106,11 @@ impl ReplicatedGroup {
         None
     }
 
-    /// Answers the reads of the current round, and begins the next.
-    pub(super) fn answer_reads(&self, leader: Leader, now_ms: u64) {
+    /// Answers the reads that waited for
+    /// [`LeaderHost::confirm_leadership`](super::host::LeaderHost::confirm_leadership), and begins
+    /// the next round.
+    #[doc(hidden)]
+    pub fn leadership_confirmed(&self, leader: Leader, now_ms: u64) {
         let mut guard = self.state.lock_for("deliver");
         let is_current = |leading: &&mut LeaderState| self.leader_of(leading.epoch) == leader;
         let Some(leading) = guard.leading.as_deref_mut().filter(is_current) else {

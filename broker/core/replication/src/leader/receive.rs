@@ -28,13 +28,8 @@ fn settled_bytes(msg: &ToLeader) -> usize {
 
 impl ReplicatedGroup {
     /// Handles a message that a local or remote session addressed to `leader`.
-    pub(super) fn receive_message(
-        &self,
-        session: SessionId,
-        leader: Leader,
-        msg: ToLeader,
-        now_ms: u64,
-    ) {
+    #[doc(hidden)]
+    pub fn handle_message(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
         let bytes = match &msg {
             ToLeader::Batch { content, .. } => content.encoded_len(),
             _ => 0,

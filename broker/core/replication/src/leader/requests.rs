@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::internal::{MachineExt, StreamMachine};
 use leveret_queue::{DeadReason, QueueId, Replica, Seq};
 
 use super::ReplicatedGroup;

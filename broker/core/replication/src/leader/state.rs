@@ -8,8 +8,6 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
-use leveret_queue::internal::StreamMachine;
-use leveret_queue::internal::{MachineExt, has_named_publishes};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
 };
@@ -479,7 +477,7 @@ impl LeaderState {
             Ok(reader)
                 if reader.queues().any(|(queue, _)| refuses(queue))
                     || reader.may_refuse_duplicates()
-                    || has_named_publishes(&reader) =>
+                    || reader.has_named_publishes() =>
             {
                 (0..reader.ops_len()).collect()
             }

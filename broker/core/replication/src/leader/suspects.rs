@@ -10,7 +10,6 @@
 //! | unknown, because the leader is new | Also their deliveries, wherever it may hold messages. |
 
 use leveret_queue::QueueId;
-use leveret_queue::internal::LateReattach;
 use rustc_hash::FxHashSet;
 
 use super::state::{LeaderState, uses_queue};
@@ -73,38 +72,39 @@ impl Suspects {
     }
 }
 
-/// Stops the deliveries to a suspect. Its consumers keep their messages until it reattaches, or
-/// until [`ReplicatedGroup::node_down`].
-pub fn suspend_node(group: &ReplicatedGroup, node: u64, now_ms: u64) {
-    let mut guard = group.state.lock_for("requeue");
-    if let Some(leading) = guard.leading.as_deref_mut() {
-        let (mut sessions, mut queues) = (Vec::new(), Vec::new());
-        for (session, peer) in &mut leading.peers {
-            if session.node != node || peer.consumers.is_empty() {
-                continue;
-            }
-            peer.is_suspended = true;
-            sessions.push(*session);
-            for consumer in peer.consumers.values() {
-                consumer.link.close();
-                if leading
-                    .machine
-                    .blocks_successor(consumer.queue, consumer.slot)
-                {
-                    queues.push(consumer.queue);
+impl ReplicatedGroup {
+    /// Stops the deliveries to a suspect. Its consumers keep their messages until it reattaches, or
+    /// until [`ReplicatedGroup::node_down`].
+    #[doc(hidden)]
+    pub fn suspend_node(&self, node: u64, now_ms: u64) {
+        let mut guard = self.state.lock_for("requeue");
+        if let Some(leading) = guard.leading.as_deref_mut() {
+            let (mut sessions, mut queues) = (Vec::new(), Vec::new());
+            for (session, peer) in &mut leading.peers {
+                if session.node != node || peer.consumers.is_empty() {
+                    continue;
+                }
+                peer.is_suspended = true;
+                sessions.push(*session);
+                for consumer in peer.consumers.values() {
+                    consumer.link.close();
+                    if leading
+                        .machine
+                        .blocks_successor(consumer.queue, consumer.slot)
+                    {
+                        queues.push(consumer.queue);
+                    }
                 }
             }
+            leading.suspects.add(queues, now_ms);
+            for session in sessions {
+                // Only a reattach restores the credit.
+                self.send(leading, session, FromLeader::NotLeading);
+            }
         }
-        leading.suspects.add(queues, now_ms);
-        for session in sessions {
-            // Only a reattach restores the credit.
-            group.send(leading, session, FromLeader::NotLeading);
-        }
+        self.unlock_and_flush(guard, now_ms);
     }
-    group.unlock_and_flush(guard, now_ms);
-}
 
-impl ReplicatedGroup {
     /// Exempts the queues that must wait for suspects from the start of a new leader's deliveries.
     pub(super) fn await_suspects(&self, leading: &mut LeaderState, now_ms: u64) {
         // A node that is still awaited has used up its time to reattach.

@@ -1,6 +1,8 @@
-//! Read-only views of the group's queues, for the CLI and the management API.
+//! Read-only views of the group's queues, for the CLI, the management API and stream readers.
 
-use leveret_queue::{ConsumerSlot, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+use leveret_queue::{
+    ConsumerSlot, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, Run, Seq, StoreError,
+};
 
 use super::ReplicatedGroup;
 
@@ -53,5 +55,25 @@ impl ReplicatedGroup {
         let machine = &state.leading.as_ref()?.machine;
         let queue = machine.queue(queue)?;
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
+    }
+
+    /// The first run of a stream that ends after `seq`, in this node's replica. It never waits
+    /// for the disk.
+    #[doc(hidden)]
+    pub fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run> {
+        let state = self.state.lock();
+        state
+            .replica
+            .queue(stream)?
+            .levels
+            .first()?
+            .cached_run_after(seq)
+    }
+
+    /// The number of a stream's newest message in this node's replica.
+    #[doc(hidden)]
+    pub fn last_seq(&self, stream: QueueId) -> Option<Seq> {
+        let state = self.state.lock();
+        Some(state.replica.queue(stream)?.levels.first()?.last()?.end() - 1)
     }
 }

@@ -10,7 +10,7 @@
 mod cache;
 mod locator;
 mod piece;
-pub(crate) mod records;
+mod records;
 mod sequential;
 mod store;
 #[cfg(test)]

@@ -65,40 +65,33 @@ impl Verification {
     }
 }
 
-/// The delivery lease of a [`Session`].
-pub trait SessionLease {
+impl Session {
     /// Whether [`Session::unacked_seq`] is right about which messages the consumers hold.
-    fn has_lease(&self, now_ms: u64) -> bool;
-
-    /// Whether other consumers may have got those messages by now.
-    fn has_lease_expired(&self, now_ms: u64) -> bool;
-
-    /// Completes `reply` once the lease is valid.
-    fn await_lease(&self, reply: Arc<dyn Reply>);
-
-    /// Extends the lease, or sends a probe. The node calls this when a peer has answered a poll.
-    fn renew_lease(&self);
-}
-
-impl SessionLease for Session {
+    #[doc(hidden)]
     #[inline]
-    fn has_lease(&self, now_ms: u64) -> bool {
+    pub fn has_lease(&self, now_ms: u64) -> bool {
         !self.has_lease_expired(now_ms) && self.validity.is_verified.load(Ordering::Acquire)
     }
 
+    /// Whether other consumers may have got the messages of this session's consumers by now.
+    #[doc(hidden)]
     #[inline]
-    fn has_lease_expired(&self, now_ms: u64) -> bool {
+    pub fn has_lease_expired(&self, now_ms: u64) -> bool {
         now_ms >= self.validity.until_ms.load(Ordering::Acquire)
     }
 
-    fn await_lease(&self, reply: Arc<dyn Reply>) {
+    /// Completes `reply` once the lease is valid.
+    #[doc(hidden)]
+    pub fn await_lease(&self, reply: Arc<dyn Reply>) {
         let mut inner = self.inner.lock();
         inner.verification.waiting.push(reply);
         self.advance_lease(&mut inner);
         self.pump(inner);
     }
 
-    fn renew_lease(&self) {
+    /// Extends the lease, or sends a probe. The node calls this when a peer has answered a poll.
+    #[doc(hidden)]
+    pub fn renew_lease(&self) {
         let mut inner = self.inner.lock();
         let is_wanted = |reply: &Arc<dyn Reply>| Arc::strong_count(reply) > 1;
         inner.verification.waiting.retain(is_wanted);
@@ -108,9 +101,7 @@ impl SessionLease for Session {
             self.pump(inner);
         }
     }
-}
 
-impl Session {
     /// Extends the lease if the leader has answered a probe in this period, or else sends one.
     pub(super) fn advance_lease(&self, inner: &mut SessionState) {
         let Some(leader) = inner.leader else { return };

@@ -21,13 +21,14 @@ mod amend;
 mod consumer;
 mod credit;
 mod early_acks;
-pub(crate) mod ext;
 mod flow;
 pub(crate) mod forwarding;
 pub(crate) mod lease;
 mod reattach;
 mod receive;
+mod requests;
 mod state;
+mod streams;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transport;
@@ -36,7 +37,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::reply::Recipient;
 use crate::{QueueReply, Reply};
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::internal::MemberLink;
@@ -111,6 +111,26 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
+    /// Creates a session that has no leader yet.
+    #[doc(hidden)]
+    pub fn with_transport(
+        id: SessionId,
+        group: GroupId,
+        transport: Arc<dyn SessionTransport>,
+    ) -> Self {
+        Session {
+            id,
+            group,
+            inner: Mutex::default(),
+            committed: AtomicU64::new(0),
+            window: AtomicUsize::new(flow::WINDOW_INITIAL),
+            validity: lease::Validity::default(),
+            paused: Mutex::default(),
+            forwarding: transport.forwarding(),
+            transport,
+        }
+    }
+
     /// The number up to which all batches are committed.
     #[inline]
     pub fn committed(&self) -> u64 {
@@ -376,6 +396,25 @@ impl Session {
         self.pump(inner);
     }
 
+    /// Tells the leader, and each later one, that a consumer has exceeded `timeout_ms`, or with
+    /// `None` that its client has responded.
+    #[doc(hidden)]
+    pub fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
+        self.with_holder(slot.key(), |session, mut inner| {
+            let key = slot.key();
+            if let Some(consumer) = inner.consumer(key) {
+                consumer.exceeded_ms = timeout_ms.map(|ms| ms.max(1));
+                let event = match consumer.exceeded_ms {
+                    Some(timeout_ms) => ConsumerEvent::Late { timeout_ms },
+                    None => ConsumerEvent::Responded,
+                };
+                let queue = consumer.queue;
+                inner.send(ToLeader::Report { queue, key, event });
+            }
+            session.pump(inner);
+        });
+    }
+
     /// `basic.cancel`. The reply comes after all deliveries to the consumer have arrived.
     pub fn cancel(&self, slot: ConsumerSlot, reply: &Arc<impl Reply>) {
         self.with_holder(slot.key(), |session, mut inner| {
@@ -428,46 +467,6 @@ impl Session {
             }
             session.pump(inner);
         });
-    }
-
-    /// `queue.purge`. The reply carries the number of messages removed.
-    pub fn purge(&self, queue: QueueId, reply: &Arc<impl Reply>) {
-        self.request(reply, |request| ToLeader::Purge { request, queue });
-    }
-
-    /// Asks for a queue's message and consumer counts. `touch` restarts its `x-expires` timer, as a
-    /// declare does.
-    pub fn counts(&self, queue: QueueId, touch: bool, reply: &Arc<impl Reply>) {
-        self.request(reply, |request| ToLeader::Counts {
-            request,
-            queue,
-            touch,
-        });
-    }
-
-    /// Conditional `queue.delete`, decided by the leader. The reply is that of a purge once the
-    /// queue is deleted, or the queue's counts if a condition fails.
-    pub fn delete(&self, queue: QueueId, if_empty: bool, if_unused: bool, reply: &Arc<impl Reply>) {
-        self.request(reply, |request| ToLeader::Delete {
-            request,
-            queue,
-            if_empty,
-            if_unused,
-        });
-    }
-
-    pub(crate) fn request(&self, reply: impl Into<Recipient>, msg: impl Fn(u64) -> ToLeader) {
-        let mut inner = self.inner.lock();
-        let queue = inner
-            .has_departures
-            .then(|| crate::leader::uses_queue(&msg(0)))
-            .flatten();
-        if let Some(next) = queue.and_then(|queue| self.successor(&inner, queue)) {
-            drop(inner);
-            return next.request(reply, msg);
-        }
-        inner.request(reply.into(), msg);
-        self.pump(inner);
     }
 
     /// Reports that a dead letter from one of the group's queues is committed in its targets.

@@ -7,7 +7,6 @@ use parking_lot::MutexGuard;
 use rustc_hash::FxHashSet;
 
 use super::consumer::State;
-use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
 use crate::leader::moves::switches_of;

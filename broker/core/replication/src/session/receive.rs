@@ -12,7 +12,6 @@ use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
 use parking_lot::MutexGuard;
 
 use super::consumer::{Consumer, State, Unacked};
-use super::lease::SessionLease;
 use super::state::{Batch, SessionState, add_auto_ack, same_target};
 use super::{Leader, Session};
 use crate::protocol::{ConsumerKey, FromLeader, Item, RefusedPublishes, ToLeader};
@@ -45,7 +44,8 @@ impl Session {
     }
 
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
-    pub(super) fn dispatch(&self, from: Leader, msg: FromLeader) {
+    #[doc(hidden)]
+    pub fn handle_message(&self, from: Leader, msg: FromLeader) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
             return;

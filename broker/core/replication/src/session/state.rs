@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::reply::Recipient;
 use leveret_cluster::{GroupId, Notify};
-use leveret_queue::internal::{SettleCause, SettledRange, TrackingCommands};
+use leveret_queue::internal::{SettleCause, SettledRange};
 use leveret_queue::{
     ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,

@@ -6,8 +6,7 @@ use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange, Waiter};
 
 use super::credit::CREDIT_MIN_BYTES;
-use super::ext::SessionExt;
-use super::lease::{LeasePeriod, SessionLease};
+use super::lease::LeasePeriod;
 use super::*;
 use crate::protocol::{FromLeader, InitialCredit, Item};
 

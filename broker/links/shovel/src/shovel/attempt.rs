@@ -2,7 +2,6 @@
 
 use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{CloseCause, short};
-use leveret_client::internal::name_shovel;
 use leveret_protocol::method::QueueBind;
 
 use super::progress::Watching;
@@ -34,7 +33,7 @@ impl Shovel {
             .first_with(&definition.src_uris, attempt, definition.src_link())
             .await
             .map_err(Failure::Source)?;
-        name_shovel(&mut source, &definition.vhost, &definition.name);
+        source.name_shovel(&definition.vhost, &definition.name);
         if src_uri.host.is_none() {
             source.carry_originals();
         }

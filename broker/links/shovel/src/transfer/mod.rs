@@ -14,7 +14,7 @@ mod pace;
 mod plan;
 mod publish;
 mod retry;
-pub(crate) mod wind_down;
+mod wind_down;
 
 use std::collections::VecDeque;
 use std::time::Duration;

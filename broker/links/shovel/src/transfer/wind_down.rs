@@ -2,16 +2,19 @@
 
 use super::{Failure, Transfer, Watch};
 
-/// Takes no further message, and acknowledges those in flight once they have arrived. The caller
-/// then closes the source, which requeues the others.
-///
-/// # Errors
-/// See [`Failure`].
-pub async fn wind_down(mut transfer: Transfer<'_, impl Watch>) -> Result<(), Failure> {
-    transfer.to_take = Some(0);
-    while transfer.awaits_confirms() || !transfer.destination.is_written() {
-        transfer.step().await?;
+impl<W: Watch> Transfer<'_, W> {
+    /// Takes no further message, and acknowledges those in flight once they have arrived. The
+    /// caller then closes the source, which requeues the others.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    #[doc(hidden)]
+    pub async fn wind_down(mut self) -> Result<(), Failure> {
+        self.to_take = Some(0);
+        while self.awaits_confirms() || !self.destination.is_written() {
+            self.step().await?;
+        }
+        self.ack_written();
+        Ok(())
     }
-    transfer.ack_written();
-    Ok(())
 }

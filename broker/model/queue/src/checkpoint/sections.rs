@@ -72,9 +72,12 @@ pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
     append(KEYS, out, |out| keys.encode(out));
 }
 
-/// Appends notes to the output of [`append_amendments`].
-pub fn append_notes(notes: &GroupNotes, out: &mut Vec<u8>) {
-    append(NOTES, out, |out| notes.encode(out));
+impl GroupNotes {
+    /// Appends notes to the output of [`append_amendments`].
+    #[doc(hidden)]
+    pub fn append_section(&self, out: &mut Vec<u8>) {
+        append(NOTES, out, |out| self.encode(out));
+    }
 }
 
 /// Appends amendments to the output of [`append_keys`].

@@ -53,7 +53,7 @@ impl Consumers {
             .is_some_and(|late| !late.predecessors.is_empty())
     }
 
-    /// See [`crate::internal::MachineExt::set_late`].
+    /// See [`crate::Machine::set_late`].
     pub fn set_late(&mut self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
         if self.peek(slot).is_none() {
             return;

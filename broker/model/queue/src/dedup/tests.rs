@@ -7,7 +7,7 @@ use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint::{self, Format};
 use crate::entry::EntryReader;
-use crate::internal::{Budgets, Tenant, with_budgets};
+use crate::internal::{Budgets, Tenant};
 use crate::{
     BatchBuilder, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine, Message,
     NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
@@ -296,7 +296,9 @@ fn sets_stop_growing_when_keys_use_all_their_memory() {
 
     // A tenant's set grows until it has used its share, which is 16 KiB here.
     let budgets = OneTenant(Arc::new(Tenant::new(&Arc::new(32_767.into()))));
-    let store = Full(Some(with_budgets(Default::default(), Arc::new(budgets))));
+    let store = Full(Some(
+        crate::UnderWay::default().with_budgets(Arc::new(budgets)),
+    ));
     let mut node = Standalone::new(durable());
     for keys in [0..1000, 1000..2000] {
         node.submit_to(entry_of(&Vec::from_iter(keys.map(cached))), &store);

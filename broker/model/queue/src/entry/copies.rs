@@ -13,17 +13,17 @@ use super::{
 /// A shorter op is not marked, and an entry whose ops are shorter on average is not searched.
 const OP_BYTES_MIN: usize = MESSAGE_HEADER + 256;
 
-/// Calls `enqueue`, and marks the message that it adds to `entry`.
-pub fn enqueue_copy<R>(
-    entry: &mut EntryBuilder,
-    enqueue: impl FnOnce(&mut EntryBuilder) -> R,
-) -> R {
-    let at = entry.buf.len();
-    let result = enqueue(entry);
-    if entry.buf.len() >= at + OP_BYTES_MIN {
-        entry.buf[at + 1] |= FLAG_HAS_COPIES;
+impl EntryBuilder {
+    /// Calls `enqueue`, and marks the message that it adds.
+    #[doc(hidden)]
+    pub fn enqueue_copy<R>(&mut self, enqueue: impl FnOnce(&mut EntryBuilder) -> R) -> R {
+        let at = self.buf.len();
+        let result = enqueue(self);
+        if self.buf.len() >= at + OP_BYTES_MIN {
+            self.buf[at + 1] |= FLAG_HAS_COPIES;
+        }
+        result
     }
-    result
 }
 
 /// Whether these bytes begin with the op of a marked message. Unlike a batch, an op has slots.
@@ -97,10 +97,10 @@ mod tests {
             time_ms: 1,
         };
         let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
-        enqueue_copy(&mut entry, |entry| entry.enqueue(&[1], &message, true));
+        entry.enqueue_copy(|entry| entry.enqueue(&[1], &message, true));
         let op = HEADER..entry.len();
         entry.enqueue(&[1], &message, true);
-        enqueue_copy(&mut entry, |entry| entry.enqueue(&[1, 2], &message, true));
+        entry.enqueue_copy(|entry| entry.enqueue(&[1, 2], &message, true));
         let entry = entry.finish(None);
         batch.create(1, 0);
         batch.entry(SessionId::FILLER, 1, &entry);

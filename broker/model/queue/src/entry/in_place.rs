@@ -37,19 +37,22 @@ pub fn visit_messages(
     Ok(())
 }
 
-/// Returns a message whose body is what `write` appends, which is about `bytes` long. Connections
-/// can share such a body in their outputs.
-pub fn shared_body(
-    gauge: &Arc<MemoryGauge>,
-    bytes: usize,
-    write: impl FnOnce(&mut Vec<u8>),
-) -> Message {
-    let mut op = gauge.take_buffer(MESSAGE_HEADER + bytes);
-    op.resize(MESSAGE_HEADER, 0);
-    write(&mut op);
-    let length = op.len() as u32;
-    op[0] = super::KIND_ENQUEUE;
-    op[4..8].copy_from_slice(&length.to_le_bytes());
-    op[8..12].copy_from_slice(&(length - MESSAGE_HEADER as u32).to_le_bytes());
-    Message::new(EntryBuf::owned(op, Some(Arc::clone(gauge))), 0)
+impl Message {
+    /// Returns a message whose body is what `write` appends, which is about `bytes` long.
+    /// Connections can share such a body in their outputs.
+    #[doc(hidden)]
+    pub fn with_shared_body(
+        gauge: &Arc<MemoryGauge>,
+        bytes: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Message {
+        let mut op = gauge.take_buffer(MESSAGE_HEADER + bytes);
+        op.resize(MESSAGE_HEADER, 0);
+        write(&mut op);
+        let length = op.len() as u32;
+        op[0] = super::KIND_ENQUEUE;
+        op[4..8].copy_from_slice(&length.to_le_bytes());
+        op[8..12].copy_from_slice(&(length - MESSAGE_HEADER as u32).to_le_bytes());
+        Message::new(EntryBuf::owned(op, Some(Arc::clone(gauge))), 0)
+    }
 }

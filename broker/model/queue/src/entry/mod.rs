@@ -78,7 +78,7 @@ mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
 pub use builder::{BodyBuffer, EntryBuilder, NewMessage};
-pub(crate) use builder::{Verdict, restored, tracking};
+pub(crate) use builder::{Verdict, tracking};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};

@@ -28,7 +28,7 @@ use leveret_bytes::ByteReader;
 
 use super::delivered::WORD_SEQS;
 use super::{Gap, Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
-use crate::activity::{WaitTimes, counter_fields};
+use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
 use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
 use crate::{Counters, EntryError, Seq, varint};
@@ -122,7 +122,7 @@ fn read_gap(body: &mut ByteReader<'_>) -> Result<Option<Arc<Gap>>, EntryError> {
 }
 
 pub(crate) fn counters(mut counters: Counters) -> Vec<u8> {
-    record(COUNTERS, counter_fields(&mut counters).map(|count| *count))
+    record(COUNTERS, counters.fields_mut().map(|count| *count))
 }
 
 /// The buckets of the queue and of the `changed` keys.
@@ -298,7 +298,7 @@ impl Notes {
                 TAKEN => self.planned = None,
                 MARKS => read_set(body, &mut self.marks)?,
                 COUNTERS => {
-                    for count in counter_fields(&mut self.counters) {
+                    for count in self.counters.fields_mut() {
                         *count = body.varint::<u64>()?.min(COUNT_MAX);
                     }
                 }

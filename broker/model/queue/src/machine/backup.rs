@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::handover::Handover;
 use super::{Effects, Machine, Outcome};
 use crate::account::Reason;
 use crate::capture::QueueCapture;
@@ -13,19 +12,20 @@ use crate::{QueueId, Seq};
 /// Stream offsets are signed 64-bit integers.
 const POSITION_MAX: Seq = i64::MAX as Seq;
 
-/// Keeps a queue from giving new messages a number below `end`. After a restart, a standalone node
-/// would otherwise reuse the numbers of its lost transient messages.
-pub fn skip_numbers(machine: &mut Machine, id: QueueId, end: Seq) {
-    if let Some(queue) = machine
-        .queues
-        .get_mut(&id)
-        .filter(|queue| queue.stream.is_none())
-    {
-        queue.next_seq = queue.next_seq.max(end);
-    }
-}
-
 impl Machine {
+    /// Keeps a queue from giving new messages a number below `end`. After a restart, a standalone
+    /// node would otherwise reuse the numbers of its lost transient messages.
+    #[doc(hidden)]
+    pub fn skip_numbers(&mut self, id: QueueId, end: Seq) {
+        if let Some(queue) = self
+            .queues
+            .get_mut(&id)
+            .filter(|queue| queue.stream.is_none())
+        {
+            queue.next_seq = queue.next_seq.max(end);
+        }
+    }
+
     /// Captures a queue's live messages. The work is proportional to its runs and to the messages
     /// that it tracks one by one; nothing is read from disk.
     pub fn capture(&self, id: QueueId) -> Option<QueueCapture> {

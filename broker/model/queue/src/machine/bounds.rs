@@ -73,28 +73,29 @@ impl BoundLog {
     }
 }
 
-/// Disables the log, and replaces its entries with a small one that withdraws all bounds of the
-/// group. Before the end of a replay, that entry must be durable before anything is delivered.
-pub fn withdraw_bounds(machine: &mut Machine, effects: &mut Effects) {
-    let log = &mut effects.bounds;
-    log.is_enabled = false;
-    log.entries.clear();
-    if !machine.forget_replayed_bounds()
-        && machine.queues.values().all(|queue| queue.bounds.is_none())
-    {
-        return;
-    }
-    let record = log.add(ALL_QUEUES, &[]);
-    for bounds in machine
-        .queues
-        .values_mut()
-        .filter_map(|queue| queue.bounds.as_mut())
-    {
-        bounds.withdraw(record);
-    }
-}
-
 impl Machine {
+    /// Disables the log, and replaces its entries with a small one that withdraws all bounds of the
+    /// group. Before the end of a replay, that entry must be durable before anything is delivered.
+    #[doc(hidden)]
+    pub fn withdraw_bounds(&mut self, effects: &mut Effects) {
+        let log = &mut effects.bounds;
+        log.is_enabled = false;
+        log.entries.clear();
+        if !self.forget_replayed_bounds()
+            && self.queues.values().all(|queue| queue.bounds.is_none())
+        {
+            return;
+        }
+        let record = log.add(ALL_QUEUES, &[]);
+        for bounds in self
+            .queues
+            .values_mut()
+            .filter_map(|queue| queue.bounds.as_mut())
+        {
+            bounds.withdraw(record);
+        }
+    }
+
     /// Returns whether there were any.
     fn forget_replayed_bounds(&mut self) -> bool {
         let all = self.replay_notes.0.values_mut();

@@ -16,39 +16,28 @@ impl Tracked for Box<Queue> {
     }
 }
 
-/// Follows the changes of a [`Machine`]'s queues.
-pub trait ChangedQueues {
+impl Machine {
     /// The queues that may have changed since `cursor`, which it advances. `new_id` gives the
     /// machine a number that no other machine of its group has.
-    fn changed_queues(&mut self, cursor: &mut Cursor, new_id: impl FnOnce() -> u64) -> Changed;
-
-    /// Frees the capacity that deleted queues left behind.
-    fn shrink_tables(&mut self);
-}
-
-impl ChangedQueues for Machine {
-    fn changed_queues(&mut self, cursor: &mut Cursor, new_id: impl FnOnce() -> u64) -> Changed {
+    #[doc(hidden)]
+    pub fn changed_queues(&mut self, cursor: &mut Cursor, new_id: impl FnOnce() -> u64) -> Changed {
         self.queues.changed(cursor, new_id)
     }
 
-    fn shrink_tables(&mut self) {
+    /// Frees the capacity that deleted queues left behind.
+    #[doc(hidden)]
+    pub fn shrink_tables(&mut self) {
         let count = self.queues.len();
         if self.queues.capacity() > 4 * count.max(16) {
             self.queues.shrink_to(2 * count);
             self.timers.shrink_to_fit();
         }
     }
-}
 
-/// Measures the backlog of a machine or a replica.
-pub trait BacklogBytes {
     /// An estimate of the bytes of the journaled messages, counted once for each queue. It visits
     /// the queues that have changed since the last call.
-    fn backlog_bytes(&mut self) -> u64;
-}
-
-impl BacklogBytes for Machine {
-    fn backlog_bytes(&mut self) -> u64 {
+    #[doc(hidden)]
+    pub fn backlog_bytes(&mut self) -> u64 {
         self.queues.backlog_bytes()
     }
 }

@@ -18,11 +18,6 @@ const COUNTED_QUEUES_MAX: usize = 32;
 /// Gives a consumer a number that is the same under every leader.
 pub type ConsumerNames<'a> = &'a dyn Fn(QueueId, ConsumerSlot) -> Option<u64>;
 
-/// Tells the simulation's observer that a leader stops serving its queues.
-pub fn report_pause(machine: &Machine) {
-    holds::report(machine.queues.keys().map(|id| (*id, Hold::Paused)));
-}
-
 /// A group's state for the logging of notes.
 #[derive(Debug, Default)]
 pub(crate) struct NoteLog {
@@ -40,77 +35,38 @@ impl Effects {
         self.make_room();
         self.journal.notes(id, records);
     }
+
+    /// Lets the machine log notes from the first call at which `has_feature` holds. Returns whether
+    /// it may.
+    #[doc(hidden)]
+    #[inline]
+    pub fn allow_notes(&mut self, has_feature: impl FnOnce() -> bool) -> bool {
+        self.notes.are_allowed = self.notes.are_allowed || has_feature();
+        self.notes.are_allowed
+    }
 }
 
-/// Lets a machine log notes from the first call at which `has_feature` holds. Returns whether it may.
-#[inline]
-pub fn allow_notes(effects: &mut Effects, has_feature: impl FnOnce() -> bool) -> bool {
-    effects.notes.are_allowed = effects.notes.are_allowed || has_feature();
-    effects.notes.are_allowed
+impl Replica {
+    /// [`Machine::backup_pieces`] for the queue of a replica.
+    #[doc(hidden)]
+    pub fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
+        self.notes(id)
+            .zip(self.queue(id))
+            .map(|(notes, state)| notes.backup_pieces_at(state.messages(), state.next_seq))
+            .unwrap_or_default()
+    }
 }
 
-/// [`Handover::backup_pieces`] for the queue of a replica.
-pub fn backup_pieces_of(replica: &Replica, id: QueueId) -> Vec<Vec<u8>> {
-    replica
-        .notes(id)
-        .zip(replica.queue(id))
-        .map(|(notes, state)| notes.backup_pieces_at(state.messages(), state.next_seq))
-        .unwrap_or_default()
-}
+impl Machine {
+    /// Tells the simulation's observer that a leader stops serving its queues.
+    #[doc(hidden)]
+    pub fn report_pause(&self) {
+        holds::report(self.queues.keys().map(|id| (*id, Hold::Paused)));
+    }
 
-/// The handovers of a [`Machine`]. Notes may be stored from data version 8 on.
-pub trait Handover {
-    /// The notes of a standalone node's durable queues, for a checkpoint.
-    fn notes(&self) -> GroupNotes;
-
-    /// Starts from the notes of a checkpoint. Call it before the replay.
-    fn restore_notes(&mut self, sections: &mut Sections);
-
-    /// Gives a queue's notes to the replica that has adopted its [export](Machine::export).
-    fn export_notes(&self, id: QueueId, replica: &mut Replica);
-
-    /// Stops a leader's deliveries, timers and dead letters for good, and returns the queues that
-    /// need [`Handover::hand_over`]. The caller must pass no further request to the machine.
-    fn stop_serving(&mut self, now_ms: u64, effects: &mut Effects) -> Vec<QueueId>;
-
-    /// Logs the exact notes of a queue that has stopped serving.
-    fn hand_over(
-        &mut self,
-        id: QueueId,
-        names: ConsumerNames<'_>,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    );
-
-    /// Logs that the notes of a planned handover are no longer exact. A new leader must commit
-    /// this before [`Machine::go`].
-    fn take_over(&self, effects: &mut Effects);
-
-    /// Puts the reattached consumers into their earlier order. Call it just before [`Machine::go`].
-    fn resume_rounds(&mut self, names: ConsumerNames<'_>);
-
-    /// Logs the counters of some active queues, unless it has just done so. Call it when an entry
-    /// is due anyway. Returns whether it has logged any.
-    fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool;
-
-    /// The notes that a backup keeps, in pieces of at most 64 KiB. Most queues have none.
-    fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>>;
-
-    /// Applies and logs one of those pieces. A repeated one changes nothing.
-    ///
-    /// # Errors
-    /// The piece is malformed.
-    fn restore_piece(
-        &mut self,
-        id: QueueId,
-        piece: &[u8],
-        effects: &mut Effects,
-    ) -> Result<(), EntryError>;
-}
-
-impl Handover for Machine {
-    fn notes(&self) -> GroupNotes {
+    /// The notes of a standalone node's durable queues, for a checkpoint of data version 8 or later.
+    #[doc(hidden)]
+    pub fn notes(&self) -> GroupNotes {
         let kept = self
             .queues
             .values()
@@ -121,17 +77,24 @@ impl Handover for Machine {
         )
     }
 
-    fn restore_notes(&mut self, sections: &mut Sections) {
+    /// Starts from the notes of a checkpoint. Call it before the replay.
+    #[doc(hidden)]
+    pub fn restore_notes(&mut self, sections: &mut Sections) {
         self.replay_notes = std::mem::take(&mut sections.notes);
     }
 
-    fn export_notes(&self, id: QueueId, replica: &mut Replica) {
+    /// Gives a queue's notes to the replica that has adopted its [export](Machine::export).
+    #[doc(hidden)]
+    pub fn export_notes(&self, id: QueueId, replica: &mut Replica) {
         if let Some(queue) = self.queues.get(&id).filter(|queue| queue.has_notes()) {
             replica.adopt_notes(id, queue.notes(&|_, _| None, 0));
         }
     }
 
-    fn stop_serving(&mut self, now_ms: u64, effects: &mut Effects) -> Vec<QueueId> {
+    /// Stops a leader's deliveries, timers and dead letters for good, and returns the queues that
+    /// need [`Machine::hand_over`]. The caller must pass no further request to the machine.
+    #[doc(hidden)]
+    pub fn stop_serving(&mut self, now_ms: u64, effects: &mut Effects) -> Vec<QueueId> {
         if std::mem::replace(&mut self.lead, Lead::Armed) == Lead::Armed {
             // The queues may have consumers that have not reattached.
             self.queues
@@ -139,7 +102,7 @@ impl Handover for Machine {
                 .for_each(|queue| queue.used(now_ms));
         }
         effects.notes.is_frozen = true;
-        report_pause(self);
+        self.report_pause();
         self.queues
             .values()
             .filter(|queue| queue.has_notes())
@@ -147,7 +110,9 @@ impl Handover for Machine {
             .collect()
     }
 
-    fn hand_over(
+    /// Logs the exact notes of a queue that has stopped serving.
+    #[doc(hidden)]
+    pub fn hand_over(
         &mut self,
         id: QueueId,
         names: ConsumerNames<'_>,
@@ -161,13 +126,18 @@ impl Handover for Machine {
         });
     }
 
-    fn take_over(&self, effects: &mut Effects) {
+    /// Logs that the notes of a planned handover are no longer exact. A new leader must commit
+    /// this before [`Machine::go`].
+    #[doc(hidden)]
+    pub fn take_over(&self, effects: &mut Effects) {
         for queue in self.queues.values().filter(|queue| queue.planned.is_some()) {
             effects.log_notes(queue.id, records::TAKEN_RECORD);
         }
     }
 
-    fn resume_rounds(&mut self, names: ConsumerNames<'_>) {
+    /// Puts the reattached consumers into their earlier order. Call it just before [`Machine::go`].
+    #[doc(hidden)]
+    pub fn resume_rounds(&mut self, names: ConsumerNames<'_>) {
         for (id, queue) in &mut self.queues {
             let Some(planned) = queue
                 .planned
@@ -184,7 +154,10 @@ impl Handover for Machine {
         }
     }
 
-    fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool {
+    /// Logs the counters of some active queues, unless it has just done so. Call it when an entry
+    /// is due anyway. Returns whether it has logged any.
+    #[doc(hidden)]
+    pub fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool {
         if effects.notes.active.is_empty()
             || now_ms < effects.notes.counted_ms + COUNTERS_INTERVAL_MS
         {
@@ -204,14 +177,21 @@ impl Handover for Machine {
         left < COUNTED_QUEUES_MAX
     }
 
-    fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
+    /// The notes that a backup keeps, in pieces of at most 64 KiB. Most queues have none.
+    #[doc(hidden)]
+    pub fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
         self.queues.get(&id).map_or(Vec::new(), |queue| {
             let notes = queue.notes(&|_, _| None, 0);
             notes.backup_pieces_at(queue.ready.messages(), queue.next_seq)
         })
     }
 
-    fn restore_piece(
+    /// Applies and logs one of the [`Machine::backup_pieces`]. A repeated one changes nothing.
+    ///
+    /// # Errors
+    /// The piece is malformed.
+    #[doc(hidden)]
+    pub fn restore_piece(
         &mut self,
         id: QueueId,
         piece: &[u8],
@@ -241,9 +221,7 @@ impl Handover for Machine {
         }
         Ok(())
     }
-}
 
-impl Machine {
     /// Lets the admitted messages that will be delivered at once do so without a further entry.
     pub(super) fn foresee(&mut self, entry: &EntryBuilder, now_ms: u64, effects: &mut Effects) {
         // By slot: the queue, its next number, the lowest urgent priority and the marks left.

@@ -3,24 +3,13 @@
 use super::{Effects, Machine};
 use crate::{ConsumerSlot, QueueId, Store};
 
-/// Lets a leader resume its group while an unreachable node may still hold some of its messages.
-pub trait LateReattach {
+impl Machine {
     /// Exempts from the next [`Machine::go`] the queues with messages that an earlier leader may
     /// have delivered and that no consumer has reclaimed, and the streams with a consumer group that
     /// lacks its active member. Returns them. They accept publishes,
     /// but deliver, expire and drop nothing. The caller must hold back gets and purges.
-    fn await_late_reattach(&mut self) -> Vec<QueueId>;
-
-    /// Resumes those queues.
-    fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects);
-
-    /// Whether a consumer is exclusive or holds messages, so that a new consumer would be refused
-    /// or would get later messages first.
-    fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool;
-}
-
-impl LateReattach for Machine {
-    fn await_late_reattach(&mut self) -> Vec<QueueId> {
+    #[doc(hidden)]
+    pub fn await_late_reattach(&mut self) -> Vec<QueueId> {
         let waiting = self.queues.values_mut().filter_map(|queue| {
             queue.awaits_reattach = match &queue.stream {
                 Some(stream) => stream.groups.has_vacancy(),
@@ -31,7 +20,9 @@ impl LateReattach for Machine {
         waiting.collect()
     }
 
-    fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
+    /// Resumes the queues of [`Machine::await_late_reattach`].
+    #[doc(hidden)]
+    pub fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
         for queue in self.queues.values_mut() {
             if std::mem::take(&mut queue.awaits_reattach) {
                 queue.end_reattach(now_ms);
@@ -40,7 +31,10 @@ impl LateReattach for Machine {
         self.run_all(now_ms, store, effects);
     }
 
-    fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool {
+    /// Whether a consumer is exclusive or holds messages, so that a new consumer would be refused
+    /// or would get later messages first.
+    #[doc(hidden)]
+    pub fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool {
         let queue = self
             .queues
             .get(&queue)

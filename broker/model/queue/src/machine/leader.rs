@@ -1,30 +1,15 @@
-//! Leader-only operations: consumers, settles and timers. Settles are journaled through
-//! [`Effects::journal`].
+//! Leader-only operations: consumers, gets, purges and timers.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::account::Reason;
-use crate::consumer::UnackedRange;
-use crate::entry::SETTLED_ACKED;
 use crate::history::{Event, report};
-use crate::settled::SettleCause;
 use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, Limiter, Location, QueueId, Seq,
-    SettleRange, Standing, Store, Waiter,
+    ConsumerSlot, ConsumerSpec, DeadReason, Limiter, Location, QueueId, Seq, Standing, Store,
+    Waiter,
 };
-
-/// How a held message is settled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settle {
-    /// basic.ack.
-    Ack,
-    /// basic.reject or basic.nack without requeue.
-    Drop,
-    /// basic.reject or basic.nack with requeue, basic.recover.
-    Requeue,
-}
 
 impl Machine {
     /// basic.consume. Returns `None` on an exclusivity conflict, or if the queue does not exist.
@@ -72,6 +57,14 @@ impl Machine {
         if let Some(queue) = queue.filter(|queue| queue.is_left() && queue.is_ending()) {
             (queue.announced, queue.use_recorded) = (false, false);
             self.announce(id, effects);
+        }
+    }
+
+    /// Undoes [`Machine::used_below`] for a queue that has moved in since the group was recreated.
+    #[doc(hidden)]
+    pub fn trust_recorded_use(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.had_consumer = queue.use_recorded;
         }
     }
 
@@ -130,6 +123,28 @@ impl Machine {
         });
     }
 
+    /// Says that a consumer has exceeded `timeout_ms` and gets no messages, or with `None` that
+    /// its client has responded. The requeue of the late deliveries must follow this call.
+    #[doc(hidden)]
+    pub fn set_late(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        timeout_ms: Option<u64>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.consumers.set_late(slot, timeout_ms);
+            // A run before the requeue could give newer messages to the next single active
+            // consumer.
+            if timeout_ms.is_none() {
+                queue.run(ctx);
+            }
+        });
+    }
+
     /// Says that a consumer's deliveries from number `first` on never reached its client. The
     /// [`Machine::release`] that follows does not count them towards a delivery limit.
     pub fn mark_unsent(&mut self, id: QueueId, slot: ConsumerSlot, first: u64) {
@@ -168,96 +183,6 @@ impl Machine {
             queue.release(slot, true, ctx);
             queue.run(ctx);
         });
-    }
-
-    /// Acknowledges ranges of deliveries.
-    pub fn ack(
-        &mut self,
-        id: QueueId,
-        ranges: &[UnackedRange],
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        self.settle(id, ranges, Settle::Ack, now_ms, store, effects);
-    }
-
-    /// basic.reject or basic.nack: back to the queue, or dead-lettered.
-    pub fn reject(
-        &mut self,
-        id: QueueId,
-        ranges: &[UnackedRange],
-        requeue: bool,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        let how = if requeue {
-            Settle::Requeue
-        } else {
-            Settle::Drop
-        };
-        self.settle(id, ranges, how, now_ms, store, effects);
-    }
-
-    /// Settles ranges of deliveries.
-    pub fn settle(
-        &mut self,
-        id: QueueId,
-        ranges: &[UnackedRange],
-        how: Settle,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        self.with(id, now_ms, store, effects, |queue, ctx| {
-            // The ranges of one call come from one connection.
-            let consumer = ranges
-                .first()
-                .and_then(|range| queue.consumers.find(range.slot));
-            let ack_reason = consumer.map_or(Reason::Acknowledged, |consumer| consumer.ack_reason);
-            let (mut held, mut exceptions) = (Vec::new(), Vec::new());
-            for range in ranges {
-                let (first, cause) = SettleCause::split(range.first, how);
-                if cause != SettleCause::implied_by(how) && how != Settle::Ack {
-                    queue.take_held(range.slot, first, range.count, ctx, &mut exceptions);
-                    continue;
-                }
-                match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
-                    true => queue.requeue_range(range.slot, range.first, range.count),
-                    false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
-                }
-            }
-            queue.count_rejections(&held, how, ctx);
-            queue.settle(held, how, ack_reason, ctx);
-            if !exceptions.is_empty() {
-                queue.settle_exceptions(exceptions, how, ctx);
-            }
-            queue.run(ctx);
-        });
-    }
-
-    /// Adds to `entry` the removals that [`Machine::settle`] would log for `settle`, and changes
-    /// nothing. A replay ignores them when they are logged a second time.
-    pub fn record_settle(&mut self, settle: &SettleRange, entry: &mut EntryBuilder) {
-        let Some(queue) = self.queues.get_mut(&settle.queue) else {
-            return;
-        };
-        let removes = match settle.how {
-            Settle::Ack => true,
-            // A dead letter is settled when it has reached its targets.
-            Settle::Drop => !queue.settings.dead_letter,
-            Settle::Requeue => false,
-        };
-        let UnackedRange { slot, first, count } = settle.range;
-        let consumer = queue.consumers.find(slot);
-        let Some(consumer) = consumer.filter(|_| removes && queue.stream.is_none()) else {
-            return;
-        };
-        let held = consumer.held_in(first, first.saturating_add(count.into()));
-        for hot in held.filter(|hot| hot.location.is_journaled()) {
-            entry.settle(settle.queue, SETTLED_ACKED, hot.seq, hot.size);
-        }
     }
 
     /// basic.get. The passive consumer `holder` holds the message until it is settled; without one

@@ -1,36 +1,42 @@
 //! The queues of one group, driven by entries and by the leader's calls.
 //!
-//! `entries`: admitting and applying entries; `leader`: consumers, settles and timers; `recovery`:
-//! starting from a checkpoint and a log; `lead`: leading a replicated group; `backup`: capturing
-//! and restoring messages.
+//! The methods of [`Machine`] are spread over this folder by subject:
+//!
+//! | subject | files |
+//! |---|---|
+//! | admitting and applying entries | `entries`, `dedup`, `tracking` |
+//! | consumers, settles and timers | `leader`, `settles`, `amend`, `dead_letters`, `streams` |
+//! | starting from a checkpoint and a log | `recovery`, `bounds`, `damage` |
+//! | leading a replicated group | `lead`, `handover`, `late_reattach`, `export` |
+//! | memory | `paging`, `shed` |
+//! | listings and tools | `queue_ref`, `account`, `changes`, `picks`, `backup` |
 
 mod account;
-pub(crate) mod activity;
 mod amend;
-pub(crate) mod backup;
+mod backup;
 pub(crate) mod bounds;
-pub(crate) mod changes;
+mod changes;
 mod damage;
 mod dead_letters;
 mod dedup;
 mod entries;
 mod export;
-pub(crate) mod ext;
 pub(crate) mod handover;
-pub(crate) mod late_reattach;
+mod late_reattach;
 mod lead;
 mod leader;
 mod paging;
 mod picks;
 mod queue_ref;
 mod recovery;
+mod settles;
 mod shed;
 pub(crate) mod streams;
 mod tracking;
 
-pub use leader::Settle;
 pub use queue_ref::QueueRef;
 pub use recovery::FrozenQueues;
+pub use settles::Settle;
 pub use shed::Shed;
 
 use std::cmp::Reverse;
@@ -40,6 +46,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use rustc_hash::FxHashMap;
 
 use crate::account::Tally;
+use crate::activity::Totals;
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
@@ -245,7 +252,7 @@ pub struct Machine {
     table: Vec<(QueueId, Seq)>,
     /// Deliveries not yet passed to their connections; empty between calls.
     staging: Staging,
-    totals: crate::activity::Totals,
+    totals: Totals,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
@@ -353,6 +360,18 @@ impl Machine {
         self.queues.values().map(|q| QueueRef(q))
     }
 
+    /// The work that the machine has done since it was built.
+    #[doc(hidden)]
+    pub fn totals(&self) -> &Totals {
+        &self.totals
+    }
+
+    /// The number that a queue gives its next message.
+    #[doc(hidden)]
+    pub fn next_seq(&self, id: QueueId) -> Option<Seq> {
+        Some(self.queues.get(&id)?.next_seq)
+    }
+
     /// Number of queues.
     pub fn len(&self) -> usize {
         self.queues.len()
@@ -381,6 +400,21 @@ impl Machine {
     /// Whether a queue has no consumer and has not been used since it was reported as unused.
     pub fn is_still_unused(&self, id: QueueId) -> bool {
         self.queues.get(&id).is_some_and(|q| q.is_unused())
+    }
+
+    /// Declines the deletion of an unused queue. It appears in [`Effects::unused`] again: soon if
+    /// it has lost its last consumer, and otherwise after another `x-expires`.
+    #[doc(hidden)]
+    pub fn postpone_end(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.postpone_end(ctx)
+        });
     }
 
     fn with<R>(

@@ -2,6 +2,7 @@
 
 use super::GetResult;
 use crate::account::{Account, Reason};
+use crate::activity::{DiscardRun, WaitTimes};
 use crate::queue::Queue;
 use crate::{ConsumerView, Depth, QueueId, QueueView, Seq, Settings, Store, StoreError};
 
@@ -56,6 +57,25 @@ impl QueueRef<'_> {
     /// The measurements that a snapshot lacks. This looks at every message in memory.
     pub fn measure(&self, now_ms: u64) -> crate::Measurements {
         self.0.measure(now_ms)
+    }
+
+    /// The waits of the queue's delivered messages; `None` if it has delivered none.
+    #[doc(hidden)]
+    pub fn waits(&self) -> Option<&WaitTimes> {
+        let waits = &self.0.usage.as_ref()?.waits;
+        (*waits != WaitTimes::default()).then_some(waits)
+    }
+
+    /// The queue's latest run of expired and dropped messages.
+    #[doc(hidden)]
+    pub fn discard_run(&self) -> Option<DiscardRun> {
+        self.0.usage.as_ref()?.discards.as_deref().copied()
+    }
+
+    /// When the queue was last consumed from, polled or declared; `None` while it has consumers.
+    #[doc(hidden)]
+    pub fn unused_since_ms(&self) -> Option<u64> {
+        (self.0.consumers.attached == 0).then_some(self.0.last_used_ms)
     }
 
     /// The messages that the queue has read from disk, and those that it has written.

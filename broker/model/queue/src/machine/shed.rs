@@ -5,7 +5,6 @@
 //! until it is settled or becomes part of a run.
 
 use super::Machine;
-use super::changes::ChangedQueues;
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::{QueueId, Store};

@@ -10,59 +10,16 @@ use crate::streams::query::{StreamAnswer, StreamQuery};
 use crate::streams::tracking::Change;
 use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
 
-/// The requests to the streams of a [`Machine`].
-pub trait StreamMachine {
+impl Machine {
     /// The number of a stream's newest message.
-    fn last_seq(&self, id: QueueId) -> Option<Seq>;
-
-    /// Runs a query. See [`StreamQuery::awaits_commit`] for when its answer may be sent.
-    fn query_stream(
-        &mut self,
-        id: QueueId,
-        query: &StreamQuery,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) -> StreamAnswer;
-
-    /// Stores the offsets in an entry that a standalone node has no space for, and returns their
-    /// number. They are logged as settles are, from the journal's reserve.
-    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32;
-
-    /// Makes a passive consumer that has just attached a member of a consumer group.
-    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>);
-
-    /// The first run of a stream's readable messages that ends after `seq`.
-    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run>;
-
-    /// Moves a consumer past the messages that it has read from its own node's journal.
-    fn skip_replayed(
-        &mut self,
-        id: QueueId,
-        slot: ConsumerSlot,
-        seqs: Range<Seq>,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    );
-
-    /// Records that a deactivating member of a consumer group has stopped reading.
-    fn end_deactivation(
-        &mut self,
-        id: QueueId,
-        slot: ConsumerSlot,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    );
-}
-
-impl StreamMachine for Machine {
-    fn last_seq(&self, id: QueueId) -> Option<Seq> {
+    #[doc(hidden)]
+    pub fn last_seq(&self, id: QueueId) -> Option<Seq> {
         self.queues.get(&id)?.ready.last_seq()
     }
 
-    fn query_stream(
+    /// Runs a query. See [`StreamQuery::awaits_commit`] for when its answer may be sent.
+    #[doc(hidden)]
+    pub fn query_stream(
         &mut self,
         id: QueueId,
         query: &StreamQuery,
@@ -79,7 +36,10 @@ impl StreamMachine for Machine {
         answer.flatten().unwrap_or(StreamAnswer::NoStream)
     }
 
-    fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
+    /// Stores the offsets in an entry that a standalone node has no space for, and returns their
+    /// number. They are logged as settles are, from the journal's reserve.
+    #[doc(hidden)]
+    pub fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
         let mut count = 0;
         for command in refused.take_commands() {
             if let CommandKind::StoreOffset(offset) = command.kind
@@ -93,7 +53,9 @@ impl StreamMachine for Machine {
         count
     }
 
-    fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
+    /// Makes a passive consumer that has just attached a member of a consumer group.
+    #[doc(hidden)]
+    pub fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
         if let Some(stream) = self
             .queues
             .get_mut(&id)
@@ -103,11 +65,15 @@ impl StreamMachine for Machine {
         }
     }
 
-    fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
+    /// The first run of a stream's readable messages that ends after `seq`.
+    #[doc(hidden)]
+    pub fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
         self.queues.get(&id)?.readable_run(seq)
     }
 
-    fn skip_replayed(
+    /// Moves a consumer past the messages that it has read from its own node's journal.
+    #[doc(hidden)]
+    pub fn skip_replayed(
         &mut self,
         id: QueueId,
         slot: ConsumerSlot,
@@ -121,7 +87,9 @@ impl StreamMachine for Machine {
         });
     }
 
-    fn end_deactivation(
+    /// Records that a deactivating member of a consumer group has stopped reading.
+    #[doc(hidden)]
+    pub fn end_deactivation(
         &mut self,
         id: QueueId,
         slot: ConsumerSlot,

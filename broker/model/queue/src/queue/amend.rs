@@ -5,13 +5,14 @@ use crate::amendment::QueueAmendments;
 use crate::ready::Hot;
 use crate::{ConsumerSlot, Message, Seq, Settle};
 
-/// The requeues of a delivered message that its delivery count omits. Only a queue with the rules
-/// of RabbitMQ 4.3 records them.
-#[inline]
-pub fn uncounted_requeues(message: &Message) -> u32 {
-    message
-        .amendment()
-        .map_or(0, |amendment| amendment.requeues)
+impl Message {
+    /// The requeues of a delivered message that its delivery count omits. Only a queue with the
+    /// rules of RabbitMQ 4.3 records them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn uncounted_requeues(&self) -> u32 {
+        self.amendment().map_or(0, |amendment| amendment.requeues)
+    }
 }
 
 impl Queue {

@@ -64,12 +64,6 @@ pub struct UnderWay {
     pub(crate) budgets: AssertUnwindSafe<Option<Arc<dyn Budgets>>>,
 }
 
-/// Adds a node's tenants and budgets to the limits that its [`Store::under_way`] returns.
-pub fn with_budgets(limits: UnderWay, budgets: Arc<dyn Budgets>) -> Arc<UnderWay> {
-    let budgets = AssertUnwindSafe(Some(budgets));
-    Arc::new(UnderWay { budgets, ..limits })
-}
-
 impl Default for UnderWay {
     fn default() -> Self {
         UnderWay::new(MESSAGES_MAX, BYTES_MAX, UnderWay::BYTES_MAX)
@@ -77,6 +71,13 @@ impl Default for UnderWay {
 }
 
 impl UnderWay {
+    /// Adds a node's tenants and budgets to the limits that its [`Store::under_way`] returns.
+    #[doc(hidden)]
+    pub fn with_budgets(self, budgets: Arc<dyn Budgets>) -> Arc<UnderWay> {
+        let budgets = AssertUnwindSafe(Some(budgets));
+        Arc::new(UnderWay { budgets, ..self })
+    }
+
     /// The default node-wide limit on the bytes of in-flight dead letters.
     pub const BYTES_MAX: u64 = 32 << 20;
 

@@ -11,7 +11,7 @@
 //! `bounds`: the limits on a standalone node's deliveries.
 
 mod ahead;
-pub(crate) mod amend;
+mod amend;
 mod bounds;
 mod consumers;
 mod counts;
@@ -34,13 +34,13 @@ mod restored;
 mod retry;
 mod rules;
 mod stream;
-pub(crate) mod usage;
+mod usage;
 mod waiting;
 
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
 pub(crate) use self::dead::marked;
-pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay, with_budgets};
+pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;
@@ -159,7 +159,8 @@ pub(crate) struct Queue {
     pub use_recorded: bool,
     /// An operator has paused the deliveries.
     pub is_paused: bool,
-    /// The queue stays armed after its group has resumed: see [`crate::internal::LateReattach`].
+    /// The queue stays armed after its group has resumed.
+    /// See [`crate::Machine::await_late_reattach`].
     pub awaits_reattach: bool,
     /// After the last run, messages waited while no consumer could take one.
     is_blocked: bool,

@@ -70,10 +70,13 @@ pub struct Measurements {
     pub cost: u64,
 }
 
-/// The ready messages of each priority that were never requeued, in a queue with the rules of
-/// RabbitMQ 4.3.
-pub fn ready_by_priority(measured: &Measurements) -> Option<Vec<u64>> {
-    measured.by_priority.clone()
+impl Measurements {
+    /// The ready messages of each priority that were never requeued, in a queue with the rules of
+    /// RabbitMQ 4.3.
+    #[doc(hidden)]
+    pub fn ready_by_priority(&self) -> Option<Vec<u64>> {
+        self.by_priority.clone()
+    }
 }
 
 /// The number of these messages whose bodies are in memory, and the bytes of those.

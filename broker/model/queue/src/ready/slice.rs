@@ -1,7 +1,6 @@
 //! Non-destructive reads of a stream.
 
 use super::{Hot, Ready, Refill};
-use crate::runs::cached_run_after;
 use crate::{Location, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// The result of a timestamp seek.
@@ -113,7 +112,7 @@ impl Ready {
             .head
             .range(level.head.partition_point(|hot| hot.seq < seq)..);
         let Some(first) = head.next() else {
-            return cached_run_after(&level.tail, seq);
+            return level.tail.cached_run_after(seq);
         };
         let mut run = Run::single(first.seq, first.location);
         head.all(|hot| hot.location == first.location && run.extend(hot.seq, hot.location));

@@ -83,8 +83,8 @@ impl WholeQueue {
         &self.queue.state
     }
 
-    /// The pieces for [`install_piece`], of about 64 KiB each. The target needs the messages first,
-    /// and then all pieces in order. It may start again from the first.
+    /// The pieces for [`EntryBuilder::install_piece`], of about 64 KiB each. The target needs the
+    /// messages first, and then all pieces in order. It may start again from the first.
     pub fn pieces(&self) -> Vec<Vec<u8>> {
         let WholeQueue {
             queue,
@@ -136,22 +136,21 @@ impl WholeQueue {
     }
 }
 
-/// Adds one of [`WholeQueue::pieces`] to an entry of the target group's leader. Every replica applies
-/// it, and the queue's next machine starts from the result.
-///
-/// # Errors
-/// The piece is malformed.
-pub fn install_piece(
-    entry: &mut EntryBuilder,
-    queue: QueueId,
-    piece: &[u8],
-) -> Result<(), EntryError> {
-    // A malformed entry would stop every replica.
-    let mut trial = Replica::new();
-    trial.create(queue, 0);
-    trial.install(queue, piece)?;
-    entry.piece(queue, piece);
-    Ok(())
+impl EntryBuilder {
+    /// Adds one of [`WholeQueue::pieces`] to an entry of the target group's leader. Every replica
+    /// applies it, and the queue's next machine starts from the result.
+    ///
+    /// # Errors
+    /// The piece is malformed.
+    #[doc(hidden)]
+    pub fn install_piece(&mut self, queue: QueueId, piece: &[u8]) -> Result<(), EntryError> {
+        // A malformed entry would stop every replica.
+        let mut trial = Replica::new();
+        trial.create(queue, 0);
+        trial.install(queue, piece)?;
+        self.piece(queue, piece);
+        Ok(())
+    }
 }
 
 impl Replica {

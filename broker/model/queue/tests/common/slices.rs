@@ -363,8 +363,7 @@ fn replay_does_not_wait_for_a_cold_index_block() {
     for (slot, block) in (0..).zip(runs.blocks()) {
         block.page_out(file.clone(), slot);
     }
-    let first_after =
-        |seq| leveret_queue::internal::cached_run_after(&runs, seq).map(|run| run.first);
+    let first_after = |seq| runs.cached_run_after(seq).map(|run| run.first);
     assert_eq!(first_after(4001), None);
     assert_eq!(first_after(4001), Some(4002));
 }

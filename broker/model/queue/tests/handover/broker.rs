@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{
-    BoundLog, Handover, WholeQueue, allow_notes, append_notes, install_piece,
-};
+use leveret_queue::internal::{BoundLog, WholeQueue};
 use leveret_queue::{
     BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
     NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
@@ -59,7 +57,7 @@ pub struct Broker {
 
 fn effects() -> Effects {
     let mut effects = Effects::default();
-    allow_notes(&mut effects, || true);
+    effects.allow_notes(|| true);
     effects
 }
 
@@ -378,7 +376,7 @@ impl Broker {
         self.sync();
         let mut bytes = checkpoint::encode(&self.machine.snapshot());
         checkpoint::append_keys(&self.machine.seen_keys(), &mut bytes);
-        append_notes(&self.machine.notes(), &mut bytes);
+        self.machine.notes().append_section(&mut bytes);
         (self.checkpoint, self.journal, self.synced) = (bytes, Vec::new(), 0);
     }
 
@@ -419,7 +417,7 @@ fn moved(source: &Replica) -> Replica {
         );
         for piece in [whole.pieces(), whole.pieces()].concat() {
             let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
-            install_piece(&mut entry, Q, &piece).unwrap();
+            entry.install_piece(Q, &piece).unwrap();
             batch.own(entry);
             target
                 .apply(&batch.finish(None), Location::START, Location::START)

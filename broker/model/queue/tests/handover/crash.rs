@@ -2,7 +2,7 @@
 
 use leveret_queue::Settle;
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{BoundLog, withdraw_bounds};
+use leveret_queue::internal::BoundLog;
 
 use super::broker::{Broker, Kind, Q};
 use super::{random_broker, random_step, with_priorities};
@@ -29,7 +29,7 @@ fn every_repeat_is_flagged_whichever_records_a_power_cut_takes() {
                 random_step(&mut broker, rng);
                 match rng.below(60) {
                     0 => broker.write_checkpoint(),
-                    1 => withdraw_bounds(&mut broker.machine, &mut broker.effects),
+                    1 => broker.machine.withdraw_bounds(&mut broker.effects),
                     2..12 => broker.sync(),
                     _ => {}
                 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use leveret_queue::internal::GroupRole::{self, Active, Deactivating, Waiting};
-use leveret_queue::internal::{MemberLink, Membership, StreamAnswer, StreamMachine, StreamQuery};
+use leveret_queue::internal::{MemberLink, Membership, StreamAnswer, StreamQuery};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, Delivery, Link, Machine, Waiter};
 
 use super::KINDS;

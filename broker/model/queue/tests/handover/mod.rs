@@ -6,7 +6,6 @@ mod groups;
 mod streams;
 
 use leveret_queue::dispatch::{Rate, Rules};
-use leveret_queue::internal::{Handover, install_piece};
 use leveret_queue::{EntryBuilder, Obstacle, Overflow, Retry, Settings, Settle, TargetFilter};
 
 use self::broker::{Broker, Kind, Q};
@@ -404,7 +403,7 @@ fn malformed_piece_is_refused_before_it_enters_the_log() {
         &[5, 3, 9, 1],
         &[5, 2, 1, 0],
     ] {
-        assert!(install_piece(&mut entry, Q, piece).is_err(), "{piece:?}");
+        assert!(entry.install_piece(Q, piece).is_err(), "{piece:?}");
     }
     assert!(entry.is_empty());
 }

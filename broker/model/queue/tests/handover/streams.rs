@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{
-    Handover, NamedPublish, StreamAnswer, StreamMachine, StreamQuery, TrackingCommands,
-    restore_rates, select_queues,
-};
+use leveret_queue::internal::{NamedPublish, StreamAnswer, StreamQuery, select_queues};
 use leveret_queue::{BatchBuilder, EntryBuilder, Location, SessionId, Settings, Start};
 
 use super::KINDS;
@@ -77,7 +74,7 @@ fn restored(source: &Broker, kind: Kind) -> Broker {
     let mut target = stream(kind);
     for piece in source.machine.backup_pieces(Q) {
         assert!(piece.len() <= 64 << 10);
-        assert!(target.submit(restore_rates(Q, &piece).unwrap()));
+        assert!(target.submit(EntryBuilder::restore_rates(Q, &piece).unwrap()));
     }
     target.run(0);
     target.hand_over(kind);

@@ -135,10 +135,13 @@ fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Ar
     })
 }
 
-/// The arguments of a client's declare, without the reserved ones.
-pub fn client_arguments(table: FieldTable) -> Arguments {
-    let arguments = Arguments::from(table);
-    without(&arguments, RESERVED).unwrap_or(arguments)
+impl Arguments {
+    /// The arguments of a client's declare, without the reserved ones.
+    #[doc(hidden)]
+    pub fn from_client(table: FieldTable) -> Arguments {
+        let arguments = Arguments::from(table);
+        without(&arguments, RESERVED).unwrap_or(arguments)
+    }
 }
 
 fn read_initial_replicas(arguments: &Arguments) -> Option<u8> {

@@ -253,33 +253,38 @@ impl Command {
     }
 }
 
-/// The stored position of a shovel.
-pub fn shovel_position<'t>(topology: &'t Topology, shovel: &ShovelId) -> Option<&'t Value> {
-    topology.global_parameters.get(&shovel.parameter)
-}
-
-/// The stored positions of all shovels.
-pub fn shovel_positions(topology: &Topology) -> impl Iterator<Item = (ShovelId, &Value)> {
-    let positions = topology.shovel_positions();
-    positions.filter_map(|(name, position)| Some((ShovelId::read(name)?, position)))
-}
-
-/// The value of [`Command::KeepClusterName`].
-pub fn kept_cluster_name(topology: &Topology) -> Option<&str> {
-    topology.global_parameters.get(CLUSTER_NAME)?.as_str()
-}
-
-/// The value of [`Command::SetImportedHash`].
-pub fn imported_hash(topology: &Topology) -> Option<&str> {
-    topology.global_parameters.get(IMPORTED_HASH)?.as_str()
-}
-
-/// The value of [`Command::SetRestoreMarker`].
-pub fn restore_marker(topology: &Topology) -> Option<&Value> {
-    topology.global_parameters.get(RESTORE_MARKER)
-}
-
 impl Topology {
+    /// The value of [`Command::SetRestoreMarker`].
+    #[doc(hidden)]
+    pub fn restore_marker(&self) -> Option<&Value> {
+        self.global_parameters.get(RESTORE_MARKER)
+    }
+
+    /// The value of [`Command::SetImportedHash`].
+    #[doc(hidden)]
+    pub fn imported_hash(&self) -> Option<&str> {
+        self.global_parameters.get(IMPORTED_HASH)?.as_str()
+    }
+
+    /// The value of [`Command::KeepClusterName`].
+    #[doc(hidden)]
+    pub fn kept_cluster_name(&self) -> Option<&str> {
+        self.global_parameters.get(CLUSTER_NAME)?.as_str()
+    }
+
+    /// The stored positions of all shovels.
+    #[doc(hidden)]
+    pub fn positions_by_shovel(&self) -> impl Iterator<Item = (ShovelId, &Value)> {
+        let positions = self.shovel_positions();
+        positions.filter_map(|(name, position)| Some((ShovelId::read(name)?, position)))
+    }
+
+    /// The stored position of a shovel.
+    #[doc(hidden)]
+    pub fn shovel_position<'t>(&'t self, shovel: &ShovelId) -> Option<&'t Value> {
+        self.global_parameters.get(&shovel.parameter)
+    }
+
     /// The committed cluster version. It is 1 until a command raises it, and on a standalone node.
     pub fn cluster_version(&self) -> u16 {
         let stored = self.global_parameters.get(CLUSTER_VERSION);

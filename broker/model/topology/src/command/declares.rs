@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Command, DeclareExchange, DeclareQueue};
 use crate::compatibility::QuorumRules;
-use crate::delay::own_queue_of;
 use crate::model::Name;
 use crate::placement::Given;
 
@@ -94,7 +93,7 @@ impl NewQueue {
 impl NewExchange {
     /// A copy that names the group of its delay queue or history queue, if it has one.
     pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<NewExchange> {
-        own_queue_of(self).map(|_| {
+        self.own_queue().map(|_| {
             let mut exchange = self.clone();
             exchange.choices.group = Some(group());
             exchange
@@ -108,7 +107,7 @@ impl Command {
         match self {
             Command::DeclareQueue(queue) => Some((queue.vhost.clone(), queue.name.clone())),
             Command::DeclareExchange(exchange) => {
-                Some((exchange.vhost.clone(), own_queue_of(exchange)?))
+                Some((exchange.vhost.clone(), exchange.own_queue()?))
             }
             _ => None,
         }
@@ -118,7 +117,7 @@ impl Command {
     pub fn set_given(&mut self, given: Option<Given>) {
         let (arguments, slot) = match self {
             Command::DeclareQueue(new) => (&mut new.declare.arguments, &mut new.choices.given),
-            Command::DeclareExchange(new) if own_queue_of(new).is_some() => {
+            Command::DeclareExchange(new) if new.own_queue().is_some() => {
                 (&mut new.declare.arguments, &mut new.choices.given)
             }
             _ => return,

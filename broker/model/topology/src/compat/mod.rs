@@ -6,7 +6,6 @@ mod import;
 pub use self::command::Command;
 pub use self::import::{ImportPlan, ImportStep, plan_import};
 use crate::command::{Command as Working, NewExchange, NewQueue};
-use crate::defaults::default_commands;
 use crate::{
     DeclareExchange, DeclareQueue, DefaultContent, Name, Outcome, Refusal, SALT_SIZE,
     SessionChange, Topology,
@@ -38,7 +37,7 @@ impl DefaultContent {
     /// Returns the commands that create these defaults. They may be repeated as long as no vhost
     /// exists. The caller supplies a random salt.
     pub fn commands(&self, salt: [u8; SALT_SIZE]) -> Vec<Command> {
-        default_commands(self, salt)
+        self.default_commands(salt)
             .iter()
             .map(Working::released)
             .collect()

@@ -69,11 +69,6 @@ pub(crate) fn check_not_of_exchange(queue: Resource<'_>) -> Result<(), Refusal> 
     )))
 }
 
-/// The name of the delay queue or history queue that a declare creates.
-pub fn own_queue_of(declare: &DeclareExchange) -> Option<Name> {
-    declare.delay_queue().or_else(|| declare.history_queue())
-}
-
 impl QueueInfo {
     /// The name of the delayed exchange whose delay queue this is.
     #[inline]
@@ -109,6 +104,12 @@ impl ExchangeInfo {
 }
 
 impl DeclareExchange {
+    /// The name of the delay queue or history queue that a declare creates.
+    #[doc(hidden)]
+    pub fn own_queue(&self) -> Option<Name> {
+        self.delay_queue().or_else(|| self.history_queue())
+    }
+
     /// The name of its delay queue, if it declares a delayed exchange.
     pub fn delay_queue(&self) -> Option<Name> {
         let is_delayed = self.kind == ExchangePlugin::Delayed.as_str();

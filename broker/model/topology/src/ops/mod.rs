@@ -46,7 +46,7 @@ impl Command {
         topology.check_pattern_version(self)?;
         topology.check_plugin_version(self)?;
         if ClusterFeature::BoundedEndingQueues.is_on(&*topology) {
-            crate::limits::check_ending_queues(topology, self)?;
+            topology.check_ending_queues(self)?;
         }
         let resolved = codec::parameters::resolve(self, topology)?;
         let outcome = topology.apply_resolved(index, &resolved)?;

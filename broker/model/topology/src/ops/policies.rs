@@ -55,17 +55,6 @@ pub fn check_policy_count(
     ))
 }
 
-/// The names of the queues and exchanges against which a policy with `pattern` is matched.
-pub fn names_to_match<'a>(vhost: &'a VHost, pattern: &Pattern) -> Vec<&'a Name> {
-    let requirements = pattern.requirements();
-    let queues = vhost.queues.candidates(&requirements).into_iter();
-    let exchanges = vhost.exchanges.candidates(&requirements).into_iter();
-    queues
-        .map(|queue| &queue.name)
-        .chain(exchanges.map(|entry| &entry.info.name))
-        .collect()
-}
-
 impl Topology {
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
         // A standalone node has no version in its metadata, and checks before it proposes.
@@ -265,6 +254,18 @@ impl<'a> PolicyChange<'a> {
 }
 
 impl VHost {
+    /// The names of the queues and exchanges against which a policy with `pattern` is matched.
+    #[doc(hidden)]
+    pub fn names_to_match<'a>(&'a self, pattern: &Pattern) -> Vec<&'a Name> {
+        let requirements = pattern.requirements();
+        let queues = self.queues.candidates(&requirements).into_iter();
+        let exchanges = self.exchanges.candidates(&requirements).into_iter();
+        queues
+            .map(|queue| &queue.name)
+            .chain(exchanges.map(|entry| &entry.info.name))
+            .collect()
+    }
+
     /// The number of policies and operator policies.
     pub(crate) fn policy_count(&self) -> usize {
         self.policies.len() + self.operator_policies.len()

@@ -200,12 +200,13 @@ impl GroupTable {
     }
 }
 
-/// The number of queues in any group.
-pub fn queue_count(topology: &Topology, group: u32) -> u64 {
-    topology.table.queues.get(&group).copied().unwrap_or(0)
-}
-
 impl Topology {
+    /// The number of queues in any group.
+    #[doc(hidden)]
+    pub fn queue_count(&self, group: u32) -> u64 {
+        self.table.queues.get(&group).copied().unwrap_or(0)
+    }
+
     /// Whether the cluster version allows placed groups and metadata learners.
     pub fn has_placement(&self) -> bool {
         !self.nodes.is_empty() && ClusterFeature::Placement.is_on(self)
@@ -232,7 +233,7 @@ impl Topology {
     /// The number of queues in a placed group.
     pub fn queues_in(&self, group: u32) -> u64 {
         self.placed_group(group)
-            .map_or(0, |_| queue_count(self, group))
+            .map_or(0, |_| self.queue_count(group))
     }
 
     /// A node's placement settings.

@@ -227,20 +227,17 @@ fn forced_recovery_gives_a_queue_to_the_group_with_its_newest_messages() {
     let topology = &mut state.topology;
     let other = BASE + 1;
     for copy in [4, 9] {
-        assert_eq!(
-            moves::recoveries(topology, &[(BASE, id, 9), (other, id, copy)]),
-            []
-        );
+        assert_eq!(topology.recoveries(&[(BASE, id, 9), (other, id, copy)]), []);
     }
-    let changes = moves::recoveries(topology, &[(other, id, 9)]);
+    let changes = topology.recoveries(&[(other, id, 9)]);
     assert_eq!(
         changes,
-        moves::recoveries(topology, &[(BASE, id, 4), (other, id, 9)])
+        topology.recoveries(&[(BASE, id, 4), (other, id, 9)])
     );
     topology.apply_move_change(100, &changes[0]).unwrap();
     assert_eq!(topology.queue("/", "q").unwrap().group, other);
     assert_eq!(
-        [BASE, other].map(|group| queue_count(topology, group)),
+        [BASE, other].map(|group| topology.queue_count(group)),
         [0, 1]
     );
 }

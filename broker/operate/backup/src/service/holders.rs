@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
-use leveret_node::internal::{AdminRequest, PeerCalls};
+use leveret_node::internal::AdminRequest;
 use leveret_node::{GroupId, Node};
 use leveret_topology::internal::Moves;
 

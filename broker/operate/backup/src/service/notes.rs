@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::internal::streams::StreamAdmin;
+use leveret_queue::EntryBuilder;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
-use leveret_queue::internal::{
-    captured_rates, consumed_keys, restore_keys, restore_rates, tracking_in,
-};
+use leveret_queue::internal::tracking_in;
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::{refused, temporary};
@@ -25,8 +24,9 @@ pub(super) fn capture(node: &Node, queue: &QueueCapture, now_ms: u64) -> Vec<Not
         let vhost = topology.vhost(&topology.queue_by_id(QueueId(queue.id()))?.vhost)?;
         Some(vhost.dedup_exchanges().get(&id)?.to_string())
     };
-    let mut notes = Vec::from_iter(captured_rates(queue).iter().cloned().map(Note::Rates));
-    let mut all = consumed_keys(queue)
+    let mut notes = Vec::from_iter(queue.rates().iter().cloned().map(Note::Rates));
+    let mut all = queue
+        .consumed_keys()
         .filter(|(.., expires_ms)| *expires_ms > now_ms)
         .peekable();
     while let Some(&(scope, ..)) = all.peek() {
@@ -68,9 +68,11 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
                 capacity: u32::MAX,
                 ttl_ms: Some(ttl_ms),
             };
-            restore_keys(queue.id.0, &Vec::from_iter(keys.into_iter().map(check)))
+            EntryBuilder::restore_keys(queue.id.0, &Vec::from_iter(keys.into_iter().map(check)))
         }
-        Note::Rates(piece) => restore_rates(queue.id.0, &piece).ok_or_else(malformed)?,
+        Note::Rates(piece) => {
+            EntryBuilder::restore_rates(queue.id.0, &piece).ok_or_else(malformed)?
+        }
     };
     match node
         .backup()

@@ -9,11 +9,9 @@ use std::sync::Arc;
 use leveret_ctl::protocol::{Failure, exit};
 use leveret_node::Node;
 use leveret_node::backup::check_not_held;
-use leveret_node::internal::{QueueCensus, RestoreQueues, SubmitCommands};
+use leveret_node::internal::QueueCensus;
 use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{
-    ChangeTask, Command, belongs_to_exchange, declared_settings, task, tasks,
-};
+use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange, declared_settings};
 use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -146,7 +144,7 @@ fn change_task(
 fn forget_abandoned(node: &Node) -> Result<(), Failure> {
     let now_ms = node.queue_time().now_ms();
     let topology = node.topology();
-    let abandoned = Vec::from_iter(tasks(&topology).filter_map(|task| {
+    let abandoned = Vec::from_iter(topology.tasks().filter_map(|task| {
         task.name.strip_prefix(TASK_PREFIX)?;
         let progress = Progress::deserialize(task.value).ok()?;
         let is_deleted = progress
@@ -164,7 +162,7 @@ fn forget_abandoned(node: &Node) -> Result<(), Failure> {
 impl Restore<'_> {
     fn stored(&self) -> Option<Stored> {
         let topology = self.node.topology();
-        let task = task(&topology, &self.task_name)?;
+        let task = topology.task(&self.task_name)?;
         let progress = Progress::deserialize(task.value).ok()?;
         Some(Stored {
             id: task.id,

@@ -8,7 +8,7 @@ use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_queue::QueueId;
-use leveret_topology::internal::{Command, paused_links};
+use leveret_topology::internal::Command;
 use leveret_topology::{QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
@@ -72,7 +72,7 @@ impl Source {
         }
         let definitions = Definitions::of(&topology, with_given);
         let sessions = crate::sessions::capture(&topology);
-        let pauses = Vec::from_iter(paused_links(&topology).filter(|_| with_state));
+        let pauses = Vec::from_iter(topology.paused_links().filter(|_| with_state));
         drop(topology);
 
         let mut source = Source {

@@ -12,10 +12,9 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_node::internal::{RestoreQueues, SubmitCommands};
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::internal::{Command, NewQueue, RestoreHold, restore_marker};
+use leveret_topology::internal::{Command, NewQueue, RestoreHold};
 use leveret_topology::{DeleteUser, Name, QueueInfo, QueueType, Topology, VHost};
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +41,7 @@ struct Marker {
 }
 
 fn marker(topology: &Topology) -> Option<Marker> {
-    Marker::deserialize(restore_marker(topology)?).ok()
+    Marker::deserialize(topology.restore_marker()?).ok()
 }
 
 pub(super) fn run(

@@ -37,7 +37,7 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     if let Some(queue) = exchange.delay_queue() {
         out.insert("delay_queue".to_owned(), json!(queue));
     }
-    if leveret_topology::internal::pins_queues(exchange) {
+    if exchange.pins_queues() {
         out.insert("pins_queues".to_owned(), json!(true));
     }
     out

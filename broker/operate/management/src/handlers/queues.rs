@@ -100,9 +100,7 @@ fn put_settings(
     {
         set(out, "replica_move", status);
     }
-    if let Some(requested) =
-        leveret_topology::internal::requested_replicas(&broker.topology(), queue)
-    {
+    if let Some(requested) = broker.topology().requested_replicas(queue) {
         set(out, "requested_replicas", requested.to_json());
     }
     set(out, "members", place.members.clone());
@@ -154,7 +152,7 @@ impl Details {
         if has_dead_letters(queue) && !details.is_estimated {
             set(out, "message_bytes_dlx", details.dead_letter_bytes);
         }
-        for (name, figure) in leveret_stats::internal::priority_figures(&details, report.ready) {
+        for (name, figure) in details.priority_figures(report.ready) {
             set(out, name, figure);
         }
         if let Some((high, returned)) = details.high_and_returned {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_topology::internal::{Command, LinkId, paused_links};
+use leveret_topology::internal::{Command, LinkId};
 use leveret_topology::{
     ClearGlobalParameter, ClearParameter, Name, SetGlobalParameter, SetParameter, VHost,
 };
@@ -58,7 +58,7 @@ impl<B: Backend> Operations<B> {
 
     /// Resumes the paused shovels and federation upstreams that `is_wanted` accepts, and returns them.
     pub fn resume_links(&self, is_wanted: impl Fn(&LinkId) -> bool) -> Result<Vec<LinkId>> {
-        let links = Vec::from_iter(paused_links(&self.0.topology()).filter(is_wanted));
+        let links = Vec::from_iter(self.0.topology().paused_links().filter(is_wanted));
         for link in &links {
             self.0.commit(Command::ResumeLink(link.clone()))?;
         }

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use leveret_node::Node;
-use leveret_node::internal::OrderedReturns;
 use leveret_node::session::{ClientSession, Location, WriteProgress};
 use leveret_protocol::{Method, encode};
 

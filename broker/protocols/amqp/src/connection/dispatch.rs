@@ -1,6 +1,5 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
-use leveret_node::internal::MaxBytesBlock;
 use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
 use leveret_node::session::generations;
 use leveret_protocol::content::ContentHeaderRef;

@@ -5,9 +5,8 @@
 //! announced `authentication_failure_close`.
 
 use leveret_config::Mechanism;
-use leveret_node::internal::{Configured, deliver_originals, sasl_credentials};
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Negotiated};
+use leveret_node::session::{ClientSession, Credentials, Negotiated};
 use leveret_protocol::content::CONTENT_HEADER_HEAD;
 use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{
@@ -166,7 +165,7 @@ impl Connection {
             self.abort(&format!("unsupported SASL mechanism '{wanted}'"));
             return Ok(());
         };
-        let Some(credentials) = sasl_credentials(mechanism, &m.response) else {
+        let Some(credentials) = Credentials::from_sasl(mechanism, &m.response) else {
             self.abort("malformed SASL response");
             return Ok(());
         };
@@ -259,7 +258,7 @@ impl Connection {
             return Ok(());
         }
         if self.core.client.is_mover() && handshake.has_capability("leveret.originals") {
-            deliver_originals(&mut self.core.client);
+            self.core.client.deliver_originals();
         }
         self.handshake = None;
         // A mover would lose the omitted headers for good.

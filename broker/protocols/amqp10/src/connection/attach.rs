@@ -3,7 +3,6 @@
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint, Ulong};
 use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
 use leveret_amqp10_codec::encode::{self, SYMBOL};
-use leveret_node::internal::{name_dynamic_queue, subscribe_reply_queue};
 use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
 use leveret_protocol::FieldTable;
 use leveret_topology::{Destination, Name, Permission, QueueType};
@@ -316,7 +315,7 @@ impl Connection {
                 Usage::Target => &[Permission::Configure],
                 Usage::Source(..) => &[Permission::Configure, Permission::Read],
             };
-            name_dynamic_queue(&mut self.client, &prefix, needed)?;
+            self.client.name_dynamic_queue(&prefix, needed)?;
         }
         self.ensure_queue(None, false, usage)
     }
@@ -447,7 +446,8 @@ impl Connection {
             Source::Management(attach.name.into())
         } else if is_dynamic && has_capability(capabilities, VOLATILE_QUEUE) {
             let open = channel_of(&mut self.channels, attach.channel)?;
-            let name = subscribe_reply_queue(open, &mut self.client, &consumer_tag(attach.handle))?;
+            let name =
+                open.subscribe_reply_queue(&mut self.client, &consumer_tag(attach.handle))?;
             created = Some((address::of_queue(name.as_bytes()), VOLATILE_QUEUE));
             Source::Replies
         } else {

@@ -5,7 +5,6 @@ use leveret_amqp10_codec::descriptor::{
     ACCEPTED, DISPOSITION, MODIFIED, RECEIVED, REJECTED, RELEASED,
 };
 use leveret_amqp10_codec::message::added::may_annotate;
-use leveret_node::internal::LateResponses;
 use leveret_node::session::{
     ClientSession, Modified, Output, SessionChannel, Settle, put_annotation,
 };

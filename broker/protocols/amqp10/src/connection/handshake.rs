@@ -8,7 +8,6 @@ use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
-use leveret_node::internal::Configured;
 use leveret_node::session::driver::Parsed;
 use leveret_node::session::{
     ClientSession, Credentials, Heartbeats, Negotiated, ProtocolConnection,

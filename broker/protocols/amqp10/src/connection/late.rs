@@ -3,7 +3,6 @@
 use leveret_amqp10_codec::Value::{Bool, Encoded, Null, Uint};
 use leveret_amqp10_codec::descriptor::DISPOSITION;
 use leveret_amqp10_codec::put_frame;
-use leveret_node::internal::LateResponses;
 use leveret_node::session::{ClientSession, Output, SessionChannel};
 
 use crate::link::{Link, consumer_tag};

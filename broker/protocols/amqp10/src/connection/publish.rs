@@ -9,7 +9,6 @@ use leveret_amqp10_codec::descriptor::REJECTED;
 use leveret_amqp10_codec::message::{Sections, inbound};
 use leveret_amqp10_codec::{Frame, Malformed, encode};
 use leveret_node::Reservation;
-use leveret_node::internal::MaxBytesBlock;
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, Publish};
 

@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 
-use leveret_node::internal::{MaxBytesBlock, full_queue_names};
 use leveret_node::session;
 use leveret_topology::{RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -431,7 +430,7 @@ impl Connection {
                 vhost = self.client.principal().vhost.as_str(),
                 user = self.client.principal().user.as_str(),
                 client_id = self.client.principal().client_id.as_deref(),
-                queues = ?full_queue_names(&self.client),
+                queues = ?self.client.full_queue_names(),
                 "withheld the acknowledgement of an MQTT message, because a queue or the store of \
                  retained messages is full; the publisher may stall until it reconnects. Consume \
                  or delete the full queue, or raise its limit"

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use leveret_node::internal::MaxBytesBlock;
 use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_topology::{Destination, Name};

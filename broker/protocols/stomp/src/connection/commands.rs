@@ -1,6 +1,5 @@
 //! Validates each frame, and translates it into steps.
 
-use leveret_node::internal::MaxBytesBlock;
 use leveret_node::session::{Area, BindingSpec, Charge, Held, Settle};
 
 use super::Connection;

@@ -1,6 +1,5 @@
 //! Runs the steps of a frame. Each is one request to the session, and is repeated while it waits.
 
-use leveret_node::internal::LateResponses;
 use leveret_node::session::{
     BindingSpec, Lifecycle, Location, Publish, QueueSpec, Settle, Subscribe,
 };

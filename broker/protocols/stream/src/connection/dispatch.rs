@@ -1,6 +1,5 @@
 //! Passes each frame to its handler, and answers requests.
 
-use leveret_node::internal::{count_stream_error, streams};
 use leveret_node::session::Lifecycle;
 use leveret_node::session::driver::ClientProtocol;
 use leveret_protocol::ReplyCode;
@@ -45,12 +44,7 @@ impl Connection {
                 reference,
                 stream,
                 offset,
-            } => Ok(streams::store_offset(
-                &mut self.client,
-                stream,
-                reference,
-                offset,
-            )?),
+            } => Ok(self.client.store_offset(stream, reference, offset)?),
             ClientFrame::ConsumerUpdateResponse {
                 correlation, start, ..
             } => self.update_answered(correlation, start.map(start_of)),
@@ -134,7 +128,7 @@ impl Connection {
             Error::Routine(code) | Error::Fatal(code, _) => *code,
             Error::Refused(fault) => code_of(fault),
         };
-        count_stream_error(&self.client, code.0);
+        self.client.count_stream_error(code.0);
         // Clients find out with any command whether a stream exists.
         if let Error::Refused(fault) = error
             && fault.code != ReplyCode::NotFound

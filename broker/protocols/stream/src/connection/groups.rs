@@ -1,11 +1,9 @@
 //! Single active consumers. The stream's leader assigns the roles, and the connection passes each
 //! change to its client as a ConsumerUpdate. A subscription has one unanswered update at most.
 
-use leveret_node::internal::StreamAccess;
 use leveret_node::internal::streams::{GroupMember, GroupRole, OffsetSpec};
 use leveret_node::session::generations;
 use leveret_stream_codec::internal::ServerFrame;
-use leveret_topology::internal::partitions_of;
 
 use super::subscribe::Properties;
 use super::{Connection, channel_of};
@@ -31,8 +29,10 @@ impl Connection {
         let partition = match properties.get("super-stream") {
             None => None,
             Some(super_stream) => self.client.read_metadata(|view| {
-                let partitions =
-                    partitions_of(view.topology, view.vhost, super_stream).unwrap_or_default();
+                let partitions = view
+                    .topology
+                    .partitions_of(view.vhost, super_stream)
+                    .unwrap_or_default();
                 let index = partitions
                     .iter()
                     .position(|partition| partition.name.as_str() == stream);

@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 
 use leveret_config::Mechanism;
-use leveret_node::internal::{
-    Configured, RenewalError, StreamAccess, log_in_again, sasl_credentials,
-};
+use leveret_node::internal::RenewalError;
 use leveret_node::session::{ClientSession, Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
 use leveret_stream_codec::internal::{
     Code, CommandVersion, Key, Request, ResponseBody, ServerFrame,
@@ -79,7 +77,7 @@ pub(super) fn initial_frame_max(client: &ClientSession) -> usize {
 fn credentials(mechanism: &str, data: &[u8]) -> Credentials {
     let all = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::External];
     match all.into_iter().find(|known| known.name() == mechanism) {
-        Some(known) => sasl_credentials(known, data).unwrap_or(Credentials::Malformed),
+        Some(known) => Credentials::from_sasl(known, data).unwrap_or(Credentials::Malformed),
         None => Credentials::Anonymous,
     }
 }
@@ -265,7 +263,7 @@ impl Connection {
             .values()
             .map(|subscription| (subscription.stream.name.clone(), Permission::Read));
         let used = Vec::from_iter(written.chain(read));
-        match log_in_again(&mut self.client, &credentials, &used) {
+        match self.client.log_in_again(&credentials, &used) {
             Ok(refused) => {
                 for stream in BTreeSet::from_iter(refused) {
                     self.end_stream(&stream);

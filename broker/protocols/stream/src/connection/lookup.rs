@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use leveret_node::internal::{MetadataView, StreamAccess, streams};
+use leveret_node::internal::MetadataView;
 use leveret_node::session::Fault;
 use leveret_protocol::ReplyCode;
 use leveret_stream_codec::internal::{Broker, Code, Request, ResponseBody, StreamMetadata};
-use leveret_topology::internal::{Budget, Routing, partitions_of};
+use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource};
 
 use super::dispatch::unexpected_frame;
@@ -60,20 +60,22 @@ impl Connection {
         Ok(match request {
             Request::Metadata { streams } => self.metadata(streams)?,
             Request::QueryPublisherSequence { reference, stream } => {
-                let sequence = streams::publisher_sequence(client, stream, reference)
+                let sequence = client
+                    .publisher_sequence(stream, reference)
                     .or_else(none_if_invalid)?;
                 ResponseBody::Number(sequence.unwrap_or(0))
             }
             Request::QueryOffset { reference, stream } => {
-                let offset =
-                    streams::stored_offset(client, stream, reference).or_else(none_if_invalid)?;
+                let offset = client
+                    .stored_offset(stream, reference)
+                    .or_else(none_if_invalid)?;
                 ResponseBody::Number(offset.ok_or(Error::Routine(Code::NO_OFFSET))?)
             }
             Request::ResolveOffsetSpec { stream, start, .. } => {
-                ResponseBody::Number(streams::resolve_offset(client, stream, start_of(start))?)
+                ResponseBody::Number(client.resolve_offset(stream, start_of(start))?)
             }
             Request::StreamStats { stream } => {
-                let stats = streams::stream_stats(client, stream)?;
+                let stats = client.stream_stats(stream)?;
                 // A chunk can start at any message.
                 let offsets = [
                     ("committed_chunk_id", stats.last),
@@ -90,7 +92,7 @@ impl Connection {
             }
             Request::Partitions { super_stream } => client.read_metadata(|view| {
                 view.check_lookup(Resource::exchange(view.vhost, super_stream))?;
-                let partitions = partitions_of(view.topology, view.vhost, super_stream)?;
+                let partitions = view.topology.partitions_of(view.vhost, super_stream)?;
                 stream_names(&partitions, |stream| view.check_lookup(stream))
             })?,
             Request::Route {

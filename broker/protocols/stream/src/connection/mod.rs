@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use leveret_config::internal::StreamSettings;
 use leveret_node::Reservation;
-use leveret_node::internal::{StreamAccess, count_stream_error};
 use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Status};
 use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
@@ -180,7 +179,7 @@ impl Connection {
             self.remove_subscription(id);
         }
         let code = Code::STREAM_NOT_AVAILABLE;
-        count_stream_error(&self.client, code.0);
+        self.client.count_stream_error(code.0);
         self.writer
             .send(&ServerFrame::MetadataUpdate { code, stream });
     }
@@ -194,7 +193,7 @@ impl Connection {
 
     /// Ends the connection with a Close frame. A client that has not logged in gets none.
     fn close_with(&mut self, code: Code, reason: &str) {
-        count_stream_error(&self.client, code.0);
+        self.client.count_stream_error(code.0);
         if self.lifecycle == Lifecycle::Open {
             let correlation = self.last_correlation.wrapping_add(1);
             self.writer.send(&ServerFrame::Close {

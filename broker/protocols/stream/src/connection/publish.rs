@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leveret_amqp10_codec::internal::store_verbatim;
+use leveret_node::internal::ListedPublisher;
 use leveret_node::internal::streams::{StreamPublisher, StreamRecord};
-use leveret_node::internal::{ListedPublisher, list_stream_publisher};
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_replication::blocking::run_blocking;
 use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish};
@@ -87,7 +87,9 @@ impl Connection {
         self.writer.rejected.remove(&id);
         self.watch(session.stream());
         let publisher = Publisher {
-            listed: list_stream_publisher(&self.client, id, session.stream(), reference),
+            listed: self
+                .client
+                .list_stream_publisher(id, session.stream(), reference),
             reference: reference.into(),
             session,
         };

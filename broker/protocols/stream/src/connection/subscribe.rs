@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use leveret_amqp10_codec::internal::StreamFilter;
 use leveret_node::internal::streams::{OffsetSpec, StreamReader};
-use leveret_node::internal::{StreamAccess, list_stream_subscription};
 use leveret_node::session::SessionChannel;
 use leveret_stream_codec::internal::{self as codec, Code, ServerFrame};
 use leveret_topology::Permission;
@@ -86,7 +85,9 @@ impl Connection {
         let mut subscription = Subscription {
             id,
             filter: filter_of(&properties),
-            listed: list_stream_subscription(&self.client, id, &stream, properties),
+            listed: self
+                .client
+                .list_stream_subscription(id, &stream, properties),
             stream,
             reader: None,
             member,

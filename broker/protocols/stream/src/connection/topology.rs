@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use leveret_node::internal::StreamAccess;
 use leveret_node::session::{ClientSession, Fault, Location, QueueSpec};
 use leveret_protocol::FieldTable;
 use leveret_stream_codec::internal::Code;

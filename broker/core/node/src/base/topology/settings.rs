@@ -39,7 +39,7 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     let settings = match QuorumRules::of(queue) {
         QuorumRules::RabbitMq3 => settings,
         QuorumRules::RabbitMq42 => settings.rabbitmq_4(),
-        QuorumRules::RabbitMq43 => leveret_queue::internal::as_rabbitmq_43(settings),
+        QuorumRules::RabbitMq43 => settings.into_rabbitmq_43(),
     };
     let mut settings = queue
         .delayed_exchange()

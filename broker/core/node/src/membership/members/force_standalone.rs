@@ -18,9 +18,8 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
-use leveret_replication::internal::stored_queues;
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_topology::internal::{Command, MoveChange, recoveries};
+use leveret_topology::internal::{Command, MoveChange};
 use leveret_topology::{
     ChangeNode, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId, ReplicaState,
     Topology,
@@ -245,10 +244,10 @@ impl Membership {
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let queues = stored_queues(&mirrored.group).into_iter();
+            let queues = mirrored.group.stored_queues().into_iter();
             stored.extend(queues.map(|(id, next_seq)| (group, QueueId(id), next_seq)));
         }
-        let changes = recoveries(&self.base.topology(), &stored);
+        let changes = self.base.topology().recoveries(&stored);
         for change in changes {
             if let MoveChange::Recover { queues, .. } = &change {
                 let queues = name_queues(&self.base.topology(), |queue| {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::peers::Peers;
-use leveret_replication::internal::Submit;
 use leveret_topology::internal::Command;
 
 use crate::membership::members::Membership;

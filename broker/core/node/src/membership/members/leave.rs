@@ -9,7 +9,6 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_replication::internal::Submit;
 use leveret_topology::internal::Command;
 use leveret_topology::{ChangeNode, NodeState};
 

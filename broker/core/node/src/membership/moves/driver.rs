@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_host::Age;
-use leveret_replication::internal::{Outgoing, Step, Submit};
+use leveret_replication::internal::{Outgoing, Step};
 use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 
 use super::pace::DutyCycle;

@@ -16,11 +16,10 @@ use std::time::{Duration, Instant};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_host::Age;
-use leveret_replication::internal::{is_fenced, required_metadata};
 use leveret_replication::leader::DeadLetterPause;
 use leveret_topology::internal::{
     Command, MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, Moves, OpenMove,
-    RestoreHold, can_start_move, destination, queue_count,
+    RestoreHold,
 };
 use leveret_topology::{QueueId, Topology};
 use parking_lot::Mutex;
@@ -143,7 +142,7 @@ impl QueueMover {
             .groups
             .session(open.source)
             .is_none_or(|session| session.leader().is_none());
-        match (is_fenced(&target.group), is_leaderless) {
+        match (target.group.is_fenced(), is_leaderless) {
             (true, true) => true,
             (false, false) => {
                 stalled.remove(&open.id);
@@ -168,7 +167,7 @@ impl QueueMover {
                 .filter(|mirrored| mirrored.group.leader_term() == 0);
             idle.any(|mirrored| {
                 self.leads(mirrored.group.id())
-                    && required_metadata(&mirrored.group) > self.base.topology.latest_command()
+                    && mirrored.group.required_metadata() > self.base.topology.latest_command()
             })
         };
         while waits()
@@ -191,7 +190,7 @@ impl QueueMover {
         let rank = |id: &GroupId| {
             (
                 Moves::of(topology).of_group(*id).is_some(),
-                queue_count(topology, *id),
+                topology.queue_count(*id),
                 id ^ source,
             )
         };
@@ -243,11 +242,11 @@ impl QueueMover {
             queues.truncate(
                 (queues.len().min(MOVE_QUEUES_MAX) >> failures.saturating_sub(1).min(10)).max(1),
             );
-            let base = match destination(&topology, queues[0]) {
+            let base = match topology.destination_of(queues[0]) {
                 MoveDestination::Everywhere => self.emptiest_base(&topology, source),
                 MoveDestination::Group(_) | MoveDestination::Class(_) => source,
             };
-            if !can_start_move(&topology, queues[0], base) || self.groups.is_shutting_down() {
+            if !topology.can_start_move(queues[0], base) || self.groups.is_shutting_down() {
                 continue;
             }
             own.token = Some(token);

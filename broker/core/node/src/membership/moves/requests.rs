@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 use leveret_bytes::ByteReader;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_replication::internal::{Step, StepState, offer_step};
+use leveret_replication::internal::{Step, StepState};
 use leveret_replication::leader::DeadLetterPause;
 use leveret_topology::internal::Moves;
 
@@ -116,7 +116,7 @@ impl QueueMover {
             Request::Commit(group, step) => {
                 let (group, begun) = (&self.groups.mirrored(*group)?.group, leveret_host::now());
                 loop {
-                    match offer_step(group, step, self.base.now_ms()) {
+                    match group.offer_step(step, self.base.now_ms()) {
                         StepState::Committed(messages) => return Some(messages),
                         StepState::Proposed
                             if begun.age() < ANSWER_TIMEOUT && !self.groups.is_stopping() =>

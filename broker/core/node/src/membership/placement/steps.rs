@@ -213,10 +213,7 @@ mod tests {
             let mut cluster = Cluster(Topology::new(), 0);
             (1..=4).for_each(|node| cluster.apply(up(node, 0)));
             cluster.apply(Command::SetClusterVersion(4));
-            for command in leveret_topology::internal::default_commands(
-                &DefaultContent::default(),
-                [1, 2, 3, 4],
-            ) {
+            for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
                 cluster.apply(command);
             }
             let mut declare = DeclareQueue::new("/", "q");

@@ -4,7 +4,7 @@
 //! a limit. The error texts are RabbitMQ's.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::{Command, check_ending_queues};
+use leveret_topology::internal::Command;
 use leveret_topology::{DeclareQueue, Refusal, VHost};
 
 use super::Rules;
@@ -30,11 +30,11 @@ impl Rules {
     ) -> Result<(), Refusal> {
         // The state machine lacks this check until the upgrade to cluster version 9 is finalized.
         if matches!(command, Command::DeclareQueue(_)) {
-            check_ending_queues(&base.topology(), command)?;
+            base.topology().check_ending_queues(command)?;
         }
         let limits = &self.restrictions().counts;
         if let Command::DeclareExchange(declare) = command
-            && let Some(name) = leveret_topology::internal::own_queue_of(declare)
+            && let Some(name) = declare.own_queue()
         {
             let queue = DeclareQueue::new(&declare.vhost, &name);
             self.check_count_limits(base, &queue.into(), pending)?;

@@ -35,7 +35,7 @@ impl Rules {
         let passwords = PasswordRules::new(&configured)?;
         Ok(Self {
             vhost_defaults: VhostDefaults::new(&configured, &passwords)?,
-            auth: leveret_auth::internal::build_backends(config)?,
+            auth: Auth::from_configuration(config)?,
             passwords,
             configured,
         })

@@ -1,7 +1,7 @@
 //! The limits, operator policies and users that a new virtual host gets.
 
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
-use leveret_topology::internal::{Command, default_commands};
+use leveret_topology::internal::Command;
 use leveret_topology::{
     ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal, SetPermissions,
     SetPolicy, SetVhostLimits, Topology,
@@ -93,7 +93,7 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
         apply_to: ApplyTo::from_name(apply_to)
             .ok_or_else(|| format!("`{apply_to}` is not a value of `apply_to`"))?,
     };
-    let mut commands = default_commands(&content, Default::default());
+    let mut commands = content.default_commands(Default::default());
     commands.push(Command::SetPolicy(set.clone()));
     let mut scratch = Topology::new();
     for (index, command) in (1..).zip(&commands) {

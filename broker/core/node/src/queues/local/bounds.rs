@@ -1,7 +1,6 @@
 //! Journals the delivery bounds of a local group's queues, and reports when they are durable.
 
-use leveret_queue::internal::{BoundLog, withdraw_bounds};
-use leveret_replication::internal::keeps_notes;
+use leveret_queue::internal::BoundLog;
 use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
@@ -21,7 +20,7 @@ impl State {
     pub(super) fn note_dropped_settles(&mut self) {
         let before = std::mem::replace(&mut self.dropped_settles, DroppedSettles::InMemory);
         if before == DroppedSettles::None {
-            withdraw_bounds(&mut self.machine, &mut self.effects);
+            self.machine.withdraw_bounds(&mut self.effects);
         }
     }
 
@@ -48,7 +47,7 @@ impl State {
             .has_room(entries.map(|entry| entry.len() as u64).sum())
         {
             // Consumers must be able to drain a full disk. The journal's reserve takes this record.
-            withdraw_bounds(&mut self.machine, &mut self.effects);
+            self.machine.withdraw_bounds(&mut self.effects);
         }
         let (bounds, mut last) = (BoundLog::of(&mut self.effects), None);
         for entry in bounds.entries.drain(..) {
@@ -80,7 +79,7 @@ impl QueueGroup {
         bounds.is_enabled = bounds.is_enabled
             || state.has_timers
                 && state.dropped_settles == DroppedSettles::None
-                && keeps_notes(&self.store)
+                && self.store.keeps_notes()
                 && journal.has_room(0);
         let wants_sync = std::mem::take(&mut bounds.wants_sync);
         if !bounds.entries.is_empty()

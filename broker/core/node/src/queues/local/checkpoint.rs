@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use leveret_cluster::GroupId;
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
-use leveret_queue::internal::{Handover, append_notes};
 use leveret_queue::{EntryBuf, Location, Machine};
-use leveret_replication::internal::keeps_notes;
 use leveret_replication::relocate_segments;
 use leveret_storage::Record;
 
@@ -39,7 +37,7 @@ impl Reclaim for QueueGroup {
         );
         let (frozen, keys) = (state.machine.freeze(), state.machine.seen_keys());
         let amendments = state.machine.amendments();
-        let notes = keeps_notes(&self.store).then(|| state.machine.notes());
+        let notes = self.store.keeps_notes().then(|| state.machine.notes());
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
         drop((state, no_commit));
@@ -55,7 +53,7 @@ impl Reclaim for QueueGroup {
             leveret_queue::checkpoint::append_keys(&keys, &mut state);
             leveret_queue::checkpoint::append_amendments(&amendments, &mut state);
             if let Some(notes) = &notes {
-                append_notes(notes, &mut state);
+                notes.append_section(&mut state);
             }
             state
         });

@@ -60,6 +60,6 @@ impl QueueGroup {
 
     /// An estimate of the bytes of the group's journaled messages, counted once for each queue.
     pub(crate) fn journaled_bytes(&self) -> u64 {
-        leveret_queue::internal::BacklogBytes::backlog_bytes(&mut self.state.lock().machine)
+        self.state.lock().machine.backlog_bytes()
     }
 }

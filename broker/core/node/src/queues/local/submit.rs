@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use leveret_queue::internal::StreamMachine;
 use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
 use leveret_replication::BodyStore;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};

@@ -1,8 +1,7 @@
 //! This node's part of the queues' waits, publishers and symptoms, and its lifetime counters.
 
-use leveret_queue::internal::{QueueMeasures, Totals, WaitTimes, totals_of};
+use leveret_queue::internal::{Totals, WaitTimes};
 use leveret_queue::{QueueId, QueueRef};
-use leveret_replication::internal::group_totals;
 use leveret_stats::internal::{NodeTotals, QueueActivity, WaitReport};
 use leveret_topology::Name;
 
@@ -96,9 +95,9 @@ impl ActivityReports<'_> {
         for group in self.0.queues.group_handles() {
             match group {
                 GroupHandle::Local(_, group) => {
-                    group.with_machine(|machine| sum.add(totals_of(machine)))
+                    group.with_machine(|machine| sum.add(machine.totals()))
                 }
-                GroupHandle::Replicated(group) => sum.add(&group_totals(group.replica())),
+                GroupHandle::Replicated(group) => sum.add(&group.replica().totals()),
             }
         }
         sum

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use leveret_queue::internal::counter_fields;
 use leveret_queue::{Counters, Depth, QueueId, QueueView};
 use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
@@ -130,7 +129,7 @@ fn words_of(view: &QueueView) -> [u64; VIEW_WORDS] {
         depth.unacked_bytes,
         u64::from(depth.consumers),
     ];
-    let counts = counter_fields(&mut counters).map(|count| *count);
+    let counts = counters.fields_mut().map(|count| *count);
     let tail = [
         or_none(view.idle_since_ms),
         or_none(view.active_consumer),
@@ -156,7 +155,7 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
         journaled_messages,
     ] = *words;
     let mut counters = Counters::default();
-    for (field, count) in counter_fields(&mut counters).into_iter().zip(counts) {
+    for (field, count) in counters.fields_mut().into_iter().zip(counts) {
         *field = count;
     }
     QueueView {

@@ -95,8 +95,8 @@ impl QueueReports {
         details.persistent_bytes = measured.journaled_bytes;
         details.dead_letter_bytes = measured.dead_letter_bytes;
         details.high_and_returned = measured.high_and_returned;
-        let by_priority = leveret_queue::internal::ready_by_priority(measured);
-        leveret_stats::internal::set_ready_by_priority(&mut details, by_priority);
+        let by_priority = measured.ready_by_priority();
+        details.set_ready_by_priority(by_priority);
         details.has_sole_consumer = measured.has_sole_consumer;
         details.idle_since_ms = idle_since(measured.active_ms, now_ms)
             .map(|ms| self.base.queue_time.steady_to_wall(ms));

@@ -42,56 +42,58 @@ pub struct ChangedViews {
     pub views: Vec<(QueueId, Option<QueueView>)>,
 }
 
-/// The queues that have changed since `cursor_of` their group, for each group that this node serves.
-pub fn changed_views(
-    reports: &QueueReports,
-    cursor_of: &dyn Fn(GroupId) -> Cursor,
-) -> BTreeMap<GroupId, ChangedViews> {
-    let groups = reporting_groups(reports).filter_map(|group| {
-        let (mut cursor, mut views) = (cursor_of(group.id()), Vec::new());
-        let changed = changed_queues(group, &mut cursor)?;
-        for ids in changed.ids.chunks(SLICE_QUEUES) {
-            group.with_machine(|machine| {
-                views.extend(
-                    ids.iter()
-                        .map(|id| (*id, machine.queue(*id).map(|queue| queue.view()))),
-                );
-            })?;
-        }
-        Some((
-            group.id(),
-            ChangedViews {
-                cursor,
-                is_complete: changed.is_complete,
-                views,
-            },
-        ))
-    });
-    groups.collect()
-}
-
-/// The stats snapshot, the details and the age of the oldest message of each of these queues that
-/// this node serves. Blocks, so runtime threads must not call it.
-pub fn queue_rows(
-    reports: &QueueReports,
-    ids: &[QueueId],
-) -> Vec<(QueueView, QueueDetails, Option<u64>)> {
-    let (mut details, ages) = (
-        reports.details_among(Some(ids)),
-        reports.oldest_ages_among(Some(ids)),
-    );
-    let mut rows = Vec::new();
-    for group in reporting_groups(reports) {
-        group.with_machine(|machine| {
-            let row = |id: &QueueId| {
-                Some((
-                    machine.queue(*id)?.view(),
-                    details.remove(id)?,
-                    ages.get(id).copied(),
-                ))
-            };
-            rows.extend(ids.iter().filter_map(row));
+impl QueueReports {
+    /// The queues that have changed since `cursor_of` their group, for each group that this node
+    /// serves.
+    #[doc(hidden)]
+    pub fn changed_views(
+        &self,
+        cursor_of: &dyn Fn(GroupId) -> Cursor,
+    ) -> BTreeMap<GroupId, ChangedViews> {
+        let groups = reporting_groups(self).filter_map(|group| {
+            let (mut cursor, mut views) = (cursor_of(group.id()), Vec::new());
+            let changed = changed_queues(group, &mut cursor)?;
+            for ids in changed.ids.chunks(SLICE_QUEUES) {
+                group.with_machine(|machine| {
+                    views.extend(
+                        ids.iter()
+                            .map(|id| (*id, machine.queue(*id).map(|queue| queue.view()))),
+                    );
+                })?;
+            }
+            Some((
+                group.id(),
+                ChangedViews {
+                    cursor,
+                    is_complete: changed.is_complete,
+                    views,
+                },
+            ))
         });
+        groups.collect()
     }
-    rows
+
+    /// The stats snapshot, the details and the age of the oldest message of each of these queues
+    /// that this node serves. Blocks, so runtime threads must not call it.
+    #[doc(hidden)]
+    pub fn rows(&self, ids: &[QueueId]) -> Vec<(QueueView, QueueDetails, Option<u64>)> {
+        let (mut details, ages) = (
+            self.details_among(Some(ids)),
+            self.oldest_ages_among(Some(ids)),
+        );
+        let mut rows = Vec::new();
+        for group in reporting_groups(self) {
+            group.with_machine(|machine| {
+                let row = |id: &QueueId| {
+                    Some((
+                        machine.queue(*id)?.view(),
+                        details.remove(id)?,
+                        ages.get(id).copied(),
+                    ))
+                };
+                rows.extend(ids.iter().filter_map(row));
+            });
+        }
+        rows
+    }
 }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
-use leveret_replication::internal::{Submit, suspend_node};
 use leveret_topology::internal::Command;
 use leveret_topology::{NodeDown, NodeUp};
 use parking_lot::Mutex;
@@ -173,7 +172,7 @@ impl Failover {
                 let was_released = lost.released.remove(&node);
                 if lost.suspended.insert(node) && !was_released {
                     for mirrored in self.groups.all_groups() {
-                        suspend_node(&mirrored.group, node, self.base.now_ms());
+                        mirrored.group.suspend_node(node, self.base.now_ms());
                     }
                 }
             } else if lost.released.insert(node) {

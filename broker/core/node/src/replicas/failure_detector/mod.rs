@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::internal::is_presumed_exited;
 use leveret_cluster::peers::PeerState;
 use leveret_host::Age;
 use parking_lot::Mutex;
@@ -73,7 +72,7 @@ impl FailureDetector {
     pub fn has_exited(&self, node: u64) -> bool {
         self.rpc
             .peers()
-            .is_some_and(|peers| is_presumed_exited(peers, node))
+            .is_some_and(|peers| peers.is_presumed_exited(node))
     }
 
     /// Whether every node is connected, so that none is likely to need old log entries.

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::internal::needs_reverse_connection;
 use leveret_cluster::peers::Peers;
 
 use crate::replicas::failure_detector::FailureDetector;
@@ -91,7 +90,7 @@ impl FailureDetector {
                 is_near && self.direct_reach(**relay).contains(&node)
             };
             let candidates = || {
-                let itself = needs_reverse_connection(peers, node).then_some(node);
+                let itself = peers.needs_reverse_connection(node).then_some(node);
                 up.iter()
                     .filter(leads_there)
                     .copied()

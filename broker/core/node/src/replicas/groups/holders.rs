@@ -8,7 +8,6 @@ use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::SessionId;
-use leveret_replication::internal::Submit;
 use leveret_topology::PlacementChange;
 use parking_lot::Mutex;
 

@@ -6,9 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leveret_cluster::GroupId;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::internal::{
-    FromLeader, GroupExt, LeaderHost, SessionExt, SessionTransport,
-};
+use leveret_replication::internal::{FromLeader, LeaderHost, SessionTransport};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Leader, Session};
 use parking_lot::Mutex;

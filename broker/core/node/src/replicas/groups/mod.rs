@@ -33,7 +33,7 @@ use leveret_cluster::{
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::internal::{Forwarding, LeaderHost, SessionTransport, Submit};
+use leveret_replication::internal::{Forwarding, LeaderHost, SessionTransport};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::Session;
 use leveret_topology::internal::Command;

@@ -1,7 +1,7 @@
 //! Makes this node's sessions and replicas follow the moves in the metadata.
 
 use leveret_cluster::GroupId;
-use leveret_replication::internal::{GroupMoves, MovedQueue, SwitchedSession, close_account};
+use leveret_replication::internal::{GroupMoves, MovedQueue, SwitchedSession};
 use leveret_topology::internal::Moves;
 use leveret_topology::{QueueInfo, Topology};
 
@@ -80,7 +80,7 @@ impl Groups {
         if self.forwarding.has_moved(queue) {
             self.forwarding.forget(queue);
             self.all_groups()
-                .for_each(|mirrored| close_account(&mirrored.group, queue));
+                .for_each(|mirrored| mirrored.group.close_account(queue));
         }
     }
 }

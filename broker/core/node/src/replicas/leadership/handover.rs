@@ -8,7 +8,6 @@ use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
-use leveret_replication::internal::{begin_handover, cancel_handover};
 use leveret_replication::leader::{DeadLetterPause, DeliveryPause};
 
 use crate::replicas::groups::Mirrored;
@@ -38,20 +37,20 @@ pub(crate) async fn transfer(
     let (raft, term) = (Arc::clone(raft), group.leader_term());
     // Deliveries pause last, because dead letters can take seconds.
     let mut deliveries = match pause.outstanding() {
-        0 => begin_handover(&group),
+        0 => group.begin_handover(),
         _ => None,
     };
     let is_drained = deliveries.as_ref().is_some_and(DeliveryPause::is_drained);
     if is_drained {
         raft.transfer_leader(to)
             .await
-            .inspect_err(|_| cancel_handover(&group, term))?;
+            .inspect_err(|_| group.cancel_handover(term))?;
     }
     leveret_host::spawn(async move {
         if !is_drained {
             drain(std::slice::from_mut(&mut pause), || ()).await;
             if deliveries.is_none() && group.leader_term() == term {
-                deliveries = begin_handover(&group);
+                deliveries = group.begin_handover();
             }
             commit_notes(deliveries.as_slice(), || true).await;
             if group.leader_term() == term
@@ -65,7 +64,7 @@ pub(crate) async fn transfer(
         while group.leader_term() == term && leveret_host::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        cancel_handover(&group, term);
+        group.cancel_handover(term);
     });
     Ok(())
 }
@@ -92,7 +91,7 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    let pause = |mirrored: &Mirrored| begin_handover(&mirrored.group);
+    let pause = |mirrored: &Mirrored| mirrored.group.begin_handover();
     let deliveries: Vec<_> = groups.all_groups().filter_map(pause).collect();
     commit_notes(&deliveries, || {
         propose();

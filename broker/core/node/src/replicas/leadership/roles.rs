@@ -12,7 +12,6 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::ticks::next_tick;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_replication::internal::{is_fenced, required_metadata};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
 
@@ -244,7 +243,7 @@ impl Roles {
     fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
         let id = mirrored.group.id();
         let leader = self.base.topology.with_group_metadata(id, |known| {
-            if known.index < required_metadata(&mirrored.group) || is_fenced(&mirrored.group) {
+            if known.index < mirrored.group.required_metadata() || mirrored.group.is_fenced() {
                 leveret_host::reached("a leader waits for the outcome of a move");
                 return None;
             }

@@ -8,7 +8,7 @@ use leveret_bytes::internal::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::LEADER_LEASE;
-use leveret_replication::internal::{LeasePeriod, SessionLease};
+use leveret_replication::internal::LeasePeriod;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 

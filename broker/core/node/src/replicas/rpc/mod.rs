@@ -106,7 +106,7 @@ impl PeerRpc {
 
     /// Like [`Self::state`], but a refused connection counts as a cut link and not as an exit.
     pub(crate) fn proven_state(&self, node: u64) -> PeerState {
-        let state = |peers| leveret_cluster::internal::proven_state(peers, node);
+        let state = |peers: &Peers| peers.proven_state(node);
         self.peers().map_or(PeerState::Unknown, state)
     }
 

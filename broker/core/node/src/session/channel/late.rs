@@ -69,18 +69,12 @@ impl SessionChannel {
             report(client, group, holder, None);
         }
     }
-}
 
-/// Lets a protocol end the lateness of a consumer.
-pub trait LateResponses {
     /// Records that the client has responded to a delivery, or with `multiple` to all up to `tag`.
     /// A protocol calls this for a late delivery whose settlement it does not pass on.
-    fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool);
-}
-
-impl LateResponses for SessionChannel {
+    #[doc(hidden)]
     #[inline]
-    fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
+    pub fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
         if !self.late.tags.is_empty() {
             self.end_lateness(client, tag, multiple);
         }

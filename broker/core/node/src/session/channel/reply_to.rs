@@ -78,32 +78,6 @@ fn deliver_remote_and_wait(
     }
 }
 
-/// Starts a consumer of direct replies for a protocol that presents its address as a queue, and
-/// returns that name. This is a request.
-///
-/// # Errors
-/// 403 without the read permission on the name, or the refusal of
-/// [`SessionChannel::admit_consumer`].
-pub fn subscribe_reply_queue(
-    channel: &mut SessionChannel,
-    client: &mut ClientSession,
-    tag: &[u8],
-) -> Result<Name, Fault> {
-    let tag = channel.admit_consumer(client, tag)?;
-    let prefix = format!("{}.", String::from_utf8_lossy(PSEUDO_QUEUE));
-    // A repeated request keeps the name about which an external backend was asked.
-    let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
-    let name = client.declaring.get_or_insert_with(drawn).clone();
-    let vhost = client.session.vhost.clone();
-    client.check(|topology, actor| {
-        topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
-    })?;
-    client.declaring = None;
-    let token = name.strip_prefix(&prefix).unwrap_or_default().to_owned();
-    channel.insert_reply_consumer(client, token, &tag, Some(name.clone()));
-    Ok(name)
-}
-
 /// Sends a message with `extra_keys` to each reply address among its keys. Returns the outcomes.
 #[inline]
 pub(super) fn send_copies(
@@ -184,6 +158,33 @@ impl ClientSession {
 }
 
 impl SessionChannel {
+    /// Starts a consumer of direct replies for a protocol that presents its address as a queue, and
+    /// returns that name. This is a request.
+    ///
+    /// # Errors
+    /// 403 without the read permission on the name, or the refusal of
+    /// [`SessionChannel::admit_consumer`].
+    #[doc(hidden)]
+    pub fn subscribe_reply_queue(
+        &mut self,
+        client: &mut ClientSession,
+        tag: &[u8],
+    ) -> Result<Name, Fault> {
+        let tag = self.admit_consumer(client, tag)?;
+        let prefix = format!("{}.", String::from_utf8_lossy(PSEUDO_QUEUE));
+        // A repeated request keeps the name about which an external backend was asked.
+        let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
+        let name = client.declaring.get_or_insert_with(drawn).clone();
+        let vhost = client.session.vhost.clone();
+        client.check(|topology, actor| {
+            topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
+        })?;
+        client.declaring = None;
+        let token = name.strip_prefix(&prefix).unwrap_or_default().to_owned();
+        self.insert_reply_consumer(client, token, &tag, Some(name.clone()));
+        Ok(name)
+    }
+
     pub(super) fn is_reply_consumer(&self, tag: &[u8]) -> bool {
         self.reply_to.iter().any(|r| *r.tag == *tag)
     }

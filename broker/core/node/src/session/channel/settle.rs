@@ -6,7 +6,6 @@ use leveret_replication::blocking::run_blocking;
 use leveret_topology::internal::QuorumRules;
 
 use super::deadlines::Holder;
-use super::late::LateResponses;
 use super::{DELIVERY_BYTES, SessionChannel, tap};
 use crate::GroupId;
 use crate::clients::traffic::channel::Flow;

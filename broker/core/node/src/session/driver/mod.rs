@@ -13,7 +13,7 @@ mod backpressure;
 mod consumers;
 mod protocol;
 mod read_ahead;
-pub(crate) mod vhost_block;
+mod vhost_block;
 
 use std::io::IoSlice;
 

@@ -183,6 +183,38 @@ impl ClientSession {
         }
         is_new_round
     }
+
+    /// Whether the virtual host is above `max-bytes`, even if this connection is spared.
+    #[doc(hidden)]
+    pub fn is_above_max_bytes(&self) -> bool {
+        self.driver.vhost_block.is_some()
+    }
+
+    /// Whether the virtual host is above `max-bytes`, and no resource alarm applies.
+    #[doc(hidden)]
+    pub fn has_exemptions(&self) -> bool {
+        self.is_above_max_bytes() && self.driver.alarm.is_none()
+    }
+
+    /// Whether a publish passes although `max-bytes` blocks the connection. If not, the driver asks
+    /// again later. Without `properties`, a route that depends on them is not exempt.
+    #[doc(hidden)]
+    pub fn is_exempt(&self, exchange: &[u8], key: &[u8], properties: Option<&[u8]>) -> bool {
+        let (Some(state), None) = (&self.driver.vhost_block, &self.driver.alarm) else {
+            return false;
+        };
+        let Some(queues) = self.preview_route(exchange, key, properties) else {
+            return false;
+        };
+        let block = &state.block;
+        let undrained = block.find_undrained(queues.iter().map(|queue| queue.id.0));
+        let fits = undrained.is_none() && state.exempt_bytes > 0 && !block.is_overrun();
+        let is_exempt = queues.is_empty() || fits;
+        if !is_exempt {
+            block.wake_later(self.id, &self.outbox, undrained);
+        }
+        is_exempt
+    }
 }
 
 /// Blocks or unblocks the connection, if its virtual host or its allowance has changed.
@@ -210,45 +242,5 @@ fn review(protocol: &mut impl ClientProtocol, is_outdated: bool) {
     if client.alarm().is_some() != had_alarm || had_alarm && is_new_round {
         client.retry_blocked_publish();
         protocol.notify(Notice::Alarm);
-    }
-}
-
-/// Tells a protocol how the limit `max-bytes` affects its session.
-pub trait MaxBytesBlock {
-    /// Whether the virtual host is above `max-bytes`, even if this connection is spared.
-    fn is_above_max_bytes(&self) -> bool;
-
-    /// Whether the virtual host is above `max-bytes`, and no resource alarm applies.
-    fn has_exemptions(&self) -> bool;
-
-    /// Whether a publish passes although `max-bytes` blocks the connection. If not, the driver asks
-    /// again later. Without `properties`, a route that depends on them is not exempt.
-    fn is_exempt(&self, exchange: &[u8], key: &[u8], properties: Option<&[u8]>) -> bool;
-}
-
-impl MaxBytesBlock for ClientSession {
-    fn is_above_max_bytes(&self) -> bool {
-        self.driver.vhost_block.is_some()
-    }
-
-    fn has_exemptions(&self) -> bool {
-        self.is_above_max_bytes() && self.driver.alarm.is_none()
-    }
-
-    fn is_exempt(&self, exchange: &[u8], key: &[u8], properties: Option<&[u8]>) -> bool {
-        let (Some(state), None) = (&self.driver.vhost_block, &self.driver.alarm) else {
-            return false;
-        };
-        let Some(queues) = self.preview_route(exchange, key, properties) else {
-            return false;
-        };
-        let block = &state.block;
-        let undrained = block.find_undrained(queues.iter().map(|queue| queue.id.0));
-        let fits = undrained.is_none() && state.exempt_bytes > 0 && !block.is_overrun();
-        let is_exempt = queues.is_empty() || fits;
-        if !is_exempt {
-            block.wake_later(self.id, &self.outbox, undrained);
-        }
-        is_exempt
     }
 }

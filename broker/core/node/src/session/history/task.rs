@@ -6,7 +6,7 @@
 
 use leveret_protocol::ReplyCode;
 use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command, task, tasks};
+use leveret_topology::internal::{ChangeTask, Command};
 use leveret_topology::{ChangeBinding, QueueInfo, Refusal};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ impl History {
     /// another bind has completed it meanwhile.
     pub(super) fn join_task(&self, name: &str) -> Result<Option<u64>, Refusal> {
         self.end_abandoned_tasks();
-        let id = || task(&self.base.topology(), name).map(|task| task.id);
+        let id = || self.base.topology().task(name).map(|task| task.id);
         if let Some(id) = id() {
             return Ok(Some(id));
         }
@@ -41,7 +41,7 @@ impl History {
 
     /// Ends a task if it exists. A failure is harmless: a later bind ends it as abandoned.
     pub(super) fn end_task(&self, name: &str) {
-        let revision = task(&self.base.topology(), name).map(|task| task.revision);
+        let revision = self.base.topology().task(name).map(|task| task.revision);
         if let Some(revision) = revision {
             let _ = self.change_task(name, revision, None);
         }
@@ -49,7 +49,9 @@ impl History {
 
     fn end_abandoned_tasks(&self) {
         let topology = self.base.topology();
-        let own = tasks(&topology).filter(|task| task.name.starts_with(PREFIX));
+        let own = topology
+            .tasks()
+            .filter(|task| task.name.starts_with(PREFIX));
         let mut begun: Vec<_> = own
             .filter_map(|task| Some((task.value.as_u64()?, task.name.to_owned())))
             .collect();

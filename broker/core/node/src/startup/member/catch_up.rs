@@ -10,7 +10,6 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
 use leveret_protocol::ReplyCode;
-use leveret_replication::internal::Submit;
 use leveret_topology::NodeUp;
 use leveret_topology::internal::Command;
 

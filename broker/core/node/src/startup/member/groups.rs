@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
-use leveret_cluster::internal::{find_repeats_with, limit_windows_by};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::NodeGroup;
@@ -11,7 +10,6 @@ use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 use leveret_queue::internal::find_copies;
 use leveret_raft_engine::internal::start_group_electing;
-use leveret_replication::internal::window_growth_limit;
 
 use crate::Node;
 use crate::base::cluster_config::group_config;
@@ -47,8 +45,8 @@ pub(crate) fn network(node: &Node, peers: &Peers) -> Network {
         Network::new(peers.clone(), rate),
         Arc::clone(node.base.bodies().memory_budget()),
     );
-    limit_windows_by(&network, Box::new(move || window_growth_limit(&memory)));
-    find_repeats_with(peers, find_copies);
+    network.limit_windows_by(Box::new(move || memory.window_growth_limit()));
+    peers.find_repeats_with(find_copies);
     network
 }
 

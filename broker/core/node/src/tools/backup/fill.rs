@@ -107,39 +107,31 @@ impl Backup {
             checks.add_to(entry, &[queue.id.0], message);
         }
     }
-}
 
-/// Further steps of a restore. They block, so runtime threads must not call them.
-pub trait RestoreQueues {
-    /// Pauses a queue's deliveries.
+    /// Pauses a queue's deliveries. Blocks, so runtime threads must not call it.
     ///
     /// # Errors
     /// Fails if the cluster has no majority.
-    fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal>;
-
-    /// Restarts a queue's `x-expires` timer.
-    ///
-    /// # Errors
-    /// Fails if the queue has no leader.
-    fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError>;
-
-    /// The reason why a virtual host's limit `max-bytes` blocks its publishers, if it does.
-    fn vhost_block(&self, queue: &QueueInfo) -> Option<String>;
-}
-
-impl RestoreQueues for Backup {
-    fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal> {
         let results = self
             .metadata
             .submit_chain(&[&Command::PauseQueue(queue.id)]);
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError> {
+    /// Restarts a queue's `x-expires` timer. Blocks, so runtime threads must not call it.
+    ///
+    /// # Errors
+    /// Fails if the queue has no leader.
+    #[doc(hidden)]
+    pub fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError> {
         self.count(std::slice::from_ref(queue), true).map(drop)
     }
 
-    fn vhost_block(&self, queue: &QueueInfo) -> Option<String> {
+    /// The reason why a virtual host's limit `max-bytes` blocks its publishers, if it does.
+    #[doc(hidden)]
+    pub fn vhost_block(&self, queue: &QueueInfo) -> Option<String> {
         let block = self.base.blocker.vhosts.get(&queue.vhost)?;
         Some(block.reason.to_string())
     }

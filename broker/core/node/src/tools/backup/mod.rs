@@ -4,7 +4,7 @@
 //! runtime threads must not call them.
 
 mod capture;
-pub(crate) mod fill;
+mod fill;
 mod replicas;
 pub(crate) mod stream_import;
 

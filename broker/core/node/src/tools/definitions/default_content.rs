@@ -1,6 +1,6 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::internal::{Command, default_commands};
+use leveret_topology::internal::Command;
 use leveret_topology::{DefaultContent, PutUser, Topology};
 
 use crate::StartError;
@@ -31,7 +31,7 @@ impl Definitions {
             write: access.default_permissions.write.clone(),
             read: access.default_permissions.read.clone(),
         };
-        let mut commands = default_commands(&content, random::bytes());
+        let mut commands = content.default_commands(random::bytes());
         // An existing user keeps its password and tags.
         if self.base.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
@@ -87,7 +87,7 @@ impl Definitions {
             || matches(
                 &built_in.user,
                 &built_in.password,
-                default_commands(&built_in, [0; 4]),
+                built_in.default_commands([0; 4]),
             )
     }
 }

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, Compatibility, ImportPlan, imported_hash};
+use leveret_topology::internal::{Command, Compatibility, ImportPlan};
 use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use self::batch::Import;
 use self::files::failed;
 use crate::StartError;
-use crate::queues::partitions::{bound_partition, place_partition};
+use crate::queues::partitions::bound_partition;
 use crate::{Base, MetadataLog, Queues, Rules, base::random};
 
 /// The result of a definitions import.
@@ -113,7 +113,7 @@ impl Definitions {
         let files = files::read(path)?;
         let hash = (self.base.config.definitions.skip_if_unchanged)
             .then(|| hash_of(files.iter().map(|(_, text)| text)));
-        if hash.is_some() && imported_hash(&self.base.topology()) == hash.as_deref() {
+        if hash.is_some() && self.base.topology().imported_hash() == hash.as_deref() {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl Definitions {
                     && let Some((super_stream, order)) =
                         partitions.get(&(declare.vhost.clone(), declare.name.clone()))
                 {
-                    place_partition(&self.queues, super_stream, *order, declare);
+                    self.queues.place_partition(super_stream, *order, declare);
                 }
             }
             if let Command::SetParameter(set) = &mut step.command {
@@ -283,33 +283,34 @@ impl Definitions {
         }
         Ok((imported, warnings))
     }
+
+    /// Like [`Definitions::import_with_warnings`], but returns `None` for the file of the last
+    /// import that was to be skipped if unchanged.
+    ///
+    /// # Errors
+    /// As [`Definitions::import`].
+    #[doc(hidden)]
+    pub fn import_if_changed(
+        &self,
+        file: &[u8],
+    ) -> Result<Option<(Imported, Vec<String>)>, ImportError> {
+        let hash = hash_of([file]);
+        if self.base.topology().imported_hash() == Some(hash.as_str()) {
+            return Ok(None);
+        }
+        let (mut imported, warnings) = self.import_with_warnings(file, None, None)?;
+        let (_, durable) = self
+            .metadata
+            .submit_and_wait(&Command::SetImportedHash(hash))
+            .map_err(|refusal| ImportError::Refused("the file's hash".to_owned(), refusal))?;
+        imported.durable = imported.durable.max(durable);
+        Ok(Some((imported, warnings)))
+    }
 }
 
 fn hash_of(files: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     let hasher = files.into_iter().fold(Sha256::new(), Digest::chain_update);
     STANDARD.encode(hasher.finalize())
-}
-
-/// Like [`Definitions::import_with_warnings`], but returns `None` for the file of the last import
-/// that was to be skipped if unchanged.
-///
-/// # Errors
-/// As [`Definitions::import`].
-pub fn import_if_changed(
-    definitions: &Definitions,
-    file: &[u8],
-) -> Result<Option<(Imported, Vec<String>)>, ImportError> {
-    let hash = hash_of([file]);
-    if imported_hash(&definitions.base.topology()) == Some(hash.as_str()) {
-        return Ok(None);
-    }
-    let (mut imported, warnings) = definitions.import_with_warnings(file, None, None)?;
-    let (_, durable) = definitions
-        .metadata
-        .submit_and_wait(&Command::SetImportedHash(hash))
-        .map_err(|refusal| ImportError::Refused("the file's hash".to_owned(), refusal))?;
-    imported.durable = imported.durable.max(durable);
-    Ok(Some((imported, warnings)))
 }
 
 #[cfg(test)]

@@ -36,10 +36,13 @@ pub struct EventExchange {
 /// It does not block or log.
 pub type LogSink = Box<dyn Fn(&'static str, &[u8]) -> bool + Send + Sync>;
 
-/// The way into a node's log exchange.
-pub fn log_sink(base: &Base) -> LogSink {
-    let events = Arc::clone(&base.events);
-    Box::new(move |level, line| events.push_log_line(level, line))
+impl Base {
+    /// The way into the node's log exchange.
+    #[doc(hidden)]
+    pub fn log_sink(&self) -> LogSink {
+        let events = Arc::clone(&self.events);
+        Box::new(move |level, line| events.push_log_line(level, line))
+    }
 }
 
 impl EventExchange {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_auth::internal::{peer_of, request_key};
+use leveret_auth::internal::request_key;
 use leveret_auth::{Identity, Login, Protocol};
 use leveret_topology::{AccessRequest, ExternalPermissions, Refusal};
 use parking_lot::Mutex;
@@ -57,7 +57,7 @@ impl ExternalUser {
             Some(name) => SavedLogin::Backend {
                 name: name.to_owned(),
                 tags: identity.tags().to_vec(),
-                peer: peer_of(&identity),
+                peer: identity.peer(),
             },
             None => SavedLogin::Grants {
                 requests: BTreeSet::new(),

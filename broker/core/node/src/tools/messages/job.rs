@@ -16,7 +16,6 @@ use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;
 use leveret_queue::internal::Receipt;
-use leveret_topology::internal::task;
 use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -184,7 +183,10 @@ impl Job {
             return Ok(());
         }
         self.write_task(0, progress)?;
-        let created = task(&base.topology(), &task_name(self.plan.number)).map(|task| task.id);
+        let created = base
+            .topology()
+            .task(&task_name(self.plan.number))
+            .map(|task| task.id);
         let id = created.ok_or_else(|| unavailable("another node has ended the job"))?;
         self.task.set(Some(TaskVersion { id, revision: 1 }));
         Ok(())

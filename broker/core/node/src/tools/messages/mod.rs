@@ -14,7 +14,7 @@ mod keys;
 mod lines;
 mod publish;
 mod read;
-pub(crate) mod resume;
+mod resume;
 mod show;
 mod unacked;
 
@@ -284,18 +284,19 @@ impl Messages {
             PeerQuery::Holders(holders) => self.holders_here(queue, holders),
         }
     }
-}
 
-/// Answers a peer's [`AdminRequest::SearchStep`] or [`AdminRequest::ToolQuery`].
-pub(crate) fn answer_peer(tools: &Messages, request: AdminRequest<'_>) -> Option<Vec<u8>> {
-    match request {
-        AdminRequest::SearchStep(json) => tools.finder.answer(json),
-        AdminRequest::ToolQuery(json) => {
-            let (id, query) = serde_json::from_slice(json).ok()?;
-            let queue = tools.base.topology().queue_by_id(QueueId(id)).cloned()?;
-            serde_json::to_vec(&tools.answer_here(&queue, &query)).ok()
+    /// Answers a peer's [`AdminRequest::SearchStep`] or [`AdminRequest::ToolQuery`].
+    #[doc(hidden)]
+    pub fn answer_request(&self, request: AdminRequest<'_>) -> Option<Vec<u8>> {
+        match request {
+            AdminRequest::SearchStep(json) => self.finder.answer(json),
+            AdminRequest::ToolQuery(json) => {
+                let (id, query) = serde_json::from_slice(json).ok()?;
+                let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
+                serde_json::to_vec(&self.answer_here(&queue, &query)).ok()
+            }
+            _ => None,
         }
-        _ => None,
     }
 }
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_queue::internal::{Receipt, skip_numbers};
-use leveret_topology::internal::{ChangeTask, Command, Task, tasks};
+use leveret_queue::internal::Receipt;
+use leveret_topology::internal::{ChangeTask, Command, Task};
 use leveret_topology::{QueueId, QueueInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -49,23 +49,28 @@ pub(super) fn task_name(number: u64) -> String {
     format!("{TASK_PREFIX}{number:012x}")
 }
 
-/// Resumes the interrupted jobs that fall to this node. Never returns, and sleeps while there are
-/// no jobs.
-pub async fn resume_jobs(tools: Arc<Messages>) {
-    loop {
-        let index = tools.base.metadata_index();
-        let has_jobs = tasks(&tools.base.topology()).any(|task| is_unfinished_job(&task));
-        if has_jobs {
-            let tools = Arc::clone(&tools);
-            let _ = leveret_host::spawn_blocking(move || tools.resume_due()).await;
-        } else {
-            tools.base.metadata_changed(index).await;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 impl Messages {
+    /// Resumes the interrupted jobs that fall to this node. Never returns, and sleeps while there
+    /// are no jobs.
+    #[doc(hidden)]
+    pub async fn resume_jobs(self: Arc<Self>) {
+        loop {
+            let index = self.base.metadata_index();
+            let has_jobs = self
+                .base
+                .topology()
+                .tasks()
+                .any(|task| is_unfinished_job(&task));
+            if has_jobs {
+                let tools = Arc::clone(&self);
+                let _ = leveret_host::spawn_blocking(move || tools.resume_due()).await;
+            } else {
+                self.base.metadata_changed(index).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     pub(super) fn own_id(&self) -> u64 {
         self.queues
             .cluster()
@@ -98,7 +103,7 @@ impl Messages {
         let now_ms = self.base.queue_time.now_ms();
         let ended = keeps_receipts.then(|| json!(Ended { ended_ms: now_ms }));
         self.change_task(task_name(number), revision, ended)?;
-        let expired = Vec::from_iter(tasks(&self.base.topology()).filter_map(|task| {
+        let expired = Vec::from_iter(self.base.topology().tasks().filter_map(|task| {
             let age_ms = now_ms.saturating_sub(Ended::deserialize(task.value).ok()?.ended_ms);
             (age_ms > Receipt::KEPT_MS).then(|| (task.name.to_owned(), task.revision))
         }));
@@ -109,7 +114,7 @@ impl Messages {
 
     fn saved_jobs(&self) -> Vec<(TaskVersion, SavedJob)> {
         let topology = self.base.topology();
-        let of_jobs = tasks(&topology).filter(is_unfinished_job);
+        let of_jobs = topology.tasks().filter(is_unfinished_job);
         let saved = of_jobs.filter_map(|task| {
             let version = TaskVersion {
                 id: task.id,
@@ -146,7 +151,7 @@ impl Messages {
                 && let Some(group) = self.queues.group(queue.group)
             {
                 group.with_machine(|machine| {
-                    skip_numbers(machine, queue.id.0, saved.progress.seqs.end)
+                    machine.skip_numbers(queue.id.0, saved.progress.seqs.end)
                 });
             }
         }

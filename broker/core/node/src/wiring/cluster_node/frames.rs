@@ -9,7 +9,7 @@ use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
-use leveret_replication::internal::{FromLeader, GroupExt, ToLeader};
+use leveret_replication::internal::{FromLeader, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};

@@ -25,9 +25,12 @@ pub trait RequestHandler: Send + Sync {
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String>;
 }
 
-/// Registers the handler of a node's admin requests. Only the first call has an effect.
-pub fn set_request_handler(node: &Node, handler: Arc<dyn RequestHandler>) {
-    node.admin_handler.get_or_init(|| handler);
+impl Node {
+    /// Registers the handler of the node's admin requests. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_request_handler(&self, handler: Arc<dyn RequestHandler>) {
+        self.admin_handler.get_or_init(|| handler);
+    }
 }
 
 /// Passes the request of a CLI on another machine to the node's admin handler.

@@ -3,7 +3,7 @@
 
 pub(crate) mod admin_handler;
 mod member;
-pub(crate) mod queries;
+mod queries;
 mod wiring;
 
 use std::any::Any;
@@ -20,7 +20,6 @@ use parking_lot::RwLockReadGuard;
 use self::admin_handler::RequestHandler;
 use crate::admin::Admin;
 use crate::base::Base;
-use crate::base::Configured;
 use crate::membership::formation::Formation;
 use crate::membership::placement::ReplicaCommands;
 use crate::recovery::local_damage::{Damage, Scrubber};
@@ -76,19 +75,20 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// A node's view of calls.
-pub fn calls_of(node: &Node) -> &Arc<Calls> {
-    &node.calls
-}
+impl Node {
+    /// The node's view of calls.
+    #[doc(hidden)]
+    pub fn calls(&self) -> &Arc<Calls> {
+        &self.calls
+    }
 
-impl Configured for Node {
+    /// The node's configuration.
+    #[doc(hidden)]
     #[inline]
-    fn configuration(&self) -> &Configuration {
+    pub fn configuration(&self) -> &Configuration {
         &self.base.config
     }
-}
 
-impl Node {
     /// The parts that all others share.
     #[inline]
     pub fn base(&self) -> &Arc<Base> {

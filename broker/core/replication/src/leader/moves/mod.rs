@@ -8,11 +8,11 @@ mod target;
 
 use std::collections::BTreeSet;
 
-use leveret_queue::internal::{MachineExt, MoveMark};
+use leveret_queue::internal::MoveMark;
 use leveret_queue::{Machine, QueueId, Seq};
 
 pub use self::source::{Outgoing, Round};
-pub use self::target::{Step, StepState, offer_step};
+pub use self::target::{Step, StepState};
 use super::state::LeaderState;
 use super::{ReplicatedGroup, State};
 use crate::slices::TimedGuard;
@@ -78,35 +78,6 @@ impl GroupMoves {
     }
 }
 
-/// Whether a group's log has a fence of its open move.
-pub fn is_fenced(group: &ReplicatedGroup) -> bool {
-    let state = group.state.lock();
-    state.moving.known.open == Some(MoveMark::Fence.get(&state.replica))
-}
-
-/// The metadata index that a leader must have applied, or it would not know which of the replica's
-/// queues are the group's.
-pub fn required_metadata(group: &ReplicatedGroup) -> u64 {
-    let replica = &group.state.lock().replica;
-    MoveMark::Fence
-        .get(replica)
-        .max(MoveMark::Incoming.get(replica))
-}
-
-/// The queues in a group's replica, each with the number of its next message.
-pub fn stored_queues(group: &ReplicatedGroup) -> Vec<(QueueId, Seq)> {
-    let replica = &group.state.lock().replica;
-    replica
-        .queues()
-        .map(|(id, queue)| (id, queue.next_seq))
-        .collect()
-}
-
-/// Adds the counts that `group` has of a deleted queue to its total. The queue may have left it earlier.
-pub fn close_account(group: &ReplicatedGroup, queue: QueueId) {
-    group.state.lock().accounts.remove(queue);
-}
-
 impl LeaderState {
     fn is_serving(&self) -> bool {
         !self.machine.is_armed() && !self.is_frozen
@@ -114,6 +85,40 @@ impl LeaderState {
 }
 
 impl ReplicatedGroup {
+    /// Adds the counts that the group has of a deleted queue to its total. The queue may have left it
+    /// earlier.
+    #[doc(hidden)]
+    pub fn close_account(&self, queue: QueueId) {
+        self.state.lock().accounts.remove(queue);
+    }
+
+    /// The queues in the group's replica, each with the number of its next message.
+    #[doc(hidden)]
+    pub fn stored_queues(&self) -> Vec<(QueueId, Seq)> {
+        let replica = &self.state.lock().replica;
+        replica
+            .queues()
+            .map(|(id, queue)| (id, queue.next_seq))
+            .collect()
+    }
+
+    /// The metadata index that a leader must have applied, or it would not know which of the
+    /// replica's queues are the group's.
+    #[doc(hidden)]
+    pub fn required_metadata(&self) -> u64 {
+        let replica = &self.state.lock().replica;
+        MoveMark::Fence
+            .get(replica)
+            .max(MoveMark::Incoming.get(replica))
+    }
+
+    /// Whether the group's log has a fence of its open move.
+    #[doc(hidden)]
+    pub fn is_fenced(&self) -> bool {
+        let state = self.state.lock();
+        state.moving.known.open == Some(MoveMark::Fence.get(&state.replica))
+    }
+
     /// Logs the leader's own state. Then it proposes the era's last entry, with the parts that
     /// `add_parts` adds and the fence of move `id`.
     fn fence(

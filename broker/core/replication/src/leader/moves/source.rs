@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_queue::capture::{CaptureReader, QueueCapture};
 use leveret_queue::entry::{EntryReader, Op, Part};
-use leveret_queue::internal::{CopyEntry, MachineExt, MoveMark, WholeQueue, install_piece};
+use leveret_queue::internal::{CopyEntry, MoveMark, WholeQueue};
 use leveret_queue::{
     Applied, EntryBuilder, PartOutcome, QueueId, QueueState, RunSet, Seq, SessionId, StoreError,
 };
@@ -332,7 +332,7 @@ impl Outgoing {
             (Vec::new(), EntryBuilder::default(), CopyEntry::default());
         for (id, queue) in &queues {
             for piece in queue.pieces() {
-                install_piece(&mut entry, *id, &piece).ok()?;
+                entry.install_piece(*id, &piece).ok()?;
                 if entry.len() >= ENTRY_BYTES {
                     entries.push(std::mem::take(&mut entry).finish(None).to_bytes());
                 }

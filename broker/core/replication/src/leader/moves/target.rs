@@ -88,37 +88,6 @@ pub enum StepState {
     Committed(u64),
 }
 
-/// Proposes a step unless that has been done. The caller repeats this until the step is committed.
-pub fn offer_step(group: &ReplicatedGroup, step: &Step, now_ms: u64) -> StepState {
-    let mut guard = group.state.lock_for("move");
-    let state = &mut *guard;
-    let (known, replica, position) = (&state.moving.known, &state.replica, (step.id, step.number));
-    if known.open != Some(step.id) {
-        return StepState::Declined;
-    }
-    if (MoveMark::Incoming.get(replica), MoveMark::Step.get(replica)) >= position {
-        let queues = known.incoming.iter().filter_map(|id| replica.queue(*id));
-        return StepState::Committed(queues.map(QueueState::messages).sum());
-    }
-    let Some(leading) = state.leading.as_mut() else {
-        return StepState::Declined;
-    };
-    if leading.last_step >= position {
-        return StepState::Proposed;
-    }
-    if !leading.is_serving() {
-        return StepState::Declined;
-    }
-    leading.last_step = position;
-    if step.is_last {
-        group.fence(guard, step.id, now_ms, |leading| add_step(leading, step));
-    } else {
-        add_step(leading, step);
-        group.unlock_and_flush(guard, now_ms);
-    }
-    StepState::Proposed
-}
-
 fn add_step(leading: &mut LeaderState, step: &Step) {
     for (queue, max_priority) in &step.created {
         // An aborted move may have left a copy.
@@ -136,6 +105,40 @@ fn add_step(leading: &mut LeaderState, step: &Step) {
 }
 
 impl ReplicatedGroup {
+    /// Proposes a step unless that has been done. The caller repeats this until the step is
+    /// committed.
+    #[doc(hidden)]
+    pub fn offer_step(&self, step: &Step, now_ms: u64) -> StepState {
+        let mut guard = self.state.lock_for("move");
+        let state = &mut *guard;
+        let (known, replica, position) =
+            (&state.moving.known, &state.replica, (step.id, step.number));
+        if known.open != Some(step.id) {
+            return StepState::Declined;
+        }
+        if (MoveMark::Incoming.get(replica), MoveMark::Step.get(replica)) >= position {
+            let queues = known.incoming.iter().filter_map(|id| replica.queue(*id));
+            return StepState::Committed(queues.map(QueueState::messages).sum());
+        }
+        let Some(leading) = state.leading.as_mut() else {
+            return StepState::Declined;
+        };
+        if leading.last_step >= position {
+            return StepState::Proposed;
+        }
+        if !leading.is_serving() {
+            return StepState::Declined;
+        }
+        leading.last_step = position;
+        if step.is_last {
+            self.fence(guard, step.id, now_ms, |leading| add_step(leading, step));
+        } else {
+            add_step(leading, step);
+            self.unlock_and_flush(guard, now_ms);
+        }
+        StepState::Proposed
+    }
+
     /// Removes the copies of an aborted move. Without a leader, the next era removes them.
     pub(super) fn discard_copies(&self, queues: &BTreeSet<QueueId>) {
         let mut guard = self.state.lock();

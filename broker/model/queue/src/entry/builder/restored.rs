@@ -79,32 +79,35 @@ impl MessageState {
     }
 }
 
-/// An entry that gives a queue the deduplication keys of messages that had left it before its backup.
-/// The queue must not be a stream, because each key uses up a sequence number.
-pub fn restore_keys(queue: QueueId, checks: &[KeyCheck]) -> EntryBuilder {
-    let mut entry = EntryBuilder::without_messages();
-    checks
-        .iter()
-        .for_each(|check| entry.check_key(queue, check, true));
-    for (record, number) in entry.keys.iter_mut().zip(NO_MESSAGE..) {
-        record.number = number;
-    }
-    entry
-}
-
-/// An entry that gives a queue the tokens in a piece of a backup. Returns `None` if that is malformed.
-pub fn restore_rates(queue: QueueId, piece: &[u8]) -> Option<EntryBuilder> {
-    let mut entry = EntryBuilder::without_messages();
-    for checked in Notes::decode(&mut ByteReader::new(piece))
-        .ok()?
-        .backup_pieces()
-    {
-        entry.notes(queue, &checked);
-    }
-    Some(entry)
-}
-
 impl EntryBuilder {
+    /// An entry that gives a queue the tokens in a piece of a backup. Returns `None` if that is
+    /// malformed.
+    #[doc(hidden)]
+    pub fn restore_rates(queue: QueueId, piece: &[u8]) -> Option<EntryBuilder> {
+        let mut entry = EntryBuilder::without_messages();
+        for checked in Notes::decode(&mut ByteReader::new(piece))
+            .ok()?
+            .backup_pieces()
+        {
+            entry.notes(queue, &checked);
+        }
+        Some(entry)
+    }
+
+    /// An entry that gives a queue the deduplication keys of messages that had left it before its
+    /// backup. The queue must not be a stream, because each key uses up a sequence number.
+    #[doc(hidden)]
+    pub fn restore_keys(queue: QueueId, checks: &[KeyCheck]) -> EntryBuilder {
+        let mut entry = EntryBuilder::without_messages();
+        checks
+            .iter()
+            .for_each(|check| entry.check_key(queue, check, true));
+        for (record, number) in entry.keys.iter_mut().zip(NO_MESSAGE..) {
+            record.number = number;
+        }
+        entry
+    }
+
     /// An entry of a restore with a message for no queue, because sessions send only publishes.
     fn without_messages() -> EntryBuilder {
         let placeholder = NewMessage {

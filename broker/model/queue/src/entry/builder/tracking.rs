@@ -38,58 +38,12 @@ pub struct NamedPublish {
     pub messages: u32,
 }
 
-/// Adds commands for streams to a session's entry. A reference has at most 255 bytes.
-pub trait TrackingCommands {
-    /// Assigns the next ops to a publishing id. They must be its messages, for `stream` alone.
-    fn begin_named_publish(&mut self, stream: QueueId, reference: &[u8], publish: NamedPublish);
-
-    /// Stores a consumer's offset.
-    fn store_offset(&mut self, stream: QueueId, reference: &[u8], offset: u64);
-
-    /// Removes the commands of [`TrackingCommands::store_offset`].
-    fn drop_stored_offsets(&mut self);
-}
-
-impl TrackingCommands for EntryBuilder {
-    #[inline]
-    fn begin_named_publish(&mut self, stream: QueueId, reference: &[u8], publish: NamedPublish) {
-        let (slot, messages) = (self.slot(stream), u64::from(publish.messages));
-        if let Some(run) = self.keys.last_mut()
-            && (run.scope, run.slot, run.key.0[1]) == (PUBLISHES, slot, messages)
-            && run.key.0[0].checked_add(run.capacity.into()) == Some(publish.id)
-            && run.number + 1 + u64::from(run.capacity) * messages == u64::from(self.ops)
-            && reference_at(&self.buf, self.reference_at as usize) == Some(reference)
-        {
-            run.capacity += 1;
-            return;
-        }
-        let record = KeyRecord {
-            scope: PUBLISHES,
-            capacity: 1,
-            key: Key([publish.id, messages]),
-            time_ms: publish.after.unwrap_or(NO_PREDECESSOR),
-            ..KeyRecord::default()
-        };
-        self.add_command(stream, reference, record);
+impl EntryReader<'_> {
+    /// Whether a session's entry has messages of a named publisher, which its stream may refuse.
+    #[doc(hidden)]
+    pub fn has_named_publishes(&self) -> bool {
+        self.keys().any(|record| record.scope == PUBLISHES)
     }
-
-    fn store_offset(&mut self, stream: QueueId, reference: &[u8], offset: u64) {
-        let record = KeyRecord {
-            scope: OFFSET,
-            key: Key([offset, 0]),
-            ..KeyRecord::default()
-        };
-        self.add_command(stream, reference, record);
-    }
-
-    fn drop_stored_offsets(&mut self) {
-        self.keys.retain(|record| record.scope != OFFSET);
-    }
-}
-
-/// Whether a session's entry has messages of a named publisher, which its stream may refuse.
-pub fn has_named_publishes(reader: &EntryReader<'_>) -> bool {
-    reader.keys().any(|record| record.scope == PUBLISHES)
 }
 
 fn reference_at(entry: &[u8], op_at: usize) -> Option<&[u8]> {
@@ -128,6 +82,52 @@ impl Command {
 }
 
 impl EntryBuilder {
+    /// Assigns the next ops to a publishing id. They must be its messages, for `stream` alone.
+    #[doc(hidden)]
+    #[inline]
+    pub fn begin_named_publish(
+        &mut self,
+        stream: QueueId,
+        reference: &[u8],
+        publish: NamedPublish,
+    ) {
+        let (slot, messages) = (self.slot(stream), u64::from(publish.messages));
+        if let Some(run) = self.keys.last_mut()
+            && (run.scope, run.slot, run.key.0[1]) == (PUBLISHES, slot, messages)
+            && run.key.0[0].checked_add(run.capacity.into()) == Some(publish.id)
+            && run.number + 1 + u64::from(run.capacity) * messages == u64::from(self.ops)
+            && reference_at(&self.buf, self.reference_at as usize) == Some(reference)
+        {
+            run.capacity += 1;
+            return;
+        }
+        let record = KeyRecord {
+            scope: PUBLISHES,
+            capacity: 1,
+            key: Key([publish.id, messages]),
+            time_ms: publish.after.unwrap_or(NO_PREDECESSOR),
+            ..KeyRecord::default()
+        };
+        self.add_command(stream, reference, record);
+    }
+
+    /// Stores a consumer's offset. A reference has at most 255 bytes.
+    #[doc(hidden)]
+    pub fn store_offset(&mut self, stream: QueueId, reference: &[u8], offset: u64) {
+        let record = KeyRecord {
+            scope: OFFSET,
+            key: Key([offset, 0]),
+            ..KeyRecord::default()
+        };
+        self.add_command(stream, reference, record);
+    }
+
+    /// Removes the commands of [`EntryBuilder::store_offset`].
+    #[doc(hidden)]
+    pub fn drop_stored_offsets(&mut self) {
+        self.keys.retain(|record| record.scope != OFFSET);
+    }
+
     fn add_command(&mut self, stream: QueueId, reference: &[u8], record: KeyRecord) {
         let placeholder = NewMessage {
             exchange: &[],

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, OpenMove, ReplicaChoice, destination,
-    is_misplaced,
-};
+use super::{Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, OpenMove, ReplicaChoice};
 use crate::model::{QueueId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT};
@@ -60,24 +57,25 @@ pub(super) fn is_durable(group: u32) -> bool {
     group < PLACED_DURABLE.end
 }
 
-/// Whether a queue's destination has a group that is in no move, or can get one. `base` is as in
-/// [`MoveChange::Start`].
-pub fn can_start_move(topology: &Topology, queue: &QueueInfo, base: u32) -> bool {
-    let is_free = |group| topology.table.moves.of_group(group).is_none();
-    is_free(queue.group)
-        && match destination(topology, queue) {
-            Destination::Group(group) => is_free(group),
-            Destination::Everywhere if base == queue.group => !is_misplaced(topology, queue),
-            Destination::Everywhere => is_free(base),
-            Destination::Class(class) => {
-                let groups = || topology.groups_of(&class, is_durable(queue.group));
-                groups().count() < topology.groups_wanted(&class)
-                    || groups().any(|(id, _)| is_free(id))
-            }
-        }
-}
-
 impl Topology {
+    /// Whether a queue's destination has a group that is in no move, or can get one. `base` is as
+    /// in [`MoveChange::Start`].
+    #[doc(hidden)]
+    pub fn can_start_move(&self, queue: &QueueInfo, base: u32) -> bool {
+        let is_free = |group| self.table.moves.of_group(group).is_none();
+        is_free(queue.group)
+            && match self.destination_of(queue) {
+                Destination::Group(group) => is_free(group),
+                Destination::Everywhere if base == queue.group => !self.is_misplaced(queue),
+                Destination::Everywhere => is_free(base),
+                Destination::Class(class) => {
+                    let groups = || self.groups_of(&class, is_durable(queue.group));
+                    groups().count() < self.groups_wanted(&class)
+                        || groups().any(|(id, _)| is_free(id))
+                }
+            }
+    }
+
     pub(crate) fn apply_move_change(
         &mut self,
         index: u64,
@@ -173,17 +171,16 @@ impl Topology {
             .take(MOVE_QUEUES_MAX)
             .filter_map(|id| self.queue_by_id(*id));
         let wishing = known.filter(|queue| queue.group == source && wishes.contains_key(&queue.id));
-        let (misplaced, met): (Vec<_>, Vec<_>) = wishing
-            .cloned()
-            .partition(|queue| is_misplaced(self, queue));
+        let (misplaced, met): (Vec<_>, Vec<_>) =
+            wishing.cloned().partition(|queue| self.is_misplaced(queue));
         if let Some(first) = misplaced.first() {
-            if !can_start_move(self, first, base) {
+            if !self.can_start_move(first, base) {
                 return Err(busy());
             }
-            let wanted = destination(self, first);
+            let wanted = self.destination_of(first);
             let along = misplaced
                 .iter()
-                .filter(|queue| destination(self, queue) == wanted);
+                .filter(|queue| self.destination_of(queue) == wanted);
             let mut queues: Vec<QueueId> = along.map(|queue| queue.id).collect();
             queues.sort_unstable();
             queues.dedup();

@@ -12,11 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::change::{MoveChange, can_start_move};
-pub use self::recovery::recoveries;
-pub use self::wishes::{
-    Destination, ReplicaChoice, destination, is_misplaced, replica_count, requested_replicas,
-};
+pub use self::change::MoveChange;
+pub use self::wishes::{Destination, ReplicaChoice};
 use crate::model::QueueId;
 use crate::state::Topology;
 

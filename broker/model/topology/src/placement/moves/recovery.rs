@@ -9,31 +9,34 @@ use super::{MOVE_QUEUES_MAX, MoveChange};
 use crate::model::QueueId;
 use crate::state::Topology;
 
-/// The changes that give each queue to the group with its newest messages. `stored` has the group,
-/// the id and the next sequence number of each queue in the node's replicas.
-pub fn recoveries(topology: &Topology, stored: &[(u32, QueueId, u64)]) -> Vec<MoveChange> {
-    let mut newest = BTreeMap::new();
-    for &(group, id, next_seq) in stored {
-        if let Some(queue) = topology.queue_by_id(id) {
-            // The metadata decide between equal copies.
-            let copy = (next_seq, group == queue.group, group);
-            let best = newest.entry((queue.group, id)).or_insert(copy);
-            *best = copy.max(*best);
+impl Topology {
+    /// The changes that give each queue to the group with its newest messages. `stored` has the
+    /// group, the id and the next sequence number of each queue in the node's replicas.
+    #[doc(hidden)]
+    pub fn recoveries(&self, stored: &[(u32, QueueId, u64)]) -> Vec<MoveChange> {
+        let mut newest = BTreeMap::new();
+        for &(group, id, next_seq) in stored {
+            if let Some(queue) = self.queue_by_id(id) {
+                // The metadata decide between equal copies.
+                let copy = (next_seq, group == queue.group, group);
+                let best = newest.entry((queue.group, id)).or_insert(copy);
+                *best = copy.max(*best);
+            }
         }
-    }
-    let mut strayed = BTreeMap::<_, Vec<_>>::new();
-    for ((source, id), (_, _, target)) in newest {
-        if source != target {
-            strayed.entry((source, target)).or_default().push(id);
+        let mut strayed = BTreeMap::<_, Vec<_>>::new();
+        for ((source, id), (_, _, target)) in newest {
+            if source != target {
+                strayed.entry((source, target)).or_default().push(id);
+            }
         }
+        let changes = strayed.iter().flat_map(|(&(source, target), all)| {
+            all.chunks(MOVE_QUEUES_MAX)
+                .map(move |queues| MoveChange::Recover {
+                    source,
+                    target,
+                    queues: queues.to_vec(),
+                })
+        });
+        changes.collect()
     }
-    let changes = strayed.iter().flat_map(|(&(source, target), all)| {
-        all.chunks(MOVE_QUEUES_MAX)
-            .map(move |queues| MoveChange::Recover {
-                source,
-                target,
-                queues: queues.to_vec(),
-            })
-    });
-    changes.collect()
 }

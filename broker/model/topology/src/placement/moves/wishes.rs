@@ -37,51 +37,56 @@ pub enum Destination {
     Class(ReplicaClass),
 }
 
-/// The replicas that a queue asks for, if any: by an operator's choice, its policies or its arguments.
-pub fn requested_replicas(topology: &Topology, queue: &QueueInfo) -> Option<ReplicaRequest> {
-    match topology.table.moves.choices.get(&queue.id) {
-        Some(ReplicaChoice::All) => Some(ReplicaRequest::All),
-        Some(ReplicaChoice::Count(count)) => Some(ReplicaRequest::Count((*count).into())),
-        Some(ReplicaChoice::Policy) | None => topology.policy_request(queue),
-    }
-}
-
-/// Where a queue is to be.
-pub fn destination(topology: &Topology, queue: &QueueInfo) -> Destination {
-    let wish = topology.table.moves.wishes.get(&queue.id);
-    // If `shrink` has vacated every node, the queue goes to a base group, as a new queue does.
-    let can_have_group = |class: &ReplicaClass| {
-        let mut groups = topology.groups_of(class, is_durable(queue.group));
-        topology.eligible_nodes().next().is_some()
-            || groups.any(|(id, group)| id == queue.group || !group.is_reduced())
-    };
-    match wish.and_then(|wish| wish.group) {
-        Some(group) => Destination::Group(group),
-        None => topology
-            .class_for(requested_replicas(topology, queue))
-            .filter(can_have_group)
-            .map_or(Destination::Everywhere, Destination::Class),
-    }
-}
-
-/// The number of replicas that a queue has at a destination.
-pub fn replica_count(topology: &Topology, destination: &Destination) -> usize {
-    let wanted = match destination {
-        Destination::Group(group) => topology
-            .placed_group(*group)
-            .map(|placed| placed.replicas_wanted()),
-        Destination::Class(class) => Some(class.count.into()),
-        Destination::Everywhere => None,
-    };
-    wanted.unwrap_or(usize::MAX).min(topology.nodes.len())
-}
-
-/// Whether a queue of a cluster is not at its [`destination`].
-pub fn is_misplaced(topology: &Topology, queue: &QueueInfo) -> bool {
-    topology.has_placement() && !topology.is_at(queue.group, &destination(topology, queue))
-}
-
 impl Topology {
+    /// Whether a queue of a cluster is not at its [`Topology::destination_of`].
+    #[doc(hidden)]
+    pub fn is_misplaced(&self, queue: &QueueInfo) -> bool {
+        self.has_placement() && !self.is_at(queue.group, &self.destination_of(queue))
+    }
+
+    /// The number of replicas that a queue has at a destination.
+    #[doc(hidden)]
+    pub fn replica_count(&self, destination: &Destination) -> usize {
+        let wanted = match destination {
+            Destination::Group(group) => self
+                .placed_group(*group)
+                .map(|placed| placed.replicas_wanted()),
+            Destination::Class(class) => Some(class.count.into()),
+            Destination::Everywhere => None,
+        };
+        wanted.unwrap_or(usize::MAX).min(self.nodes.len())
+    }
+
+    /// Where a queue is to be.
+    #[doc(hidden)]
+    pub fn destination_of(&self, queue: &QueueInfo) -> Destination {
+        let wish = self.table.moves.wishes.get(&queue.id);
+        // If `shrink` has vacated every node, the queue goes to a base group, as a new queue does.
+        let can_have_group = |class: &ReplicaClass| {
+            let mut groups = self.groups_of(class, is_durable(queue.group));
+            self.eligible_nodes().next().is_some()
+                || groups.any(|(id, group)| id == queue.group || !group.is_reduced())
+        };
+        match wish.and_then(|wish| wish.group) {
+            Some(group) => Destination::Group(group),
+            None => self
+                .class_for(self.requested_replicas(queue))
+                .filter(can_have_group)
+                .map_or(Destination::Everywhere, Destination::Class),
+        }
+    }
+
+    /// The replicas that a queue asks for, if any: by an operator's choice, its policies or its
+    /// arguments.
+    #[doc(hidden)]
+    pub fn requested_replicas(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
+        match self.table.moves.choices.get(&queue.id) {
+            Some(ReplicaChoice::All) => Some(ReplicaRequest::All),
+            Some(ReplicaChoice::Count(count)) => Some(ReplicaRequest::Count((*count).into())),
+            Some(ReplicaChoice::Policy) | None => self.policy_request(queue),
+        }
+    }
+
     pub(crate) fn has_moves(&self) -> bool {
         !self.nodes.is_empty() && ClusterFeature::QueueMoves.is_on(self)
     }
@@ -176,7 +181,7 @@ impl Topology {
     pub(super) fn leave_resized_group(&mut self, index: u64, queue: &QueueInfo) {
         let resized = self.resized_groups();
         if resized.contains(&queue.group)
-            && let Destination::Class(class) = destination(self, queue)
+            && let Destination::Class(class) = self.destination_of(queue)
             && self.class_in(queue.group) == Some(&class)
             && let Some(group) = self.choose_group_except(
                 &resized,
@@ -207,7 +212,7 @@ impl Topology {
             .moves
             .wishes
             .insert(queue.id, Wish { group, obstacle });
-        let destination = destination(self, queue);
+        let destination = self.destination_of(queue);
         let open = self.table.moves.of_queue(queue.id);
         let is_met = self.is_at(queue.group, &destination);
         let astray = open.filter(|open| is_met || !self.is_at(open.target, &destination));

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_queue::internal::Handover;
 use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
-use leveret_replication::internal::keeps_notes;
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
@@ -172,7 +170,7 @@ fn queue_states(
             replica.adopt(id, max_priority, state);
             replica.adopt_keys(id, &keys);
             replica.adopt_amendments(id, &amendments);
-            if keeps_notes(base.bodies()) {
+            if base.bodies().keeps_notes() {
                 machine.export_notes(id, replica);
             }
         }

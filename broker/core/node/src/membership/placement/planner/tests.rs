@@ -40,9 +40,7 @@ impl Cluster {
         };
         cluster.add_node("");
         cluster.apply(Command::SetClusterVersion(4));
-        for command in
-            leveret_topology::internal::default_commands(&DefaultContent::default(), [1, 2, 3, 4])
-        {
+        for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
             cluster.apply(command);
         }
         cluster.describe(1, zones[0]);

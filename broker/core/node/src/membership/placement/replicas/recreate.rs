@@ -11,7 +11,6 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
-use leveret_replication::internal::Submit;
 use leveret_topology::{FormGroup, NodeState, Topology};
 
 use crate::membership::placement::{LifecycleError, Replicas};

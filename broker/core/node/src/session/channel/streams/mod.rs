@@ -12,7 +12,7 @@ pub(crate) mod member;
 pub(crate) mod publisher;
 pub(crate) mod reader;
 mod replay;
-pub(crate) mod tracking;
+mod tracking;
 
 use std::sync::Arc;
 

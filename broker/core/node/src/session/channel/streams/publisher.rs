@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::{NamedPublish, TrackingCommands};
+use leveret_queue::internal::NamedPublish;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{Permission, QueueInfo};
 

@@ -1,0 +1,60 @@
+//! The session's calls for clients of the stream protocol.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use leveret_queue::internal::{MemberLink, StreamQuery};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId, Seq, Start};
+
+use super::Session;
+use crate::protocol::ToLeader;
+use crate::reply::{Recipient, Reply, StreamReply};
+
+impl Session {
+    /// Sends a request to a stream. It follows the session's earlier batches.
+    #[doc(hidden)]
+    pub fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl StreamReply>) {
+        let reply = Recipient::Stream(reply.clone());
+        self.request(reply, |request| ToLeader::StreamQuery {
+            request,
+            queue,
+            query: query.clone(),
+        });
+    }
+
+    /// Like [`Session::attach`], for a member of a stream's consumer group.
+    #[doc(hidden)]
+    pub fn attach_member(
+        &self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        member: Arc<dyn MemberLink>,
+        reply: &Arc<impl Reply>,
+    ) {
+        self.attach_as(queue, spec, Some(member), false, reply);
+    }
+
+    /// Tells the leader that a consumer has read these messages from this node's replica.
+    #[doc(hidden)]
+    pub fn skip_replayed(&self, slot: ConsumerSlot, seqs: Range<Seq>) {
+        let key = slot.key();
+        self.with_holder(key, |session, mut inner| {
+            if let Some(consumer) = inner.consumer(key)
+                && matches!(consumer.spec.start, Some(Start::After(last)) if seqs.contains(&last))
+            {
+                consumer.advance_stream(seqs.end - 1);
+            }
+            inner.send(ToLeader::Replayed { key, seqs });
+            session.pump(inner);
+        });
+    }
+
+    /// Tells the leader that a deactivating member of a consumer group has stopped reading.
+    #[doc(hidden)]
+    pub fn end_deactivation(&self, slot: ConsumerSlot) {
+        self.with_holder(slot.key(), |session, mut inner| {
+            inner.send(ToLeader::Deactivated { key: slot.key() });
+            session.pump(inner);
+        });
+    }
+}

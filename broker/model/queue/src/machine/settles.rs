@@ -1,0 +1,182 @@
+//! Acks, rejects and requeues at the leader. They are journaled through [`Effects::journal`].
+
+use super::{Effects, Machine};
+use crate::account::Reason;
+use crate::consumer::UnackedRange;
+use crate::entry::SETTLED_ACKED;
+use crate::settled::{SettleCause, SettledRange};
+use crate::{ConsumerSlot, EntryBuilder, QueueId, SettleRange, Store};
+
+/// How a held message is settled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settle {
+    /// basic.ack.
+    Ack,
+    /// basic.reject or basic.nack without requeue.
+    Drop,
+    /// basic.reject or basic.nack with requeue, basic.recover.
+    Requeue,
+}
+
+impl Machine {
+    /// Acknowledges ranges of deliveries.
+    pub fn ack(
+        &mut self,
+        id: QueueId,
+        ranges: &[UnackedRange],
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.settle(id, ranges, Settle::Ack, now_ms, store, effects);
+    }
+
+    /// basic.reject or basic.nack: back to the queue, or dead-lettered.
+    pub fn reject(
+        &mut self,
+        id: QueueId,
+        ranges: &[UnackedRange],
+        requeue: bool,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        let how = if requeue {
+            Settle::Requeue
+        } else {
+            Settle::Drop
+        };
+        self.settle(id, ranges, how, now_ms, store, effects);
+    }
+
+    /// Settles ranges of deliveries.
+    pub fn settle(
+        &mut self,
+        id: QueueId,
+        ranges: &[UnackedRange],
+        how: Settle,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            // The ranges of one call come from one connection.
+            let consumer = ranges
+                .first()
+                .and_then(|range| queue.consumers.find(range.slot));
+            let ack_reason = consumer.map_or(Reason::Acknowledged, |consumer| consumer.ack_reason);
+            let (mut held, mut exceptions) = (Vec::new(), Vec::new());
+            for range in ranges {
+                let (first, cause) = SettleCause::split(range.first, how);
+                if cause != SettleCause::implied_by(how) && how != Settle::Ack {
+                    queue.take_held(range.slot, first, range.count, ctx, &mut exceptions);
+                    continue;
+                }
+                match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
+                    true => queue.requeue_range(range.slot, range.first, range.count),
+                    false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
+                }
+            }
+            queue.count_rejections(&held, how, ctx);
+            queue.settle(held, how, ack_reason, ctx);
+            if !exceptions.is_empty() {
+                queue.settle_exceptions(exceptions, how, ctx);
+            }
+            queue.run(ctx);
+        });
+    }
+
+    /// Settles messages by sequence number, whether they are ready or held by `slot`. Skips
+    /// messages that are gone or held by another consumer. Returns the number settled.
+    #[doc(hidden)]
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "every operation takes the time, store and effects"
+    )]
+    pub fn settle_ranges(
+        &mut self,
+        id: QueueId,
+        slot: Option<ConsumerSlot>,
+        ranges: &[SettledRange],
+        how: Settle,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> u64 {
+        let settled = self.with(id, now_ms, store, effects, |queue, ctx| {
+            let consumer = slot.and_then(|slot| queue.consumers.find(slot));
+            let no_ack = consumer.is_some_and(|c| c.spec.no_ack);
+            let (mut taken, mut exceptions) = (Vec::new(), Vec::new());
+            for range in ranges {
+                let is_exception =
+                    range.cause != SettleCause::implied_by(how) && how != Settle::Ack;
+                let taken = if is_exception {
+                    &mut exceptions
+                } else {
+                    &mut taken
+                };
+                let before = taken.len();
+                if let Some(slot) = slot {
+                    queue.take_held_seqs(slot, range, ctx, taken);
+                }
+                if taken.len() - before < range.count as usize {
+                    let (held, is_requeue) = (taken.len(), how == Settle::Requeue);
+                    let result =
+                        queue.take_waiting(range.first, range.count, is_requeue, ctx, taken);
+                    if is_requeue {
+                        // The delivery of a claimable message was already counted as lost. That of
+                        // a mover was not, so its count can end one too low.
+                        for hot in taken.iter_mut().skip(held) {
+                            queue.uncount_delivery(hot, ctx);
+                        }
+                    }
+                    if let Err(error) = result {
+                        ctx.effects.failure.get_or_insert(error);
+                    }
+                }
+            }
+            let settled = (taken.len() + exceptions.len()) as u64;
+            let ack_reason = match ranges.first() {
+                Some(range) if range.cause == SettleCause::Moved => Reason::Moved,
+                _ => Reason::Acknowledged,
+            };
+            queue.count_rejections(&taken, how, ctx);
+            queue.settle(taken, how, ack_reason, ctx);
+            if !exceptions.is_empty() {
+                // A resent reject may name restored messages, which nobody is to claim now.
+                exceptions.iter_mut().for_each(|hot| hot.claimable = false);
+                queue.settle_exceptions(exceptions, how, ctx);
+            }
+            if no_ack && how == Settle::Ack {
+                // No client has acknowledged these.
+                queue.counters.acked -= settled;
+            }
+            queue.run(ctx);
+            settled
+        });
+        settled.unwrap_or(0)
+    }
+
+    /// Adds to `entry` the removals that [`Machine::settle`] would log for `settle`, and changes
+    /// nothing. A replay ignores them when they are logged a second time.
+    pub fn record_settle(&mut self, settle: &SettleRange, entry: &mut EntryBuilder) {
+        let Some(queue) = self.queues.get_mut(&settle.queue) else {
+            return;
+        };
+        let removes = match settle.how {
+            Settle::Ack => true,
+            // A dead letter is settled when it has reached its targets.
+            Settle::Drop => !queue.settings.dead_letter,
+            Settle::Requeue => false,
+        };
+        let UnackedRange { slot, first, count } = settle.range;
+        let consumer = queue.consumers.find(slot);
+        let Some(consumer) = consumer.filter(|_| removes && queue.stream.is_none()) else {
+            return;
+        };
+        let held = consumer.held_in(first, first.saturating_add(count.into()));
+        for hot in held.filter(|hot| hot.location.is_journaled()) {
+            entry.settle(settle.queue, SETTLED_ACKED, hot.seq, hot.size);
+        }
+    }
+}
