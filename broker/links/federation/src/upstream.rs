@@ -7,13 +7,12 @@ use leveret_node::NEEDS_REVIEW;
 use leveret_protocol::FieldTable;
 use leveret_shovel::definition::AckMode;
 use leveret_shovel::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
+use leveret_topology::internal::setting::{self, Setting};
 use leveret_topology::{Pattern, Policy, VHost};
 use serde_json::Value;
 
-/// The policy key whose value is a regular expression for the names of upstreams.
-const UPSTREAM_PATTERN: &str = "federation-upstream-pattern";
 /// The argument that marks the objects of a link. Such a queue is never federated itself.
-pub(crate) const INTERNAL_PURPOSE: &str = "x-internal-purpose";
+pub(crate) const INTERNAL_PURPOSE: &str = setting::INTERNAL_PURPOSE.argument;
 
 // These texts omit the validation errors, which can quote a password.
 const INVALID: &str = "the upstream or its upstream set is invalid; set it again to see why";
@@ -52,16 +51,19 @@ impl Upstream {
         let text = |key| field(key).and_then(Value::as_str);
         let number = |key| field(key).and_then(Value::as_f64);
         let mut queue_arguments = FieldTable::new();
-        for (key, argument) in [("expires", "x-expires"), ("message-ttl", "x-message-ttl")] {
-            if let Some(ms) = number(key) {
-                queue_arguments.insert(argument, ms as i64);
+        for row in [setting::EXPIRES, setting::MESSAGE_TTL] {
+            if let Some(ms) = number(row.key) {
+                queue_arguments.insert(row.argument, ms as i64);
             }
         }
         if let Some(policy) = text("ha-policy") {
-            queue_arguments.insert("x-ha-policy", policy);
+            queue_arguments.insert(setting::HA_POLICY.argument, policy);
         }
         queue_arguments.insert(INTERNAL_PURPOSE, "federation");
-        queue_arguments.insert("x-queue-type", text("queue-type").unwrap_or("classic"));
+        queue_arguments.insert(
+            setting::QUEUE_TYPE.argument,
+            text("queue-type").unwrap_or("classic"),
+        );
         let uris = upstream_uris(value);
         let problem = match validate(UPSTREAM, name, value).is_empty() {
             _ if value.get(NEEDS_REVIEW).is_some() => Some(UNREVIEWED),
@@ -95,14 +97,18 @@ impl Upstream {
 
 /// The upstreams that a policy names. As in RabbitMQ, a name without a parameter is skipped.
 pub(crate) fn upstreams_of(vhost: &VHost, policy: &Policy) -> Vec<Upstream> {
-    let key = |key| policy.definition.get(key).and_then(Value::as_str);
+    let key = |row: &Setting| policy.definition.get(row.key).and_then(Value::as_str);
     let matching = |matches: &dyn Fn(&str) -> bool| -> Vec<Upstream> {
         let all = vhost.parameters_of(UPSTREAM);
         all.filter(|(name, _)| matches(name))
             .map(|(name, value)| Upstream::new(name, value, &Value::Null))
             .collect()
     };
-    match (key(UPSTREAM), key(UPSTREAM_SET), key(UPSTREAM_PATTERN)) {
+    match (
+        key(setting::FEDERATION_UPSTREAM),
+        key(setting::FEDERATION_UPSTREAM_SET),
+        key(setting::FEDERATION_UPSTREAM_PATTERN),
+    ) {
         (Some(wanted), _, _) => matching(&|name| name == wanted),
         (None, Some("all"), _) => matching(&|_| true),
         (None, Some(set), _) => members_of(vhost, set),

@@ -38,11 +38,6 @@ impl QuorumRules {
     }
 }
 
-/// Whether a policy matches a queue by the rules of the queue's mode, regardless of priority.
-pub fn policy_fits(policy: &crate::Policy, queue: &QueueInfo) -> bool {
-    policy.applies_to_queue(&queue.name, queue.kind, &queue.arguments)
-}
-
 /// Defines [`Compatibility`] from rows that have one value for each mode.
 macro_rules! table {
     ($($(#[$doc:meta])* $row:ident: $kind:ty = [$v3:expr, $v42:expr, $v43:expr],)*) => {

@@ -12,26 +12,8 @@ use crate::model::{Arguments, QueueInfo, QueueType, Resource};
 use crate::ops::arguments::inequivalent;
 use crate::ops::plugin_version::needs_version;
 use crate::refusal::Refusal;
+use crate::setting::{self, Setting, Subject, Type};
 use crate::state::Topology;
-
-const MESSAGE_KEY: &str = "message-key";
-const CONCURRENCY: &str = "key-concurrency";
-const ORDER: &str = "key-order";
-const RATE: &str = "delivery-rate";
-const KEY_RATE: &str = "key-delivery-rate";
-const TIMEOUT_ACTION: &str = "consumer-timeout-action";
-const BACKOFF: &str = "delayed-retry-backoff";
-
-/// The policy keys. Each is also a queue argument with the prefix `x-`.
-pub(crate) const KEYS: &[&str] = &[
-    MESSAGE_KEY,
-    CONCURRENCY,
-    ORDER,
-    RATE,
-    KEY_RATE,
-    TIMEOUT_ACTION,
-    BACKOFF,
-];
 
 /// The part of a message that is its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +33,18 @@ pub enum MessageKey {
 }
 
 impl MessageKey {
-    fn parse(value: &Value) -> Option<MessageKey> {
-        Some(match value.as_str()? {
+    /// The forms that [`MessageKey::parse`] takes.
+    pub(crate) const FORMS: &[&str] = &[
+        "routing-key",
+        "header:NAME",
+        "correlation-id",
+        "user-id",
+        "app-id",
+        "group-id",
+    ];
+
+    pub(crate) fn parse(text: &str) -> Option<MessageKey> {
+        Some(match text {
             "routing-key" => Self::RoutingKey,
             "correlation-id" => Self::CorrelationId,
             "user-id" => Self::UserId,
@@ -113,22 +105,17 @@ pub struct Dispatch {
     pub is_backoff_exponential: bool,
 }
 
-fn concurrency(value: &Value) -> Option<u32> {
-    u32::try_from(value.as_u64()?)
-        .ok()
-        .filter(|count| *count > 0)
-}
-
 fn rate(value: &Value) -> Option<f64> {
-    value.as_f64().filter(|rate| (1e-6..=1e9).contains(rate))
+    value.as_f64().filter(|_| Type::Rate.accepts(value))
 }
 
-/// The arguments among [`KEYS`], in the form of a policy's definition. A number may be given as
+/// The arguments of this module, in the form of a policy's definition. A number may be given as
 /// text, because STOMP has no other type, and pika cannot encode a float.
 fn definition_of(arguments: &Arguments) -> Map<String, Value> {
     let known = arguments.iter().filter_map(|(name, value)| {
-        let name = name.as_bytes().strip_prefix(b"x-")?;
-        let key = KEYS.iter().find(|key| key.as_bytes() == name)?;
+        let row = Subject::Dispatch
+            .rows()
+            .find(|row| row.argument.as_bytes() == name.as_bytes())?;
         let parse = |text: &str| text.parse().map_or_else(|_| text.into(), Value::Number);
         let value = match (value, value.as_text()) {
             (_, Some(text)) => parse(text),
@@ -139,57 +126,38 @@ fn definition_of(arguments: &Arguments) -> Map<String, Value> {
                 .as_integer()
                 .map_or_else(|| other.to_term().into(), Value::from),
         };
-        Some(((*key).to_owned(), value))
+        Some((row.key.to_owned(), value))
     });
     known.collect()
 }
 
-/// Whether a policy's definition has one of [`KEYS`].
-pub(crate) fn has_keys(definition: &Map<String, Value>) -> bool {
-    KEYS.iter().any(|key| definition.contains_key(*key))
-}
-
-/// Checks the [`KEYS`] of a definition. An error names them with `prefix`.
+/// Checks this module's keys in a definition. An error names them with `prefix`.
 pub(crate) fn validate(
     definition: &Map<String, Value>,
     prefix: &str,
     is_stream: bool,
 ) -> Result<(), String> {
-    for (key, value) in definition {
-        let is_any = |words: &[&str]| words.iter().any(|word| value == word);
-        let (is_valid, expected) = match key.as_str() {
-            MESSAGE_KEY => (
-                MessageKey::parse(value).is_some(),
-                "routing-key, header:NAME, correlation-id, user-id, app-id or group-id",
-            ),
-            CONCURRENCY => (
-                concurrency(value).is_some(),
-                "an integer from 1 to 4294967295",
-            ),
-            ORDER => (is_any(&["fifo", "fair"]), "fifo or fair"),
-            RATE | KEY_RATE => (
-                rate(value).is_some(),
-                "a number from 0.000001 to 1000000000",
-            ),
-            TIMEOUT_ACTION => (
-                is_any(&["close", "cancel", "requeue"]),
-                "close, cancel or requeue",
-            ),
-            BACKOFF => (is_any(&["linear", "exponential"]), "linear or exponential"),
-            _ => continue,
-        };
-        if is_stream {
+    let message_key = setting::MESSAGE_KEY.key;
+    for (row, value) in Setting::in_policy(definition) {
+        if row.subject != Subject::Dispatch {
+            continue;
+        }
+        let key = row.key;
+        if is_stream && !row.types.include(QueueType::Stream) {
             return Err(format!(
                 "{prefix}{key} does not work on a stream; use a classic or quorum queue"
             ));
         }
-        if !is_valid {
+        if !row.key_type.accepts(value) {
+            let expected = row.key_type.describe("");
             return Err(format!("{prefix}{key} must be {expected}, got {value}"));
         }
-        let needs_key = key == CONCURRENCY || key == KEY_RATE || value == "fair";
-        if needs_key && !definition.contains_key(MESSAGE_KEY) {
+        let needs_key = key == setting::KEY_CONCURRENCY.key
+            || key == setting::KEY_DELIVERY_RATE.key
+            || value == "fair";
+        if needs_key && !definition.contains_key(message_key) {
             return Err(format!(
-                "{prefix}{key} needs {prefix}{MESSAGE_KEY}, which says where a message's key is"
+                "{prefix}{key} needs {prefix}{message_key}, which says where a message's key is"
             ));
         }
     }
@@ -252,9 +220,8 @@ impl Command {
 }
 
 impl Topology {
-    /// The settings of a queue. Of several numbers the smallest counts. For a text, the argument
-    /// comes first, then the operator policy. An invalid argument from an earlier release has
-    /// no effect of its own.
+    /// The settings of a queue. An invalid argument from an earlier release has no effect of its
+    /// own.
     pub fn dispatch(&self, queue: &QueueInfo) -> Dispatch {
         let Some(vhost) = self
             .vhost(&queue.vhost)
@@ -263,36 +230,39 @@ impl Topology {
             return Dispatch::default();
         };
         let arguments = definition_of(&queue.arguments);
-        let policies = [
-            (queue.operator_policy.as_ref()).and_then(|name| vhost.operator_policies.get(name)),
-            (queue.policy.as_ref()).and_then(|name| vhost.policies.get(name)),
-        ];
-        let values = |key: &'static str| {
-            let of_policies = policies.iter().flatten().map(|policy| &policy.definition);
-            std::iter::once(&arguments)
-                .chain(of_policies)
-                .filter_map(move |definition| definition.get(key))
+        let policies = vhost.policies_of_queue(queue);
+        let valid = |row: &Setting| {
+            let argument = arguments.get(row.key);
+            argument.filter(|value| row.argument_type.accepts(value))
         };
-        let word = |key| values(key).find_map(Value::as_str);
-        let lowest_rate = |key| values(key).filter_map(rate).reduce(f64::min);
-        let message_key = values(MESSAGE_KEY).find_map(MessageKey::parse);
+        let number = |row: &Setting| {
+            let policy = policies.get(row).and_then(Value::as_f64);
+            row.merge(valid(row).and_then(Value::as_f64), policy)
+        };
+        // Unlike an invalid number, an invalid word hides the policies' word.
+        let word = |row: &Setting| {
+            let argument = arguments.get(row.key).and_then(Value::as_str);
+            row.merge(argument, policies.text(row))
+        };
+        let row = setting::MESSAGE_KEY;
+        let message_key = row.merge(valid(row).and_then(Value::as_str), policies.text(row));
         let has_key = message_key.is_some();
         Dispatch {
-            message_key,
-            key_concurrency: values(CONCURRENCY)
-                .filter_map(concurrency)
-                .min()
-                .filter(|_| has_key),
-            is_fair: has_key && word(ORDER) == Some("fair"),
-            delivery_rate: lowest_rate(RATE),
-            key_delivery_rate: lowest_rate(KEY_RATE).filter(|_| has_key),
-            timeout_action: match word(TIMEOUT_ACTION) {
+            message_key: message_key.and_then(MessageKey::parse),
+            // The row's range makes the cast exact.
+            key_concurrency: number(setting::KEY_CONCURRENCY)
+                .filter(|_| has_key)
+                .map(|count| count as u32),
+            is_fair: has_key && word(setting::KEY_ORDER) == Some("fair"),
+            delivery_rate: number(setting::DELIVERY_RATE),
+            key_delivery_rate: number(setting::KEY_DELIVERY_RATE).filter(|_| has_key),
+            timeout_action: match word(setting::CONSUMER_TIMEOUT_ACTION) {
                 Some("cancel") => TimeoutAction::Cancel,
                 Some("requeue") => TimeoutAction::Requeue,
                 _ => TimeoutAction::Close,
             },
-            has_timeout_action: word(TIMEOUT_ACTION).is_some(),
-            is_backoff_exponential: word(BACKOFF) == Some("exponential"),
+            has_timeout_action: word(setting::CONSUMER_TIMEOUT_ACTION).is_some(),
+            is_backoff_exponential: word(setting::DELAYED_RETRY_BACKOFF) == Some("exponential"),
         }
     }
 }

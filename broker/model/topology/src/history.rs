@@ -12,6 +12,7 @@ use crate::command::{DeclareExchange, DeclareQueue};
 use crate::model::{ExchangeInfo, Name, PluginType, QueueInfo};
 use crate::refusal::Refusal;
 use crate::routing::MessageAttributes;
+use crate::setting;
 use crate::state::Topology;
 
 /// The start of a history queue's name. The exchange's name follows.
@@ -94,7 +95,11 @@ pub(crate) fn add_limits(
     queue: &mut DeclareQueue,
 ) -> Result<(), Refusal> {
     queue.auto_delete = false;
-    queue.arguments.insert("x-max-length", length(exchange)?);
-    queue.arguments.insert("x-max-length-bytes", BODY_BYTES_MAX);
+    queue
+        .arguments
+        .insert(setting::MAX_LENGTH.argument, length(exchange)?);
+    queue
+        .arguments
+        .insert(setting::MAX_LENGTH_BYTES.argument, BODY_BYTES_MAX);
     Ok(())
 }

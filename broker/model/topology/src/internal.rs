@@ -7,15 +7,13 @@ pub use crate::codec::restore_hold::RestoreHold;
 pub use crate::command::{
     ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices,
 };
-pub use crate::compatibility::{Compatibility, QuorumRules, policy_fits};
+pub use crate::compatibility::{Compatibility, QuorumRules};
 pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
 pub use crate::delay::belongs_to_exchange;
 pub use crate::history::is_history_queue;
 pub use crate::like::LikePattern;
 pub use crate::model::PluginType;
 pub use crate::ops::exchanges::LOG_EXCHANGE;
-pub use crate::ops::policies::check_policy_count;
-pub use crate::ops::queues::declared_settings;
 pub use crate::ops::unfinished::Unfinished;
 pub use crate::pattern::variables::{fill_pattern, shares_wildcard};
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId};
@@ -30,3 +28,8 @@ pub use crate::streams::{
     DeclareSuperStream, PARTITION_ORDER, SuperStream, stream_arguments, stream_name,
 };
 pub use crate::tasks::{ChangeTask, Task};
+
+/// The table of queue arguments and policy keys.
+pub mod setting {
+    pub use crate::setting::*;
+}

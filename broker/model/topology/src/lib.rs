@@ -52,6 +52,7 @@ mod policy;
 mod refusal;
 mod registry;
 mod routing;
+mod setting;
 mod share;
 mod snapshot;
 mod sql;

@@ -9,7 +9,7 @@ use crate::limits::VhostLimits;
 use crate::model::{
     Binding, Destination, ExchangeInfo, Name, OwnerId, QueueId, QueueInfo, QueueType, Resource,
 };
-use crate::policy::{Effective, Policy, merged_definition};
+use crate::policy::{Policy, merged_definition};
 use crate::refusal::Refusal;
 use crate::state::{ById, Topology, VHost, in_order};
 
@@ -281,10 +281,6 @@ impl VHost {
 
     /// The merged definition of a queue's policy and operator policy.
     pub fn queue_policy_definition(&self, queue: &QueueInfo) -> Map<String, Value> {
-        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
-        merged_definition(Effective {
-            policy: policy.and_then(|name| self.policies.get(name)),
-            operator: operator.and_then(|name| self.operator_policies.get(name)),
-        })
+        merged_definition(self.policies_of_queue(queue))
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leveret_protocol::{FieldTable, FieldValue};
 use serde::{Deserialize, Serialize};
 
+use crate::setting::{self, Setting, Tag, Type};
 use crate::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, Destination,
     Name, Permission, QueueInfo, QueueType, Refusal, Resource, Topology, strip_cr_lf,
@@ -17,7 +18,6 @@ use crate::{
 const SUPER_STREAM: &str = "x-super-stream";
 /// The argument of a binding that makes its stream a partition.
 pub const PARTITION_ORDER: &str = "x-stream-partition-order";
-const LEADER_LOCATOR: &str = "x-queue-leader-locator";
 /// AMQP 0-9-1 cannot express a longer name or binding key.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -36,22 +36,24 @@ pub fn stream_name(given: &str) -> Result<Name, Refusal> {
 /// are ignored.
 pub fn stream_arguments(given: &[(&str, &str)]) -> Result<FieldTable, Refusal> {
     let mut arguments = FieldTable::new();
-    arguments.insert("x-queue-type", "stream");
+    arguments.insert(setting::QUEUE_TYPE.argument, "stream");
     for &(name, text) in given {
-        let number = |min: i64, max: i64| match text.parse() {
-            Ok(number) if (min..=max).contains(&number) => Ok(FieldValue::Long(number)),
-            _ => Err(Refusal::precondition(format!(
-                "{name} must be a number from {min} to {max}"
-            ))),
+        let Some(row) = Setting::of_key(name).filter(|row| row.has(Tag::StreamCreate)) else {
+            continue;
         };
-        let value = match name {
-            "max-age" | "queue-leader-locator" => text.into(),
-            "max-length-bytes" | "stream-max-segment-size-bytes" => number(0, i64::MAX)?,
-            "initial-cluster-size" => number(1, i64::MAX)?,
-            "stream-filter-size-bytes" => number(16, 255)?,
-            _ => continue,
+        let Type::Range(min, max) = row.argument_type else {
+            arguments.insert(row.argument, text);
+            continue;
         };
-        arguments.insert(format!("x-{name}").as_str(), value);
+        let min = min.cast_signed();
+        let max = i64::try_from(max).unwrap_or(i64::MAX);
+        let number = text
+            .parse()
+            .ok()
+            .filter(|number| (min..=max).contains(number));
+        let invalid =
+            || Refusal::precondition(format!("{name} must be a number from {min} to {max}"));
+        arguments.insert(row.argument, FieldValue::Long(number.ok_or_else(invalid)?));
     }
     Ok(arguments)
 }
@@ -127,8 +129,8 @@ impl SuperStream {
             ));
         }
         let (name, mut arguments) = (stream_name(name)?, stream_arguments(arguments)?);
-        if !arguments.contains(LEADER_LOCATOR) {
-            arguments.insert(LEADER_LOCATOR, "balanced");
+        if !arguments.contains(setting::QUEUE_LEADER_LOCATOR.argument) {
+            arguments.insert(setting::QUEUE_LEADER_LOCATOR.argument, "balanced");
         }
         let arguments = Arguments::from(arguments);
         let (mut partitions, mut seen) = (Vec::new(), BTreeSet::new());

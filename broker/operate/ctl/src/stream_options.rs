@@ -1,5 +1,10 @@
 //! Reads the switches of the stream commands. The client checks them, and the node uses them.
 
+use leveret_topology::internal::setting::{
+    INITIAL_CLUSTER_SIZE, MAX_AGE, MAX_LENGTH_BYTES, QUEUE_LEADER_LOCATOR,
+    STREAM_MAX_SEGMENT_SIZE_BYTES,
+};
+
 use crate::protocol::{Failure, Request, exit};
 use crate::thresholds::bytes;
 
@@ -7,7 +12,6 @@ const DEFAULT_PARTITIONS: u64 = 3;
 const DAY_S: u64 = 86_400;
 const DATE_UNITS: &[(char, u64)] = &[('Y', 365 * DAY_S), ('M', 30 * DAY_S), ('D', DAY_S)];
 const TIME_UNITS: &[(char, u64)] = &[('H', 3600), ('M', 60), ('S', 1)];
-const LEADER_LOCATORS: &[&str] = &["client-local", "balanced", "random", "least-leaders"];
 
 fn usage(text: impl Into<String>) -> Failure {
     Failure::plain(exit::USAGE, text)
@@ -52,20 +56,24 @@ impl<'a> SuperStreamOptions<'a> {
     pub fn of(request: &'a Request) -> Result<Self, Failure> {
         at_most_one_of(request, &["partitions", "binding-keys", "routing-keys"])?;
         let mut arguments = Vec::new();
-        for name in ["max-length-bytes", "stream-max-segment-size-bytes"] {
+        for name in [MAX_LENGTH_BYTES.key, STREAM_MAX_SEGMENT_SIZE_BYTES.key] {
             let size = read(request, name, bytes, "a size such as 50mb or 100gb")?;
             arguments.extend(size.map(|size| (name, size.to_string())));
         }
         let expected = "an ISO 8601 duration such as PT10M30S or P5DT8H";
-        let age = read(request, "max-age", duration_s, expected)?;
-        arguments.extend(age.map(|seconds| ("max-age", format!("{seconds}s"))));
-        let known = |text: &str| LEADER_LOCATORS.contains(&text).then(|| text.to_owned());
+        let age = read(request, MAX_AGE.key, duration_s, expected)?;
+        arguments.extend(age.map(|seconds| (MAX_AGE.key, format!("{seconds}s"))));
+        let known = |text: &str| {
+            QUEUE_LEADER_LOCATOR
+                .accepts_text(text)
+                .then(|| text.to_owned())
+        };
         let locator = read(request, "leader-locator", known, "client-local or balanced")?;
-        arguments.extend(locator.map(|locator| ("queue-leader-locator", locator)));
+        arguments.extend(locator.map(|locator| (QUEUE_LEADER_LOCATOR.key, locator)));
         let positive = |text: &str| text.parse().ok().filter(|count: &u64| *count > 0);
         let count = |name| read(request, name, positive, "a number greater than 0");
-        let replicas = count("initial-cluster-size")?;
-        arguments.extend(replicas.map(|count| ("initial-cluster-size", count.to_string())));
+        let replicas = count(INITIAL_CLUSTER_SIZE.key)?;
+        arguments.extend(replicas.map(|count| (INITIAL_CLUSTER_SIZE.key, count.to_string())));
         Ok(SuperStreamOptions {
             binding_keys: request
                 .option("binding-keys")

@@ -9,6 +9,7 @@ use leveret_node::session::{
     QueueSpec, SessionChannel,
 };
 use leveret_protocol::{FieldTable, ReplyCode};
+use leveret_topology::internal::setting;
 use leveret_topology::{Destination, Name, RefusalCause};
 use sha2::{Digest, Sha256};
 
@@ -275,8 +276,8 @@ fn describe_queue(client: &mut ClientSession, found: &DeclaredQueue) -> Result<V
     let mut arguments = info
         .map(|it| it.arguments.as_table().clone())
         .unwrap_or_default();
-    if let Some(info) = info.filter(|_| !arguments.contains("x-queue-type")) {
-        arguments.insert("x-queue-type", info.kind.as_str());
+    if let Some(info) = info.filter(|_| !arguments.contains(setting::QUEUE_TYPE.argument)) {
+        arguments.insert(setting::QUEUE_TYPE.argument, info.kind.as_str());
     }
     Ok(object(&[
         ("name", found.name.as_str().into()),

@@ -1,9 +1,12 @@
 //! Converts between headers and the properties and arguments of AMQP 0-9-1.
 
+use std::sync::LazyLock;
+
 use leveret_protocol::properties::{
     DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property,
 };
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_topology::internal::setting::{Setting, Tag};
 
 use crate::destination::reply_destination;
 use crate::error::{Result, invalid_header, shown};
@@ -36,24 +39,13 @@ const RESERVED: [&str; 10] = [
     "user-id",
 ];
 
-const NUMBER_ARGUMENTS: [&str; 8] = [
-    "x-delivery-limit",
-    "x-expires",
-    "x-max-length",
-    "x-max-length-bytes",
-    "x-max-priority",
-    "x-message-ttl",
-    "x-stream-filter-size-bytes",
-    "x-stream-max-segment-size-bytes",
-];
-
-const TEXT_ARGUMENTS: [&str; 5] = [
-    "x-dead-letter-exchange",
-    "x-dead-letter-routing-key",
-    "x-max-age",
-    "x-overflow",
-    "x-queue-type",
-];
+/// The headers that are queue arguments. A queue stores them in this order: the integers first, and
+/// each kind by name.
+static QUEUE_ARGUMENTS: LazyLock<Vec<&Setting>> = LazyLock::new(|| {
+    let mut rows = Vec::from_iter(Setting::tagged(Tag::Stomp));
+    rows.sort_by_key(|row| (!row.is_integer(), row.argument));
+    rows
+});
 
 fn is_reserved(name: &[u8]) -> bool {
     RESERVED.iter().any(|it| it.as_bytes() == name)
@@ -153,13 +145,13 @@ pub(crate) fn of_properties(
 
 pub(crate) fn queue_arguments(frame: &Frame) -> Result<FieldTable> {
     let mut arguments = FieldTable::new();
-    for name in NUMBER_ARGUMENTS {
-        if let Some(number) = frame.number::<i64>(name)? {
-            arguments.insert(name, number);
-        }
-    }
-    for name in TEXT_ARGUMENTS {
-        if let Some(text) = frame.get(name) {
+    for row in QUEUE_ARGUMENTS.iter() {
+        let name = row.argument;
+        if row.is_integer() {
+            if let Some(number) = frame.number::<i64>(name)? {
+                arguments.insert(name, number);
+            }
+        } else if let Some(text) = frame.get(name) {
             arguments.insert(name, FieldValue::LongStr(text.trim_ascii().to_vec()));
         }
     }

@@ -3,6 +3,7 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::policies_of;
 use leveret_node::Node;
+use leveret_topology::internal::setting::{self, Setting};
 use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
@@ -80,7 +81,7 @@ pub fn list_matching(node: &Node, request: &Request) -> Result {
             let queue = topology
                 .expect_queue(request.vhost(), name)
                 .map_err(super::refused)?;
-            all.retain(|policy| leveret_topology::internal::policy_fits(policy, queue));
+            all.retain(|policy| policy.fits(queue));
         }
         "exchange" => {
             topology
@@ -108,7 +109,7 @@ fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
         let policies = policies_of(vhost, operator).into_iter();
         policies.map(move |policy| (vhost, policy))
     });
-    let asks = |policy: &Policy| policy.definition.contains_key("ha-mode");
+    let asks = |policy: &Policy| policy.definition.contains_key(setting::HA_MODE.key);
     all.filter(|(_, policy)| asks(policy)).collect()
 }
 
@@ -151,16 +152,6 @@ pub fn check_mirroring(node: &Node) -> Result {
     Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
 }
 
-/// Policy keys of classic queue mirroring.
-const MIRRORING: &[&str] = &[
-    "ha-mode",
-    "ha-params",
-    "ha-sync-mode",
-    "ha-sync-batch-size",
-    "ha-promote-on-shutdown",
-    "ha-promote-on-failure",
-];
-
 /// `remove_classic_queue_mirroring_from_policies`. A policy with no other keys is deleted.
 pub fn remove_mirroring(node: &Node) -> Result {
     let mut changes = Vec::new();
@@ -171,7 +162,8 @@ pub fn remove_mirroring(node: &Node) -> Result {
             let operators = vhost.operator_policies().map(|policy| (policy, true));
             for (policy, operator) in policies.chain(operators) {
                 let mut definition = policy.definition.clone();
-                definition.retain(|key, _| !MIRRORING.contains(&key.as_str()));
+                definition
+                    .retain(|key, _| !Setting::of_key(key).is_some_and(Setting::is_mirroring));
                 if definition.len() == policy.definition.len() {
                     continue;
                 }

@@ -1,5 +1,5 @@
 //! The settings by which a queue delivers, removes or refuses messages, as
-//! `docs/clients/queues.md` and `docs/clients/keys.md` describe them.
+//! `docs/reference/arguments.md` and `docs/clients/keys.md` describe them.
 
 use leveret_cluster::version::V7;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, NewQueue, check_policy_count};
+use leveret_topology::internal::{Command, NewQueue, setting};
 use leveret_topology::{Name, Pattern, Refusal, SetPolicy};
 
 use crate::MetadataLog;
@@ -34,7 +34,9 @@ impl MetadataLog {
         }
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
-            check_policy_count(&self.base.topology(), set, pending, version)?;
+            self.base
+                .topology()
+                .check_policy_count(set, pending, version)?;
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
         self.rules.check_count_limits(&self.base, command, pending)
@@ -128,9 +130,12 @@ impl MetadataLog {
             .vhost(&declare.vhost)
             .and_then(|vhost| vhost.default_queue_type());
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
-        let has_type = of_vhost.is_some() || declare.arguments.contains("x-queue-type");
+        let has_type =
+            of_vhost.is_some() || declare.arguments.contains(setting::QUEUE_TYPE.argument);
         if self.base.config.behaviour.defaults_to_quorum && fits && !has_type {
-            declare.arguments.insert("x-queue-type", "quorum");
+            declare
+                .arguments
+                .insert(setting::QUEUE_TYPE.argument, "quorum");
         }
         if self.base.declares_rabbitmq_4() {
             declare.choices.rabbitmq_4.get_or_insert(true);

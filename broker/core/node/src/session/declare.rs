@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, setting};
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
     Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
@@ -299,8 +299,9 @@ impl ClientSession {
         let server_named = spec.name.is_none();
         let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
         let durable = spec.durable && !spec.exclusive;
-        let is_temporary =
-            spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
+        let is_temporary = spec.exclusive
+            || spec.auto_delete
+            || spec.arguments.get(setting::EXPIRES.argument).is_some();
         // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
         let is_for_replies = (is_temporary || server_named) && !(durable && is_of_session)
             || name.starts_with("reply_");

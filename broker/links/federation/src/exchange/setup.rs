@@ -20,6 +20,7 @@ use leveret_protocol::method::{
     ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
 };
 use leveret_protocol::{FieldTable, Method, ReplyCode, ShortStr};
+use leveret_topology::internal::setting;
 use leveret_topology::{ExchangeInfo, ExchangePlugin};
 
 use super::bindings::{Bound, Route};
@@ -201,7 +202,7 @@ async fn lock(client: &mut Client, route: &Route) -> Result<(), Closed> {
     let mut arguments = FieldTable::new();
     arguments.insert(INTERNAL_PURPOSE, "federation");
     // The upstream's default type may be one that cannot be exclusive.
-    arguments.insert("x-queue-type", "classic");
+    arguments.insert(setting::QUEUE_TYPE.argument, "classic");
     let declare = QueueDeclare {
         queue: route.name_with("lock")?,
         exclusive: true,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_topology::internal::PluginType;
+use leveret_topology::internal::{PluginType, setting};
 use leveret_topology::{ExchangeType, takes_queue_argument};
 use serde_json::{Map, Value};
 
@@ -66,7 +66,7 @@ impl Definitions {
         for queue in items(&mut value, "queues") {
             let name = key(&queue, "name");
             let arguments = queue.get("arguments").and_then(Value::as_object);
-            let kind = arguments.and_then(|a| a.get("x-queue-type")?.as_str());
+            let kind = arguments.and_then(|a| a.get(setting::QUEUE_TYPE.argument)?.as_str());
             if queues::why_not(&name.1, kind.filter(|_| !with_streams), false).is_some() {
                 // The reason is reported with the list of skipped queues.
                 gone.insert(("queue", name));

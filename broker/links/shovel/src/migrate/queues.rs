@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use leveret_topology::internal::setting;
 use serde_json::Value;
 
 use super::http::{Http, in_vhost};
@@ -133,7 +134,9 @@ async fn fetch(source: &Http, vhost: Option<&str>, options: &str) -> Result<Vec<
 
 fn queue(item: &Value) -> Queue {
     let flag = |name: &str| item.get(name) == Some(&Value::Bool(true));
-    let argument = item.get("arguments").and_then(|a| a.get("x-queue-type"));
+    let argument = item
+        .get("arguments")
+        .and_then(|a| a.get(setting::QUEUE_TYPE.argument));
     let kind = match text(item, "type") {
         "" => argument.and_then(Value::as_str),
         kind => Some(kind),

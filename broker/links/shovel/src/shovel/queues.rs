@@ -4,6 +4,7 @@ use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{Client, Closed, short};
 use leveret_protocol::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
+use leveret_topology::internal::setting;
 
 use super::Shovel;
 use crate::connect::Connector;
@@ -104,7 +105,7 @@ pub(super) async fn bind(
 ) -> Result<String, Closed> {
     if let Some(name) = buffer {
         let mut arguments = FieldTable::new();
-        arguments.insert("x-queue-type", "classic");
+        arguments.insert(setting::QUEUE_TYPE.argument, "classic");
         let queue = Queue {
             name,
             arguments,

@@ -1,5 +1,7 @@
 //! Password rules, limits on the number of objects, and the defaults of new virtual hosts.
 
+use leveret_topology::internal::setting;
+
 use super::KeySpec;
 use crate::draft::Draft;
 use crate::kind::Kind;
@@ -171,59 +173,59 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "default_policies.operator.$id.expires",
         "",
-        Kind::Duration(|c, ms| c.set_policy_key("expires", ms)),
+        Kind::Duration(|c, ms| c.set_policy_key(setting::EXPIRES.key, ms)),
         POLICY_KEY,
     ),
     KeySpec::used(
         "default_policies.operator.$id.message_ttl",
         "",
-        Kind::Duration(|c, ms| c.set_policy_key("message-ttl", ms)),
+        Kind::Duration(|c, ms| c.set_policy_key(setting::MESSAGE_TTL.key, ms)),
         POLICY_KEY,
     ),
     policy_number("default_policies.operator.$id.max_length", |c, n| {
-        c.set_policy_key("max-length", n)
+        c.set_policy_key(setting::MAX_LENGTH.key, n)
     }),
     KeySpec::used(
         "default_policies.operator.$id.max_length_bytes",
         "",
         Kind::FrameBytes(0, STORED_MAX, |c, n| {
-            c.set_policy_key("max-length-bytes", n)
+            c.set_policy_key(setting::MAX_LENGTH_BYTES.key, n)
         }),
         POLICY_KEY,
     ),
     policy_number(
         "default_policies.operator.$id.max_in_memory_length",
-        |c, n| c.set_policy_key("max-in-memory-length", n),
+        |c, n| c.set_policy_key(setting::MAX_IN_MEMORY_LENGTH.key, n),
     ),
     KeySpec::used(
         "default_policies.operator.$id.max_in_memory_bytes",
         "",
         Kind::FrameBytes(0, STORED_MAX, |c, n| {
-            c.set_policy_key("max-in-memory-bytes", n)
+            c.set_policy_key(setting::MAX_IN_MEMORY_BYTES.key, n)
         }),
         POLICY_KEY,
     ),
     policy_number("default_policies.operator.$id.delivery_limit", |c, n| {
-        c.set_policy_key("delivery-limit", n)
+        c.set_policy_key(setting::DELIVERY_LIMIT.key, n)
     }),
     text(
         "default_policies.operator.$id.classic_queues.ha_mode",
-        |c, text| c.set_policy_key("ha-mode", text),
+        |c, text| c.set_policy_key(setting::HA_MODE.key, text),
         POLICY_KEY,
     ),
     text(
         "default_policies.operator.$id.classic_queues.ha_params",
-        |c, text| c.set_policy_key("ha-params", text),
+        |c, text| c.set_policy_key(setting::HA_PARAMS.key, text),
         POLICY_KEY,
     ),
     text(
         "default_policies.operator.$id.classic_queues.ha_sync_mode",
-        |c, text| c.set_policy_key("ha-sync-mode", text),
+        |c, text| c.set_policy_key(setting::HA_SYNC_MODE.key, text),
         POLICY_KEY,
     ),
     policy_number(
         "default_policies.operator.$id.classic_queues.queue_version",
-        |c, n| c.set_policy_key("queue-version", n),
+        |c, n| c.set_policy_key(setting::QUEUE_VERSION.key, n),
     ),
     text(
         "default_users.$name.vhost_pattern",

@@ -6,6 +6,7 @@
 use crate::command::{Command, DeletePolicy, SetPolicy};
 use crate::model::{Name, QueueInfo};
 use crate::policy::ApplyTo;
+use crate::setting;
 use crate::state::VHost;
 
 /// The name of the operator policy with which a restore holds a virtual host's queues.
@@ -66,7 +67,7 @@ impl RestoreHold {
     /// The command that imposes this hold.
     pub fn impose(self, vhost: &Name) -> Command {
         // Only the policy's name matters. This key applies to every queue type.
-        let definition = [("max-length-bytes".to_owned(), i64::MAX.into())];
+        let definition = [(setting::MAX_LENGTH_BYTES.key.to_owned(), i64::MAX.into())];
         Command::SetPolicy(SetPolicy {
             vhost: vhost.clone(),
             name: self.policy_name().into(),

@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 
 pub(crate) use self::route::{RouteGraph, Vertex};
 use self::rules::QueueRule;
-pub(crate) use self::rules::{QUEUE_ARGUMENT, check_exchange, has_keys, validate_key};
+pub(crate) use self::rules::check_exchange;
 use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::pattern::Requirement;

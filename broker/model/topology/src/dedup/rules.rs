@@ -3,28 +3,16 @@
 //! argument.
 
 use leveret_protocol::FieldValue;
-use serde_json::Value;
 
 use super::{DedupBy, DedupRule};
 use crate::command::DeclareExchange;
 use crate::model::{ExchangeInfo, ExchangePlugin, QueueId, QueueInfo, QueueType};
-use crate::policy::{Effective, Policy};
+use crate::policy::Effective;
 use crate::refusal::Refusal;
-use crate::term;
+use crate::setting::{self, CACHE_PERSISTENCE, CACHE_SIZE, CACHE_TTL, Setting};
 
-pub(crate) const QUEUE_ARGUMENT: &str = "x-message-deduplication";
-const CACHE_SIZE: &str = "x-cache-size";
-const CACHE_TTL: &str = "x-cache-ttl";
-const PERSISTENCE: &str = "x-cache-persistence";
-const WINDOW: &str = "deduplication-window";
-const SIZE: &str = "deduplication-size";
-
-/// The keys that a queue keeps for each of its own rules, without [`SIZE`].
+/// The keys that a queue keeps for each of its own rules, without `deduplication-size`.
 const SIZE_DEFAULT: u64 = 1_000_000;
-
-fn is_persistence(text: &str) -> bool {
-    matches!(text, "disk" | "memory")
-}
 
 fn capacity(size: u64) -> u32 {
     u32::try_from(size).unwrap_or(u32::MAX)
@@ -37,41 +25,20 @@ fn positive(value: &FieldValue) -> Option<u64> {
     u64::try_from(number).ok().filter(|number| *number > 0)
 }
 
-/// Checks a policy's value. Returns `None` if the key is not one of deduplication.
-pub(crate) fn validate_key(key: &str, value: &Value) -> Option<Result<(), String>> {
-    let (is_valid, expected) = match key {
-        QUEUE_ARGUMENT => (value.is_boolean(), "a boolean"),
-        CACHE_SIZE | CACHE_TTL | WINDOW | SIZE => (
-            value.as_u64().is_some_and(|number| number > 0),
-            "an integer greater than 0",
-        ),
-        PERSISTENCE => (
-            value.as_str().is_some_and(is_persistence),
-            "either \"disk\" or \"memory\"",
-        ),
-        _ => return None,
-    };
-    let error = || format!("\"{key}\" must be {expected}, got {}", term::json(value));
-    Some(is_valid.then_some(()).ok_or_else(error))
-}
-
-/// Whether a policy has a key of deduplication.
-pub(crate) fn has_keys(policy: &Policy) -> bool {
-    let mut keys = policy.definition.iter();
-    keys.any(|(key, value)| validate_key(key, value).is_some())
-}
-
 /// Checks the arguments of a new exchange, if it has the type `x-message-deduplication`.
 pub(crate) fn check_exchange(declare: &DeclareExchange) -> Result<(), Refusal> {
     if ExchangePlugin::from_name(&declare.kind) != Some(ExchangePlugin::Deduplication) {
         return Ok(());
     }
-    let get = |key: &str| declare.arguments.get(key);
+    let get = |row: &Setting| declare.arguments.get(row.argument);
+    let is_persistence = |text: &str| CACHE_PERSISTENCE.accepts_text(text);
     let text = if get(CACHE_SIZE).and_then(positive).is_none() {
         "Missing or invalid argument, 'x-cache-size' must be an integer greater than 0"
     } else if get(CACHE_TTL).is_some_and(|ttl| positive(ttl).is_none()) {
         "Invalid argument, 'x-cache-ttl' must be an integer greater than 0"
-    } else if get(PERSISTENCE).is_some_and(|value| !value.as_text().is_some_and(is_persistence)) {
+    } else if get(CACHE_PERSISTENCE)
+        .is_some_and(|value| !value.as_text().is_some_and(is_persistence))
+    {
         "Invalid argument, 'x-cache-persistence' must be either 'disk' or 'memory'"
     } else {
         return Ok(());
@@ -85,9 +52,9 @@ pub(super) fn exchange_rule(
     id: u64,
     policies: Effective<'_>,
 ) -> impl Fn(QueueId) -> DedupRule + use<> {
-    let number = |key: &str| {
-        let of_policy = policies.get(key).and_then(|value| value.as_u64());
-        of_policy.or_else(|| positive(exchange.arguments.get(key)?))
+    let number = |row: &Setting| {
+        let argument = exchange.arguments.get(row.argument).and_then(positive);
+        row.merge(argument, policies.number(row))
     };
     let (size, ttl_ms) = (number(CACHE_SIZE).unwrap_or(1), number(CACHE_TTL));
     move |queue| DedupRule {
@@ -109,24 +76,23 @@ pub(super) struct QueueRule {
 impl QueueRule {
     /// Returns `None` for a queue that does not deduplicate.
     pub fn of(queue: &QueueInfo, policies: Effective<'_>) -> Option<QueueRule> {
-        let number = |key: &str| policies.get(key)?.as_u64();
         // Earlier releases took the argument with any value, so none is refused.
         let is_on = |value: &FieldValue| {
             value.as_bool() == Some(true)
                 || value.as_text() == Some("true")
                 || positive(value).is_some()
         };
-        let by_header = match policies.get(QUEUE_ARGUMENT) {
-            Some(value) => value.as_bool() == Some(true),
-            None => queue.arguments.get(QUEUE_ARGUMENT).is_some_and(is_on),
-        };
+        let row = setting::MESSAGE_DEDUPLICATION;
+        let argument = queue.arguments.get(row.argument).map(is_on);
+        let by_header = row.merge(argument, policies.get(row).map(|value| value == true));
         // A stream's messages stay after they are consumed.
-        let by_header = by_header && queue.kind != QueueType::Stream;
-        let window_ms = number(WINDOW);
+        let by_header = by_header == Some(true) && queue.kind != QueueType::Stream;
+        let window_ms = policies.number(setting::DEDUPLICATION_WINDOW);
+        let size = policies.number(setting::DEDUPLICATION_SIZE);
         (by_header || window_ms.is_some()).then(|| QueueRule {
             by_header,
             window_ms,
-            capacity: capacity(number(SIZE).unwrap_or(SIZE_DEFAULT)),
+            capacity: capacity(size.unwrap_or(SIZE_DEFAULT)),
         })
     }
 

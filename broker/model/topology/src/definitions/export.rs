@@ -14,6 +14,7 @@ use crate::access::User;
 use crate::model::{Binding, Destination, ExchangeInfo, Name, QueueInfo};
 use crate::ops::VHOST_LIMITS;
 use crate::policy::Policy;
+use crate::setting;
 use crate::state::{Topology, VHost};
 
 /// The RabbitMQ version that the broker reports. Tools use it to select their requests and to check
@@ -355,7 +356,7 @@ fn typed_queue(vhost: &Name, info: &QueueInfo) -> Value {
     let mut fields = queue(vhost, info);
     if let Some(arguments) = fields.get_mut("arguments").and_then(Value::as_object_mut) {
         arguments
-            .entry("x-queue-type")
+            .entry(setting::QUEUE_TYPE.argument)
             .or_insert(info.kind.as_str().into());
     }
     fields

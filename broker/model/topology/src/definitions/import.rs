@@ -20,6 +20,7 @@ use crate::command::{
 use crate::model::{Arguments, Destination, Key, Name};
 use crate::policy::ApplyTo;
 use crate::refusal::Refusal;
+use crate::setting;
 
 /// The sections in the order of their import, and whether the definitions of one virtual host
 /// have them.
@@ -536,17 +537,19 @@ impl Plan<'_, '_> {
             return Err(item.error("the name is empty"));
         }
         let mut arguments = self.declared_arguments(item)?;
-        match arguments.text("x-queue-type").map(queue_type) {
+        match arguments.text(setting::QUEUE_TYPE.argument).map(queue_type) {
             // RabbitMQ 3.13 gave queues this type in virtual hosts without a default type.
-            Some("undefined") => arguments.insert("x-queue-type", "classic"),
+            Some("undefined") => arguments.insert(setting::QUEUE_TYPE.argument, "classic"),
             Some(kind) => {
                 let kind = kind.to_owned();
-                arguments.insert("x-queue-type", kind.as_str());
+                arguments.insert(setting::QUEUE_TYPE.argument, kind.as_str());
             }
-            None if arguments.contains("x-queue-type") => {}
+            None if arguments.contains(setting::QUEUE_TYPE.argument) => {}
             None => match queue_type(item.text_or("type", "classic")?) {
                 "classic" => {}
-                kind @ ("quorum" | "stream") => arguments.insert("x-queue-type", kind),
+                kind @ ("quorum" | "stream") => {
+                    arguments.insert(setting::QUEUE_TYPE.argument, kind)
+                }
                 kind => self.warn(
                     &item.object,
                     &format!("the unknown type '{kind}' is ignored"),

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use leveret_protocol::{FieldValue, ReplyCode};
 
 pub use self::retry::DelayedRetry;
-pub(crate) use self::retry::{has_retry_keys, validate_retry};
+pub(crate) use self::retry::validate_retry;
 use crate::codec::arguments::{delay_choices, pass_on_given};
 use crate::command::{DeclareExchange, DeclareQueue};
 use crate::history;
@@ -21,6 +21,7 @@ use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, 
 use crate::ops::exchanges::exchange_type;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
+use crate::setting;
 use crate::state::Topology;
 
 /// The header with a message's delay in milliseconds.
@@ -28,7 +29,7 @@ pub const DELAY_HEADER: &str = "x-delay";
 /// The argument that says how a delayed exchange routes.
 pub(crate) const TYPE_ARGUMENT: &str = "x-delayed-type";
 /// The argument of the exchange that sets the number of its delay queue's replicas.
-const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
+const REPLICAS_ARGUMENT: &str = setting::QUORUM_INITIAL_GROUP_SIZE.argument;
 /// The start of a delay queue's name. The exchange's name follows.
 const QUEUE_PREFIX: &str = "amq.delayed.";
 /// The longest name of a delayed exchange, so that its queue's name is a short string.
@@ -170,7 +171,9 @@ impl Topology {
         declare.auto_delete =
             exchange.auto_delete && choices.outlives_bindings && self.has_ending_queues();
         // The virtual host's default type could make it a stream.
-        declare.arguments.insert("x-queue-type", "classic");
+        declare
+            .arguments
+            .insert(setting::QUEUE_TYPE.argument, "classic");
         if history::is_history_queue(name) {
             history::add_limits(exchange, &mut declare)?;
         }

@@ -3,13 +3,13 @@
 use serde_json::{Map, Value};
 
 use crate::model::QueueInfo;
-use crate::policy::Effective;
+use crate::setting::{DELAYED_RETRY_MAX, DELAYED_RETRY_MIN, DELAYED_RETRY_TYPE, Setting};
 use crate::state::Topology;
 use crate::term;
 
-const TYPE: &str = "delayed-retry-type";
-const MIN: &str = "delayed-retry-min";
-const MAX: &str = "delayed-retry-max";
+const TYPE: &str = DELAYED_RETRY_TYPE.key;
+const MIN: &str = DELAYED_RETRY_MIN.key;
+const MAX: &str = DELAYED_RETRY_MAX.key;
 /// The default of [`MAX`] with exponential backoff.
 const EXPONENTIAL_MAX_MS: u64 = 3_600_000;
 
@@ -42,36 +42,26 @@ impl Topology {
     /// The delayed retry of a queue. A policy's type comes before the argument's, and of two numbers
     /// the smaller counts. An invalid argument turns it off, as in RabbitMQ.
     pub fn delayed_retry(&self, queue: &QueueInfo) -> Option<DelayedRetry> {
-        let vhost = self.vhost(&queue.vhost)?;
-        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
-        let policies = Effective {
-            policy: policy.and_then(|name| vhost.policies.get(name)),
-            operator: operator.and_then(|name| vhost.operator_policies.get(name)),
-        };
-        let of_policy = policies.get(TYPE);
-        let kind = match &of_policy {
-            Some(kind) => kind.as_str()?,
-            None => queue.arguments.text("x-delayed-retry-type")?,
-        };
+        let policies = self.vhost(&queue.vhost)?.policies_of_queue(queue);
+        let argument = queue.arguments.text(DELAYED_RETRY_TYPE.argument);
+        let kind = DELAYED_RETRY_TYPE.merge(argument, policies.text(DELAYED_RETRY_TYPE))?;
         let (delays_failed, delays_returned) = match kind {
             "all" => (true, true),
             "failed" => (true, false),
             "returned" => (false, true),
             _ => return None,
         };
-        let smallest = |key: &str| {
-            let argument = queue.arguments.get(format!("x-{key}"));
+        let delay_ms = |row: &Setting| {
+            let argument = queue.arguments.get(row.argument);
             let argument = argument.and_then(|value| u64::try_from(value.as_integer()?).ok());
-            let of_policy = policies.get(key).and_then(|value| value.as_u64());
-            let numbers = argument.into_iter().chain(of_policy);
-            numbers.filter(|ms| *ms > 0).min()
+            row.merge(argument.filter(|ms| *ms > 0), policies.number(row))
         };
-        let min_ms = smallest(MIN)?;
+        let min_ms = delay_ms(DELAYED_RETRY_MIN)?;
         Some(DelayedRetry {
             delays_failed,
             delays_returned,
             min_ms,
-            max_ms: smallest(MAX).unwrap_or_else(|| {
+            max_ms: delay_ms(DELAYED_RETRY_MAX).unwrap_or_else(|| {
                 match self.dispatch(queue).is_backoff_exponential {
                     true => min_ms.max(EXPONENTIAL_MAX_MS),
                     false => min_ms,
@@ -81,39 +71,30 @@ impl Topology {
     }
 }
 
-/// Whether a policy's definition has a key of delayed retry.
-pub(crate) fn has_retry_keys(definition: &Map<String, Value>) -> bool {
-    [TYPE, MIN, MAX]
-        .iter()
-        .any(|key| definition.contains_key(*key))
-}
-
 /// Checks the keys of delayed retry in a policy's definition, with RabbitMQ's texts.
 pub(crate) fn validate_retry(definition: &Map<String, Value>) -> Result<(), String> {
-    let number =
-        |key: &str, what: &str| {
-            match definition.get(key) {
-        None => Ok(None),
-        Some(value) => value.as_u64().filter(|ms| *ms > 0).map(Some).ok_or_else(|| {
-            let value = term::json(value);
-            format!("{value} is not a valid delayed retry {what} delay. Must be a positive integer")
-        }),
-    }
-        };
-    let (min, max) = (number(MIN, "minimum")?, number(MAX, "maximum")?);
+    let number = |row: &Setting, what: &str| match definition.get(row.key) {
+        Some(value) if !row.key_type.accepts(value) => Err(format!(
+            "{} is not a valid delayed retry {what} delay. Must be a positive integer",
+            term::json(value)
+        )),
+        value => Ok(value.and_then(Value::as_u64)),
+    };
+    let min = number(DELAYED_RETRY_MIN, "minimum")?;
+    let max = number(DELAYED_RETRY_MAX, "maximum")?;
     if let Some(kind) = definition.get(TYPE) {
-        match kind.as_str() {
-            Some(kind @ ("all" | "failed" | "returned")) if min.is_none() => {
-                return Err(format!("{MIN} is required when {TYPE} is {kind}"));
-            }
-            Some("all" | "failed" | "returned" | "disabled") => {}
-            _ => {
-                return Err(format!(
-                    "{} is not a valid delayed retry type. Must be one of: all, failed, returned, \
-                     disabled",
-                    term::json(kind)
-                ));
-            }
+        if !DELAYED_RETRY_TYPE.key_type.accepts(kind) {
+            return Err(format!(
+                "{} is not a valid delayed retry type. Must be one of: all, failed, returned, \
+                 disabled",
+                term::json(kind)
+            ));
+        }
+        if let Some(kind) = kind
+            .as_str()
+            .filter(|kind| *kind != "disabled" && min.is_none())
+        {
+            return Err(format!("{MIN} is required when {TYPE} is {kind}"));
         }
     }
     match min.zip(max) {

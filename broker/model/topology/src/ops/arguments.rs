@@ -4,143 +4,27 @@
 use leveret_protocol::field_table::compare_args;
 use leveret_protocol::{FieldTable, FieldValue};
 
-use crate::model::{Arguments, DeadLetterStrategy, Overflow, QueueInfo, QueueType, Resource};
+use crate::model::{Arguments, QueueInfo, QueueType, Resource};
 use crate::policy::parse_max_age;
 use crate::refusal::Refusal;
+use crate::setting::{self, Redeclare, Setting, Subject, Tag, Type};
 use crate::term;
 
-/// Largest time-to-live in milliseconds: ten years, as in RabbitMQ.
-const EXPIRY_MS_MAX: i64 = 315_360_000_000;
-
-/// The check of one argument; the error is an Erlang term.
-type Check = fn(&FieldValue, &FieldTable) -> Result<(), String>;
-
-/// The checks of queue arguments, in RabbitMQ's order. The first failure is reported.
-const QUEUE_CHECKS: &[(&str, Check)] = &[
-    ("x-expires", expires),
-    ("x-message-ttl", message_ttl),
-    ("x-dead-letter-exchange", longstr),
-    ("x-dead-letter-routing-key", dead_letter_routing_key),
-    ("x-dead-letter-strategy", dead_letter_strategy),
-    ("x-max-length", non_negative),
-    ("x-max-length-bytes", non_negative),
-    ("x-max-in-memory-length", non_negative),
-    ("x-max-in-memory-bytes", non_negative),
-    ("x-max-priority", max_priority),
-    ("x-overflow", overflow),
-    ("x-queue-mode", queue_mode),
-    ("x-queue-version", queue_version),
-    ("x-single-active-consumer", boolean),
-    ("x-quorum-initial-group-size", positive),
-    ("x-max-age", max_age),
-    ("x-stream-max-segment-size-bytes", non_negative),
-    ("x-initial-cluster-size", positive),
-    ("x-queue-leader-locator", leader_locator),
-    // A negative value means no limit (RabbitMQ 4).
-    ("x-delivery-limit", integer),
-    ("x-consumer-timeout", non_negative),
-];
-
-/// Arguments that only a stream has.
-const STREAM_ONLY: &[&str] = &[
-    "x-max-age",
-    "x-stream-max-segment-size-bytes",
-    "x-initial-cluster-size",
-];
-
-/// Arguments that a stream can have.
-const STREAM: &[&str] = &[
-    "x-max-length-bytes",
-    "x-queue-type",
-    "x-max-age",
-    "x-stream-max-segment-size-bytes",
-    "x-initial-cluster-size",
-    "x-queue-leader-locator",
-];
-
-/// Arguments of RabbitMQ's classic or quorum queues that a stream refuses.
-const NOT_STREAM: &[&str] = &[
-    "x-expires",
-    "x-message-ttl",
-    "x-dead-letter-exchange",
-    "x-dead-letter-routing-key",
-    "x-dead-letter-strategy",
-    "x-max-length",
-    "x-max-in-memory-length",
-    "x-max-in-memory-bytes",
-    "x-max-priority",
-    "x-overflow",
-    "x-queue-mode",
-    "x-queue-version",
-    "x-single-active-consumer",
-    "x-queue-master-locator",
-    "x-quorum-initial-group-size",
-    "x-delivery-limit",
-];
-
-/// Further arguments of classic and quorum queues that are supported or safely ignored.
-const ALSO: &[&str] = &[
-    "x-queue-type",
-    "x-max-length-bytes",
-    "x-queue-leader-locator",
-    "x-consumer-timeout",
-    "x-ha-policy",
-    "x-delayed-retry-type",
-    "x-delayed-retry-min",
-    "x-delayed-retry-max",
-    crate::dedup::QUEUE_ARGUMENT,
-];
+/// The check of a consumer's argument; the error is an Erlang term.
+type Check = fn(&FieldValue) -> Result<(), String>;
 
 /// Whether a classic or quorum queue supports this argument, or can safely ignore it.
 pub fn takes_queue_argument(name: &str) -> bool {
-    let is_dispatch = name
-        .strip_prefix("x-")
-        .is_some_and(|key| crate::dispatch::KEYS.contains(&key));
-    is_dispatch || NOT_STREAM.contains(&name) || ALSO.contains(&name)
+    Setting::of_argument(name.as_bytes())
+        .is_some_and(|row| row.types.include(QueueType::Classic) && !row.has(Tag::Remarked))
 }
-
-/// Arguments that must match in a redeclaration, for any combination of classic and quorum.
-///
-/// Clients may declare the same queue as classic, mirrored or quorum. So these arguments, which
-/// RabbitMQ compares, are deliberately omitted: `x-queue-type` (except for streams),
-/// `x-queue-leader-locator`, `x-quorum-initial-group-size`, `x-max-in-memory-length` and
-/// `x-max-in-memory-bytes`. RabbitMQ itself does not compare `x-ha-policy`, `x-ha-policy-params` or
-/// unknown arguments.
-const COMPARED: &[&str] = &[
-    "x-expires",
-    "x-message-ttl",
-    "x-dead-letter-exchange",
-    "x-dead-letter-routing-key",
-    "x-max-length",
-    "x-max-length-bytes",
-    "x-overflow",
-    "x-single-active-consumer",
-];
-
-/// Compared in addition to [`COMPARED`] if both declarations are classic.
-const COMPARED_CLASSIC: &[&str] = &[
-    "x-max-priority",
-    "x-queue-mode",
-    "x-queue-version",
-    "x-queue-master-locator",
-];
-
-/// Compared in addition to [`COMPARED`] if both declarations are quorum.
-const COMPARED_QUORUM: &[&str] = &["x-dead-letter-strategy", "x-delivery-limit"];
-
-/// Compared instead of [`COMPARED`] if both declarations are streams.
-const COMPARED_STREAM: &[&str] = &[
-    "x-max-length-bytes",
-    "x-max-age",
-    "x-stream-max-segment-size-bytes",
-];
 
 /// Returns the queue type that the arguments request.
 ///
 /// # Errors
 /// 406 if `x-queue-type` is not `classic`, `quorum` or `stream`.
 pub(crate) fn queue_type(arguments: &Arguments, queue: Resource<'_>) -> Result<QueueType, Refusal> {
-    let Some(value) = arguments.get("x-queue-type") else {
+    let Some(value) = arguments.get(setting::QUEUE_TYPE.argument) else {
         return Ok(QueueType::Classic);
     };
     let found = match value.as_longstr() {
@@ -155,7 +39,7 @@ pub(crate) fn queue_type(arguments: &Arguments, queue: Resource<'_>) -> Result<Q
                 )
             }),
     };
-    found.map_err(|error| invalid("x-queue-type", queue, &error))
+    found.map_err(|error| invalid(setting::QUEUE_TYPE.argument, queue, &error))
 }
 
 /// Checks the arguments of a new queue of type `kind`.
@@ -167,24 +51,17 @@ pub(crate) fn check_queue_arguments(
     kind: QueueType,
     queue: Resource<'_>,
 ) -> Result<(), Refusal> {
-    let applies = |name: &str| match kind {
-        QueueType::Stream => STREAM.contains(&name),
-        QueueType::Classic | QueueType::Quorum => !STREAM_ONLY.contains(&name),
-    };
-    for (name, check) in QUEUE_CHECKS.iter().filter(|(name, _)| applies(name)) {
-        if let Some(value) = arguments.get(name) {
-            check(value, arguments).map_err(|error| invalid(name, queue, &error))?;
+    for row in Setting::arguments() {
+        if row.checked.is_some_and(|types| types.include(kind))
+            && let Some(value) = arguments.get(row.argument)
+        {
+            check_value(row, value, arguments)
+                .map_err(|error| invalid(row.argument, queue, &error))?;
         }
     }
-    let misplaced = match kind {
-        QueueType::Stream => NOT_STREAM,
-        QueueType::Classic | QueueType::Quorum => STREAM_ONLY,
-    };
+    let is_misplaced = |row: &Setting| !row.types.include(kind) && row.subject != Subject::Dispatch;
     for (name, _) in arguments.iter() {
-        if misplaced
-            .iter()
-            .any(|other| other.as_bytes() == name.as_bytes())
-        {
+        if Setting::of_argument(name.as_bytes()).is_some_and(is_misplaced) {
             let module = kind.module();
             let text = format!("invalid arg '{name}' for {queue} of queue type {module}");
             return Err(Refusal::precondition(text));
@@ -202,26 +79,32 @@ pub(crate) fn check_equivalent_arguments(
     received: &Arguments,
     kind: QueueType,
 ) -> Result<(), Refusal> {
-    let compared: [&[&str]; 2] = match (current.kind, kind) {
-        (QueueType::Stream, QueueType::Stream) => [COMPARED_STREAM, &[]],
+    let rules: &[Redeclare] = match (current.kind, kind) {
+        (QueueType::Stream, QueueType::Stream) => &[Redeclare::Always],
         (QueueType::Stream, _) | (_, QueueType::Stream)
             if crate::wording::either(false, true)
-                && compare_args(&current.arguments, received, "x-queue-type").is_some() =>
+                && compare_args(&current.arguments, received, setting::QUEUE_TYPE.argument)
+                    .is_some() =>
         {
             let [received, own] = [kind, current.kind].map(|kind| format!("'{}'", kind.as_str()));
             return Err(inequivalent(
-                "x-queue-type",
+                setting::QUEUE_TYPE.argument,
                 current.resource(),
                 &received,
                 &own,
             ));
         }
-        (QueueType::Stream, _) | (_, QueueType::Stream) => [&["x-queue-type"], &[]],
-        (QueueType::Classic, QueueType::Classic) => [COMPARED, COMPARED_CLASSIC],
-        (QueueType::Quorum, QueueType::Quorum) => [COMPARED, COMPARED_QUORUM],
-        _ => [COMPARED, &[]],
+        (QueueType::Stream, _) | (_, QueueType::Stream) => &[Redeclare::OneStream],
+        (QueueType::Classic, QueueType::Classic) => &[Redeclare::Always, Redeclare::BothClassic],
+        (QueueType::Quorum, QueueType::Quorum) => &[Redeclare::Always, Redeclare::BothQuorum],
+        _ => &[Redeclare::Always],
     };
-    let names = compared.into_iter().flatten();
+    let rows = rules
+        .iter()
+        .flat_map(|rule| Setting::arguments().filter(|row| row.redeclare == *rule));
+    let names = rows
+        .filter(|row| row.types.include(kind))
+        .map(|row| row.argument);
     check_equivalent(&current.arguments, received, current.resource(), names)
 }
 
@@ -233,7 +116,7 @@ pub(crate) fn check_equivalent<'a>(
     current: &FieldTable,
     received: &FieldTable,
     resource: Resource<'_>,
-    names: impl IntoIterator<Item = &'a &'a str>,
+    names: impl IntoIterator<Item = &'a str>,
 ) -> Result<(), Refusal> {
     for name in names {
         if let Some(mismatch) = compare_args(current, received, name) {
@@ -281,13 +164,13 @@ pub fn check_consumer_of(
     let checks: &[(&str, Check)] = match is_stream {
         true => &[("x-stream-offset", stream_offset)],
         false => &[
-            ("x-priority", integer),
+            ("x-priority", |value| number(value).map(drop)),
             ("x-cancel-on-ha-failover", boolean),
         ],
     };
     for (name, check) in checks {
         if let Some(value) = arguments.get(name) {
-            check(value, arguments).map_err(|error| invalid(name, resource, &error))?;
+            check(value).map_err(|error| invalid(name, resource, &error))?;
         }
     }
     let misplaced: &[&[u8]] = match is_stream {
@@ -319,114 +202,37 @@ fn number(value: &FieldValue) -> Result<i64, String> {
         .ok_or_else(|| format!("\"expected integer, got {type_name}\""))
 }
 
-fn integer(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    number(value).map(drop)
-}
-
-fn boolean(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
+fn boolean(value: &FieldValue) -> Result<(), String> {
     value.as_bool().map(drop).ok_or_else(|| unacceptable(value))
 }
 
-fn longstr(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    value
-        .as_longstr()
-        .map(drop)
-        .ok_or_else(|| unacceptable(value))
+/// Checks one of the `arguments` of a queue. The error is an Erlang term.
+fn check_value(row: &Setting, value: &FieldValue, arguments: &FieldTable) -> Result<(), String> {
+    let term = match row.argument_type {
+        Type::Boolean => return boolean(value),
+        Type::Signed => return number(value).map(drop),
+        Type::Range(min, max) => match u64::try_from(number(value)?) {
+            Ok(number) if (min..=max).contains(&number) => return Ok(()),
+            Ok(0) => row.term.unwrap_or("{value_zero,0}"),
+            Ok(number) if number < min => row.term.unwrap_or("{value_too_small,$value}"),
+            Ok(_) => row.term.unwrap_or("{value_too_large,$value}"),
+            Err(_) => "{value_negative,$value}",
+        },
+        _ if value.as_longstr().is_none() => return Err(unacceptable(value)),
+        _ if row.argument == setting::DEAD_LETTER_ROUTING_KEY.argument
+            && !arguments.contains(setting::DEAD_LETTER_EXCHANGE.argument) =>
+        {
+            "routing_key_but_no_dlx_defined"
+        }
+        // Any octets are valid, also those that are not UTF-8.
+        Type::Text => return Ok(()),
+        _ if value.as_text().is_some_and(|text| row.accepts_text(text)) => return Ok(()),
+        _ => row.term.unwrap_or("{invalid_value,$value}"),
+    };
+    Err(term.replace("$value", &value.to_term()))
 }
 
-fn non_negative_number(value: &FieldValue) -> Result<i64, String> {
-    match number(value)? {
-        number if number < 0 => Err(format!("{{value_negative,{number}}}")),
-        number => Ok(number),
-    }
-}
-
-fn non_negative(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    non_negative_number(value).map(drop)
-}
-
-fn positive(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    match non_negative_number(value)? {
-        0 => Err("{value_zero,0}".to_owned()),
-        _ => Ok(()),
-    }
-}
-
-fn message_ttl(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    match non_negative_number(value)? {
-        number if number > EXPIRY_MS_MAX => Err(format!("{{value_too_large,{number}}}")),
-        _ => Ok(()),
-    }
-}
-
-fn expires(value: &FieldValue, table: &FieldTable) -> Result<(), String> {
-    match number(value)? {
-        0 => Err("{value_zero,0}".to_owned()),
-        _ => message_ttl(value, table),
-    }
-}
-
-fn dead_letter_routing_key(value: &FieldValue, table: &FieldTable) -> Result<(), String> {
-    longstr(value, table)?;
-    match table.contains("x-dead-letter-exchange") {
-        true => Ok(()),
-        false => Err("routing_key_but_no_dlx_defined".to_owned()),
-    }
-}
-
-/// Checks that a value is a string that `is_known` accepts. Other strings fail with the Erlang term
-/// `error`.
-fn word(value: &FieldValue, error: &str, is_known: impl Fn(&str) -> bool) -> Result<(), String> {
-    let word = value.as_longstr().ok_or_else(|| unacceptable(value))?;
-    match std::str::from_utf8(word).is_ok_and(is_known) {
-        true => Ok(()),
-        false => Err(error.to_owned()),
-    }
-}
-
-fn dead_letter_strategy(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    word(value, "invalid_dlx_strategy", |name| {
-        DeadLetterStrategy::from_name(name).is_some()
-    })
-}
-
-fn overflow(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    word(value, "invalid_overflow", |name| {
-        Overflow::from_name(name).is_some()
-    })
-}
-
-fn leader_locator(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    let known = ["client-local", "balanced", "random", "least-leaders"];
-    word(value, "invalid_queue_locator_arg", |name| {
-        known.contains(&name)
-    })
-}
-
-fn queue_mode(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    let error = format!("\"unsupported queue mode '{}'\"", value.to_term());
-    word(value, &error, |name| ["default", "lazy"].contains(&name))
-}
-
-fn queue_version(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    match non_negative_number(value)? {
-        1 | 2 => Ok(()),
-        number => Err(format!("\"unsupported queue version '{number}'\"")),
-    }
-}
-
-fn max_priority(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    match non_negative_number(value)? {
-        number if number > 255 => Err(format!("{{max_value_exceeded,{number}}}")),
-        _ => Ok(()),
-    }
-}
-
-fn max_age(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
-    word(value, "invalid_max_age", |age| parse_max_age(age).is_some())
-}
-
-fn stream_offset(value: &FieldValue, _: &FieldTable) -> Result<(), String> {
+fn stream_offset(value: &FieldValue) -> Result<(), String> {
     let known =
         |name: &str| ["first", "last", "next"].contains(&name) || parse_max_age(name).is_some();
     let is_valid = match value {

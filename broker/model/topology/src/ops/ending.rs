@@ -15,6 +15,7 @@ use leveret_protocol::FieldValue;
 use crate::model::{Arguments, ExchangeInfo, Marks, OwnerId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
+use crate::setting;
 use crate::state::{Topology, VHost};
 
 /// The start of the name of an ending queue whose owner has gone. Its id follows.
@@ -45,20 +46,26 @@ impl QueueInfo {
     fn ownerless_arguments(&self) -> Arguments {
         let (s, mut arguments) = (&self.settings, Arguments::new());
         arguments.insert(ARGUMENT, self.name.as_str());
-        arguments.insert("x-overflow", s.overflow.as_str());
-        arguments.insert("x-dead-letter-strategy", s.dead_letter_strategy.as_str());
+        arguments.insert(setting::OVERFLOW.argument, s.overflow.as_str());
+        arguments.insert(
+            setting::DEAD_LETTER_STRATEGY.argument,
+            s.dead_letter_strategy.as_str(),
+        );
         if let Some(exchange) = &s.dead_letter_exchange {
-            arguments.insert("x-dead-letter-exchange", exchange.as_str());
+            arguments.insert(setting::DEAD_LETTER_EXCHANGE.argument, exchange.as_str());
         }
         if let Some(key) = &s.dead_letter_routing_key {
             let key = FieldValue::LongStr(key.as_bytes().to_vec());
-            arguments.insert("x-dead-letter-routing-key", key);
+            arguments.insert(setting::DEAD_LETTER_ROUTING_KEY.argument, key);
         }
         for (name, value) in [
-            ("x-message-ttl", s.message_ttl_ms),
-            ("x-max-length", s.max_length),
-            ("x-max-length-bytes", s.max_length_bytes),
-            ("x-max-priority", s.max_priority.map(u64::from)),
+            (setting::MESSAGE_TTL.argument, s.message_ttl_ms),
+            (setting::MAX_LENGTH.argument, s.max_length),
+            (setting::MAX_LENGTH_BYTES.argument, s.max_length_bytes),
+            (
+                setting::MAX_PRIORITY.argument,
+                s.max_priority.map(u64::from),
+            ),
         ] {
             if let Some(value) = value {
                 arguments.insert(name, i64::try_from(value).unwrap_or(i64::MAX));

@@ -16,6 +16,7 @@ use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
+use crate::setting;
 use crate::state::{Topology, VHost};
 
 /// Properties of a message that `hash-property` may name.
@@ -91,7 +92,7 @@ impl Topology {
         declare: &DeclareExchange,
         actor: Option<&Actor<'_>>,
     ) -> Result<(), Refusal> {
-        let key = "alternate-exchange";
+        let key = setting::ALTERNATE_EXCHANGE.argument;
         let resource = Resource::exchange(&declare.vhost, &declare.name);
         let Some(value) = declare.arguments.get(key) else {
             return Ok(());
@@ -270,7 +271,7 @@ fn check_equivalent_exchange(
         current,
         &declare.arguments,
         resource,
-        &["alternate-exchange"],
+        [setting::ALTERNATE_EXCHANGE.argument],
     )
 }
 

@@ -7,31 +7,17 @@ use crate::command::Command;
 use crate::model::PluginType;
 use crate::ops::parameters::validation_failed;
 use crate::refusal::Refusal;
+use crate::setting::{self, Setting};
 use crate::state::Topology;
 
 /// The feature that a policy key with this value needs, if release 0.1.0 refuses it.
 fn feature_of_key(key: &str, value: Option<&str>, operator: bool) -> Option<ClusterFeature> {
-    Some(match key {
-        "consumer-disconnected-timeout" | "member-placement-tag" => {
-            ClusterFeature::RabbitMq4PolicyKeys
-        }
-        "queue-master-locator"
-            if operator || matches!(value, Some("balanced" | "least-leaders")) =>
-        {
-            ClusterFeature::RabbitMq4PolicyKeys
-        }
-        "delayed-retry-type" | "delayed-retry-min" | "delayed-retry-max" => {
-            ClusterFeature::DelayedRetries
-        }
-        "deduplication-window"
-        | "deduplication-size"
-        | "x-message-deduplication"
-        | "x-cache-size"
-        | "x-cache-ttl"
-        | "x-cache-persistence" => ClusterFeature::Deduplication,
-        _ if crate::dispatch::KEYS.contains(&key) => ClusterFeature::MessageKeys,
-        _ => return None,
-    })
+    if key == setting::QUEUE_MASTER_LOCATOR.key
+        && (operator || matches!(value, Some("balanced" | "least-leaders")))
+    {
+        return Some(ClusterFeature::RabbitMq4PolicyKeys);
+    }
+    Setting::of_key(key)?.feature
 }
 
 /// The end of a refusal in a cluster at `version`.

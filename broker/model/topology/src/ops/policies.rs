@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_bytes::internal::ClusterFeature;
 
 use crate::command::{DeletePolicy, SetPolicy};
+use crate::dispatch;
 use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo, QueueType};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::plugin_version::needs_version;
@@ -17,8 +18,8 @@ use crate::placement::ReplicaRequest;
 use crate::policy::{ApplyTo, Effective, Policy, PolicySet, validate_definition};
 use crate::refusal::Refusal;
 use crate::registry::Slot;
+use crate::setting::{self, Subject};
 use crate::state::{Topology, VHost};
-use crate::{dedup, delay, dispatch};
 
 /// The maximum number of policies in a vhost, and of operator policies.
 const POLICIES_MAX: usize = 100_000;
@@ -27,42 +28,43 @@ const EARLIER_POLICIES_MAX: usize = 1000;
 /// The number of policies from which a vhost spends memory on an index of its names' grams.
 const INDEXED_POLICIES_MIN: usize = 64;
 
-/// Checks that a vhost can take the policy of `set` at a cluster `version`, after `pending` others.
-///
-/// # Errors
-/// 406 at the limit.
-pub fn check_policy_count(
-    topology: &Topology,
-    set: &SetPolicy,
-    pending: usize,
-    version: u16,
-) -> Result<(), Refusal> {
-    let policies = topology.vhost(&set.vhost).map(|vhost| match set.operator {
-        true => &vhost.operator_policies,
-        false => &vhost.policies,
-    });
-    let growing = policies.filter(|policies| !policies.contains_key(&set.name));
-    let feature = ClusterFeature::ManyPolicies;
-    Err(Refusal::precondition(
-        match growing.map(|policies| policies.len() + pending) {
-            Some(POLICIES_MAX..) => format!("more than {POLICIES_MAX} policies"),
-            Some(EARLIER_POLICIES_MAX..) if !feature.is_in(version) => {
-                let needs = needs_version(feature, version);
-                format!("a vhost with more than {EARLIER_POLICIES_MAX} policies {needs}")
-            }
-            _ => return Ok(()),
-        },
-    ))
-}
-
 impl Topology {
+    /// Checks that a vhost can take the policy of `set` at a cluster `version`, after `pending` others.
+    ///
+    /// # Errors
+    /// 406 at the limit.
+    #[doc(hidden)]
+    pub fn check_policy_count(
+        &self,
+        set: &SetPolicy,
+        pending: usize,
+        version: u16,
+    ) -> Result<(), Refusal> {
+        let policies = self.vhost(&set.vhost).map(|vhost| match set.operator {
+            true => &vhost.operator_policies,
+            false => &vhost.policies,
+        });
+        let growing = policies.filter(|policies| !policies.contains_key(&set.name));
+        let feature = ClusterFeature::ManyPolicies;
+        Err(Refusal::precondition(
+            match growing.map(|policies| policies.len() + pending) {
+                Some(POLICIES_MAX..) => format!("more than {POLICIES_MAX} policies"),
+                Some(EARLIER_POLICIES_MAX..) if !feature.is_in(version) => {
+                    let needs = needs_version(feature, version);
+                    format!("a vhost with more than {EARLIER_POLICIES_MAX} policies {needs}")
+                }
+                _ => return Ok(()),
+            },
+        ))
+    }
+
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
         // A standalone node has no version in its metadata, and checks before it proposes.
         let version = match self.nodes.is_empty() {
             true => ClusterFeature::ManyPolicies.since(),
             false => self.cluster_version(),
         };
-        check_policy_count(self, set, 0, version)?;
+        self.check_policy_count(set, 0, version)?;
         let vhost = self
             .vhosts
             .get_mut(&set.vhost)
@@ -256,7 +258,7 @@ impl<'a> PolicyChange<'a> {
 impl VHost {
     /// The names of the queues and exchanges against which a policy with `pattern` is matched.
     #[doc(hidden)]
-    pub fn names_to_match<'a>(&'a self, pattern: &Pattern) -> Vec<&'a Name> {
+    pub fn names_to_match(&self, pattern: &Pattern) -> Vec<&Name> {
         let requirements = pattern.requirements();
         let queues = self.queues.candidates(&requirements).into_iter();
         let exchanges = self.exchanges.candidates(&requirements).into_iter();
@@ -319,7 +321,7 @@ impl VHost {
         arguments: &Arguments,
     ) -> Effective<'_> {
         self.effective(name, |policy| {
-            match policy.definition.contains_key("ha-mode") {
+            match policy.definition.contains_key(setting::HA_MODE.key) {
                 true => policy.matches_queue(name, kind),
                 false => policy.applies_to_queue(name, kind, arguments),
             }
@@ -337,10 +339,9 @@ impl VHost {
         arguments: &Arguments,
         policies: Effective<'_>,
     ) -> EffectiveQueueSettings {
-        let mut settings = policies.queue_settings(arguments);
-        policies.override_arguments(kind, arguments, &mut settings);
+        let mut settings = policies.queue_settings(kind, arguments);
         if settings.expires_ms.is_some() && self.stored.has_queue(name) {
-            settings.expires_ms = policies.queue_settings(&Arguments::new()).expires_ms;
+            settings.expires_ms = policies.number(setting::EXPIRES);
         }
         settings
     }
@@ -374,7 +375,9 @@ impl VHost {
             .policy(name, is_operator)
             .into_iter()
             .chain(previous.as_deref());
-        let deduplicates = versions.clone().any(dedup::has_keys);
+        let deduplicates = versions
+            .clone()
+            .any(|policy| Subject::Deduplication.is_in(&policy.definition));
         let affected = Vec::from_iter(versions.flat_map(|policy| policy.pattern.requirements()));
         self.adjust_gram_index(&affected);
         if self.policy(name, is_operator) == previous.as_deref() {
@@ -408,7 +411,7 @@ impl VHost {
         let policy = rivals.get(name);
         // A queue's record does not hold these keys, so an equal record hides their change.
         let dispatches = policy.into_iter().chain(previous).any(|policy| {
-            dispatch::has_keys(&policy.definition) || delay::has_retry_keys(&policy.definition)
+            Subject::Dispatch.is_in(&policy.definition) || Subject::Retry.is_in(&policy.definition)
         });
         let priority = |policy: &Policy| policy.priority;
         let change = PolicyChange {
@@ -471,11 +474,7 @@ impl VHost {
 
     /// The highest priority that a queue got at its declare, if its policies now give another.
     pub(crate) fn kept_priority(&self, queue: &QueueInfo) -> Option<u8> {
-        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
-        let policies = Effective {
-            policy: policy.and_then(|name| self.policies.get(name)),
-            operator: operator.and_then(|name| self.operator_policies.get(name)),
-        };
+        let policies = self.policies_of_queue(queue);
         let declared = queue.settings.max_priority;
         (policies.max_priority(&queue.arguments) != declared).then(|| declared.unwrap_or(0))
     }

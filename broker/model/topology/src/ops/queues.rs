@@ -18,6 +18,7 @@ use crate::ops::arguments::{
 use crate::ops::ending::is_ownerless;
 use crate::outcome::{Outcome, QueueChange};
 use crate::refusal::Refusal;
+use crate::setting;
 use crate::state::{Topology, VHost};
 
 impl Topology {
@@ -76,7 +77,7 @@ impl Topology {
         declare: &DeclareQueue,
         actor: Option<&Actor<'_>>,
     ) -> Result<(), Refusal> {
-        let key = "x-dead-letter-exchange";
+        let key = setting::DEAD_LETTER_EXCHANGE.argument;
         let queue = Resource::queue(&declare.vhost, &declare.name);
         let Some(value) = declare.arguments.get(key) else {
             return Ok(());
@@ -85,7 +86,9 @@ impl Topology {
         let Some(actor) = actor else { return Ok(()) };
         self.check_permission(actor, queue, Permission::Read)?;
         let exchange = Resource::exchange(&declare.vhost, &exchange);
-        let routing_key = declare.arguments.get("x-dead-letter-routing-key");
+        let routing_key = declare
+            .arguments
+            .get(setting::DEAD_LETTER_ROUTING_KEY.argument);
         match routing_key.and_then(FieldValue::as_longstr) {
             Some(key) => self.check_routing_key(actor, exchange, key),
             None => self.check_permission(actor, exchange, Permission::Write),
@@ -182,21 +185,19 @@ impl Topology {
     }
 }
 
-/// The settings that a new queue would get from its arguments and the policies of `vhost`.
-pub fn declared_settings(vhost: &VHost, declare: &DeclareQueue) -> crate::EffectiveQueueSettings {
-    let policies = vhost.queue_policies(
-        &declare.name,
-        vhost.declared_type(declare),
-        &declare.arguments,
-    );
-    policies.queue_settings(&declare.arguments)
-}
-
 impl VHost {
+    /// The settings that a new queue would get from its arguments and the vhost's policies.
+    #[doc(hidden)]
+    pub fn declared_settings(&self, declare: &DeclareQueue) -> EffectiveQueueSettings {
+        let kind = self.declared_type(declare);
+        let policies = self.queue_policies(&declare.name, kind, &declare.arguments);
+        policies.queue_settings(kind, &declare.arguments)
+    }
+
     /// The declared queue type, or else the vhost's default. An unknown type counts as classic
     /// here, and is refused later.
     pub fn declared_type(&self, declare: &DeclareQueue) -> QueueType {
-        match declare.arguments.get("x-queue-type") {
+        match declare.arguments.get(setting::QUEUE_TYPE.argument) {
             Some(value) => value
                 .as_text()
                 .and_then(QueueType::from_name)
@@ -217,10 +218,10 @@ impl VHost {
     /// The arguments of a new queue, with the type that the vhost adds.
     fn declared_arguments(&self, declare: &DeclareQueue) -> Arguments {
         let mut arguments = declare.arguments.clone();
-        if !arguments.contains("x-queue-type")
+        if !arguments.contains(setting::QUEUE_TYPE.argument)
             && let Some(kind) = self.default_type(declare)
         {
-            arguments.insert("x-queue-type", kind.as_str());
+            arguments.insert(setting::QUEUE_TYPE.argument, kind.as_str());
         }
         arguments
     }
@@ -292,8 +293,8 @@ pub(crate) fn is_mirrored(
         QueueType::Classic => {
             settings.ha_mode.is_some()
                 || arguments
-                    .text("x-ha-policy")
-                    .is_some_and(|policy| ["all", "nodes"].contains(&policy))
+                    .text(setting::HA_POLICY.argument)
+                    .is_some_and(|policy| setting::HA_POLICY.accepts_text(policy))
         }
     }
 }

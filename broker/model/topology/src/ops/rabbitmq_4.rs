@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use crate::command::{DeclareQueue, QueueChoices};
 use crate::model::{Marks, QueueInfo, QueueType};
+use crate::setting;
 use crate::state::Topology;
 
 impl QueueInfo {
@@ -16,14 +17,18 @@ impl QueueInfo {
 impl DeclareQueue {
     /// Replaces the values that RabbitMQ 4 accepts and 3.10 refuses with ones of the same meaning.
     pub fn accept_as_rabbitmq_4(&mut self) {
-        if self.arguments.text("x-queue-type") == Some("undefined") {
-            self.arguments = self.arguments.without("x-queue-type");
+        if self.arguments.text(setting::QUEUE_TYPE.argument) == Some("undefined") {
+            self.arguments = self.arguments.without(setting::QUEUE_TYPE.argument);
         }
-        if self.arguments.text("x-queue-leader-locator") == Some("min-masters") {
-            self.arguments.insert("x-queue-leader-locator", "balanced");
+        if self.arguments.text(setting::QUEUE_LEADER_LOCATOR.argument) == Some("min-masters") {
+            self.arguments
+                .insert(setting::QUEUE_LEADER_LOCATOR.argument, "balanced");
         }
         // RabbitMQ does not check these two, so a number from an environment variable passes.
-        for name in ["x-delivery-limit", "x-consumer-timeout"] {
+        for name in [
+            setting::DELIVERY_LIMIT.argument,
+            setting::CONSUMER_TIMEOUT.argument,
+        ] {
             if let Some(number) = self
                 .arguments
                 .text(name)

@@ -37,8 +37,7 @@ impl Topology {
         }
         // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
         let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
-        let settings = policies.queue_settings(&declare.arguments);
-        self.replica_class(&declare.arguments, settings.ha_mode.as_ref())
+        self.replica_class(&declare.arguments, policies.ha_mode().as_ref())
     }
 
     /// The groups of a class and durability.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::model::{Arguments, HaMode, Name, QueueInfo};
+use crate::setting;
 use crate::state::Topology;
 
 /// The replicas that a queue asks for. Queues of one class and durability share groups.
@@ -58,18 +59,21 @@ impl ReplicaRequest {
     ///
     /// A size argument comes first, then the policy, then `x-ha-policy`, which RabbitMQ ignores.
     pub(super) fn of(arguments: &Arguments, ha_mode: Option<&HaMode>) -> Option<ReplicaRequest> {
-        let size = ["x-quorum-initial-group-size", "x-initial-cluster-size"]
-            .into_iter()
-            .find_map(|key| u64::try_from(arguments.get(key)?.as_integer()?).ok());
+        let size = [
+            setting::QUORUM_INITIAL_GROUP_SIZE.argument,
+            setting::INITIAL_CLUSTER_SIZE.argument,
+        ]
+        .into_iter()
+        .find_map(|key| u64::try_from(arguments.get(key)?.as_integer()?).ok());
         if let Some(size) = size.filter(|size| *size > 0) {
             return Some(ReplicaRequest::Count(size));
         }
-        match (ha_mode, arguments.text("x-ha-policy")) {
+        match (ha_mode, arguments.text(setting::HA_POLICY.argument)) {
             (Some(HaMode::All), _) | (None, Some("all")) => Some(ReplicaRequest::All),
             (Some(HaMode::Exactly(count)), _) => Some(ReplicaRequest::Count((*count).into())),
             (Some(HaMode::Nodes(names)), _) => Some(ReplicaRequest::Nodes(names.clone())),
             (None, Some("nodes")) => {
-                let names = arguments.get("x-ha-policy-params");
+                let names = arguments.get(setting::HA_POLICY_PARAMS.argument);
                 let names = names
                     .and_then(|names| names.as_array())
                     .into_iter()

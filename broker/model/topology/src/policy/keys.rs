@@ -2,111 +2,14 @@
 
 use serde_json::{Map, Value};
 
-use crate::model::{DeadLetterStrategy, Overflow};
+use crate::setting::{self, Setting, Subject, Tag};
 use crate::term;
 
-/// Keys for which a policy does not apply to a stream (RabbitMQ 3.13).
-pub(crate) const STREAM_UNSUPPORTED: &[&str] = &[
-    "expires",
-    "message-ttl",
-    "dead-letter-exchange",
-    "dead-letter-routing-key",
-    "dead-letter-strategy",
-    "max-length",
-    "max-in-memory-length",
-    "max-in-memory-bytes",
-    "max-priority",
-    "overflow",
-    "queue-mode",
-    "single-active-consumer",
-    "delivery-limit",
-    "ha-mode",
-    "ha-params",
-    "ha-sync-mode",
-    "ha-promote-on-shutdown",
-    "ha-promote-on-failure",
-    "queue-master-locator",
-    "target-group-size",
-];
-
-/// Keys for which a policy does not apply to a classic queue (RabbitMQ 4.2).
-pub(super) const CLASSIC_UNSUPPORTED: &[&str] = &[
-    "max-age",
-    "stream-max-segment-size-bytes",
-    "initial-cluster-size",
-    "delivery-limit",
-    "dead-letter-strategy",
-    "max-in-memory-length",
-    "max-in-memory-bytes",
-    "target-group-size",
-];
-
-/// Keys for which a policy does not apply to a quorum queue (RabbitMQ 4.2).
-pub(super) const QUORUM_UNSUPPORTED: &[&str] = &[
-    "max-age",
-    "stream-max-segment-size-bytes",
-    "initial-cluster-size",
-    "max-priority",
-    "queue-mode",
-    "queue-master-locator",
-    "ha-mode",
-    "ha-params",
-    "ha-sync-mode",
-    "ha-promote-on-shutdown",
-    "ha-promote-on-failure",
-];
-
-/// The keys allowed in an operator policy: those of RabbitMQ 3.10, and those added up to 4.3.
-const OPERATOR_KEYS: &[&str] = &[
-    "expires",
-    "message-ttl",
-    "max-length",
-    "max-length-bytes",
-    "max-in-memory-length",
-    "max-in-memory-bytes",
-    "delivery-limit",
-    "queue-version",
-    "overflow",
-    "ha-mode",
-    "ha-params",
-    "ha-sync-mode",
-    "target-group-size",
-    "member-placement-tag",
-    "queue-master-locator",
-    "delayed-retry-type",
-    "delayed-retry-min",
-    "delayed-retry-max",
-    "delayed-retry-backoff",
-    "delivery-rate",
-];
-
-/// The keys that none of the lists above has.
-const OTHER_KEYS: &[&str] = &[
-    "alternate-exchange",
-    "consumer-timeout",
-    "federation-upstream",
-    "federation-upstream-pattern",
-    "federation-upstream-set",
-    "ha-sync-batch-size",
-    "queue-leader-locator",
-];
-
-/// The common keys of policies, with repeats, for suggestions after a typing error.
+/// The common keys of policies, for suggestions after a typing error.
 pub fn policy_keys() -> impl Iterator<Item = &'static str> {
-    [
-        STREAM_UNSUPPORTED,
-        CLASSIC_UNSUPPORTED,
-        OPERATOR_KEYS,
-        OTHER_KEYS,
-        crate::dispatch::KEYS,
-    ]
-    .into_iter()
-    .flatten()
-    .copied()
+    let rows = Setting::keys().filter(|row| !row.has(Tag::NotSuggested));
+    rows.map(|row| row.key)
 }
-
-/// RabbitMQ's maximum stream segment size in bytes.
-const STREAM_SEGMENT_SIZE_MAX: u64 = 3_000_000_000;
 
 /// Validates a policy's definition. The error is the line that RabbitMQ prints under "Validation
 /// failed".
@@ -118,10 +21,8 @@ pub(crate) fn validate_definition(
         return Err("no policy provided".to_owned());
     }
     for (key, value) in definition {
-        if operator && !OPERATOR_KEYS.contains(&key.as_str()) {
-            return Err(unknown(key, value));
-        }
-        validate_key(key, value)?;
+        let row = Setting::of_key(key).filter(|row| !operator || row.operator.is_some());
+        validate_key(row.ok_or_else(|| unknown(key, value))?, value)?;
     }
     crate::delay::validate_retry(definition)?;
     validate_ha(definition)
@@ -132,139 +33,49 @@ fn unknown(key: &str, value: &Value) -> String {
     format!("[{pair}] are not recognised policy settings")
 }
 
-fn validate_key(key: &str, value: &Value) -> Result<(), String> {
-    let (valid, what) = match key {
-        "alternate-exchange" => (value.is_string(), "alternate exchange name"),
-        "dead-letter-exchange" => (value.is_string(), "dead letter exchange name"),
-        "dead-letter-routing-key" => (value.is_string(), "dead letter routing key"),
-        "dead-letter-strategy" => (
-            value
-                .as_str()
-                .and_then(DeadLetterStrategy::from_name)
-                .is_some(),
-            { "dead letter strategy" },
-        ),
-        "message-ttl" => (value.is_u64(), "message TTL"),
-        "expires" => (value.as_u64().is_some_and(|ms| ms >= 1), "queue expiry"),
-        "max-length" => (value.is_u64(), "maximum length"),
-        "max-length-bytes" => (value.is_u64(), "maximum length in bytes"),
-        "max-in-memory-length" | "max-in-memory-bytes" => {
-            (value.is_u64(), "maximum memory in bytes")
-        }
-        "max-priority" => (value.as_u64().is_some_and(|n| n <= 255), "maximum priority"),
-        "single-active-consumer" => (value.is_boolean(), "single active consumer value"),
-        "queue-mode" => (is_one_of(value, &["default", "lazy"]), "queue-mode value"),
-        "queue-version" => (matches!(value.as_u64(), Some(1 | 2)), "queue-version value"),
-        "overflow" => (
-            value.as_str().and_then(Overflow::from_name).is_some(),
-            "overflow value",
-        ),
-        // A negative value means no limit (RabbitMQ 4).
-        "delivery-limit" => (value.is_i64(), "delivery limit"),
-        "consumer-timeout" => (value.is_u64(), "consumer timeout"),
-        "max-age" => (
-            value
-                .as_str()
-                .is_some_and(|age| parse_max_age(age).is_some()),
-            "max age",
-        ),
-        "queue-leader-locator" => (
-            is_one_of(
-                value,
-                &["client-local", "balanced", "random", "least-leaders"],
-            ),
-            "queue leader locator value",
-        ),
-        "queue-master-locator" => (
-            is_one_of(
-                value,
-                &[
-                    "min-masters",
-                    "client-local",
-                    "random",
-                    "balanced",
-                    "least-leaders",
-                ],
-            ),
-            crate::wording::either("queue-master-locator", "master locator"),
-        ),
-        "initial-cluster-size" => (value.is_u64(), "cluster size"),
-        "stream-max-segment-size-bytes" => (
-            value.as_u64().is_some_and(|n| n <= STREAM_SEGMENT_SIZE_MAX),
-            "segment size",
-        ),
-        // The next four keys have no effect. They are accepted for compatibility with RabbitMQ.
-        "consumer-disconnected-timeout" => (value.is_u64(), "consumer disconnected timeout"),
-        "member-placement-tag" => (value.is_string(), "member placement tag"),
-        "target-group-size" => (
-            value.as_u64().is_some_and(|n| n > 0),
-            "qq target count value",
-        ),
-        "stream-filter-size-bytes" => (
-            value.as_u64().is_some_and(|n| (16..=255).contains(&n)),
-            "filter size. Valid range is 16-255",
-        ),
-        "federation-upstream" => (value.is_string(), "federation upstream name"),
-        "federation-upstream-set" => (value.is_string(), "federation upstream set name"),
-        "federation-upstream-pattern" => (value.is_string(), "federation upstream pattern name"),
-        "delayed-retry-type" | "delayed-retry-min" | "delayed-retry-max" => return Ok(()),
-        "ha-mode"
-        | "ha-params"
-        | "ha-sync-mode"
-        | "ha-sync-batch-size"
-        | "ha-promote-on-shutdown"
-        | "ha-promote-on-failure" => return Ok(()),
-        _ if crate::dispatch::KEYS.contains(&key) => return Ok(()),
-        _ => {
-            let checked = crate::dedup::validate_key(key, value);
-            return checked.unwrap_or_else(|| Err(unknown(key, value)));
-        }
-    };
-    if valid {
-        Ok(())
-    } else {
-        Err(format!("{} is not a valid {what}", term::json(value)))
+fn validate_key(row: &Setting, value: &Value) -> Result<(), String> {
+    if row.key_type.accepts(value) {
+        return Ok(());
     }
-}
-
-fn is_one_of(value: &Value, names: &[&str]) -> bool {
-    value.as_str().is_some_and(|text| names.contains(&text))
+    let got = term::json(value);
+    let noun = crate::wording::either(row.nouns[0], row.nouns[1]);
+    match row.subject {
+        Subject::General => Err(format!("{got} is not a valid {noun}")),
+        Subject::Deduplication => Err(format!("\"{}\" must be {noun}, got {got}", row.key)),
+        Subject::Mirroring | Subject::Retry | Subject::Dispatch => Ok(()),
+    }
 }
 
 /// Validates the `ha-` keys together, because they depend on each other.
 fn validate_ha(definition: &Map<String, Value>) -> Result<(), String> {
-    let get = |key| definition.get(key);
-    let Some(mode) = get("ha-mode") else {
-        return match definition.keys().any(|key| key.starts_with("ha-")) {
-            true => Err(
-                "ha-mode must be specified to specify ha-params, ha-sync-mode or \
-                         ha-promote-on-shutdown"
-                    .to_owned(),
-            ),
-            false => Ok(()),
-        };
+    if !Subject::Mirroring.is_in(definition) {
+        return Ok(());
+    }
+    let mode = definition.get(setting::HA_MODE.key).ok_or(
+        "ha-mode must be specified to specify ha-params, ha-sync-mode or ha-promote-on-shutdown",
+    )?;
+    validate_ha_mode(mode, definition.get(setting::HA_PARAMS.key))?;
+    let invalid = |row: &Setting| {
+        let value = definition.get(row.key)?;
+        (!row.key_type.accepts(value)).then(|| term::json(value))
     };
-    validate_ha_mode(mode, get("ha-params"))?;
-    if let Some(value) = get("ha-sync-mode").filter(|v| !is_one_of(v, &["automatic", "manual"])) {
-        let got = term::json(value);
+    if let Some(got) = invalid(setting::HA_SYNC_MODE) {
         return Err(format!(
             "ha-sync-mode must be \"manual\" or \"automatic\", got {got}"
         ));
     }
-    if let Some(value) =
-        get("ha-sync-batch-size").filter(|value| value.as_u64().is_none_or(|n| n == 0))
-    {
-        let got = term::json(value);
+    if let Some(got) = invalid(setting::HA_SYNC_BATCH_SIZE) {
         return Err(format!(
             "ha-sync-batch-size takes an integer greater than 0, {got} given"
         ));
     }
-    for key in ["ha-promote-on-shutdown", "ha-promote-on-failure"] {
-        if let Some(value) = get(key).filter(|v| !is_one_of(v, &["always", "when-synced"])) {
-            let got = term::json(value);
-            return Err(format!(
-                "{key} must be \"always\" or \"when-synced\", got {got}"
-            ));
+    for row in [
+        setting::HA_PROMOTE_ON_SHUTDOWN,
+        setting::HA_PROMOTE_ON_FAILURE,
+    ] {
+        if let Some(got) = invalid(row) {
+            let expected = row.key_type.describe("\"");
+            return Err(format!("{} must be {expected}, got {got}", row.key));
         }
     }
     Ok(())

@@ -1,15 +1,16 @@
 //! Merges a policy, an operator policy and arguments, as in RabbitMQ 3.10 with the operator keys of
 //! 3.13.
 
-use std::borrow::Cow;
-
 use leveret_protocol::FieldValue;
 use serde_json::{Map, Value};
 
 use super::{Policy, parse_max_age};
 use crate::model::{
-    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow, QueueType,
+    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow, QueueInfo,
+    QueueType,
 };
+use crate::setting::{self, Operator, Setting};
+use crate::state::VHost;
 
 /// The policies that apply to one queue or exchange.
 #[derive(Clone, Copy, Default)]
@@ -20,105 +21,91 @@ pub(crate) struct Effective<'a> {
     pub operator: Option<&'a Policy>,
 }
 
+impl VHost {
+    /// The policies that a queue's record names.
+    pub(crate) fn policies_of_queue(&self, queue: &QueueInfo) -> Effective<'_> {
+        let policy = queue.policy.as_ref();
+        let operator = queue.operator_policy.as_ref();
+        Effective {
+            policy: policy.and_then(|name| self.policies.get(name)),
+            operator: operator.and_then(|name| self.operator_policies.get(name)),
+        }
+    }
+}
+
 impl<'a> Effective<'a> {
-    /// The value of `key` after merging the policy and the operator policy.
-    pub fn get(&self, key: &str) -> Option<Cow<'a, Value>> {
-        let of = |policy: Option<&'a Policy>| policy.and_then(|policy| policy.definition.get(key));
+    /// The value of a key after merging the policy and the operator policy.
+    pub fn get(&self, row: &Setting) -> Option<&'a Value> {
+        let of = |policy: Option<&'a Policy>| policy?.definition.get(row.key);
         match (of(self.policy), of(self.operator)) {
-            (None, None) => None,
-            (Some(value), None) | (None, Some(value)) => Some(Cow::Borrowed(value)),
-            (Some(value), Some(limit)) => Some(Cow::Borrowed(merge_value(key, value, limit))),
+            (Some(value), Some(limit)) => Some(merge_value(row, value, limit)),
+            (value, limit) => value.or(limit),
         }
     }
 
-    fn number(&self, key: &str) -> Option<u64> {
-        self.get(key)?.as_u64()
+    pub fn number(&self, row: &Setting) -> Option<u64> {
+        self.get(row)?.as_u64()
     }
 
-    fn text(&self, key: &str) -> Option<String> {
-        self.get(key)?.as_str().map(str::to_owned)
+    pub fn text(&self, row: &Setting) -> Option<&'a str> {
+        self.get(row)?.as_str()
     }
 
-    /// The settings of a queue with these arguments.
-    pub fn queue_settings(&self, arguments: &Arguments) -> EffectiveQueueSettings {
-        let merge = Merge {
-            policies: self,
+    /// The settings of a queue with this type and these arguments.
+    pub fn queue_settings(&self, kind: QueueType, arguments: &Arguments) -> EffectiveQueueSettings {
+        let queue = Queue {
+            policies: *self,
+            kind,
             arguments,
         };
         EffectiveQueueSettings {
-            message_ttl_ms: merge.smallest("message-ttl"),
-            max_age_ms: merge.max_age_ms(),
-            expires_ms: merge.smallest("expires").filter(|ms| *ms > 0),
-            max_length: merge.smallest("max-length"),
-            max_length_bytes: merge.smallest("max-length-bytes"),
-            overflow: merge
-                .text("overflow")
-                .and_then(|name| Overflow::from_name(&name))
+            message_ttl_ms: queue.number(setting::MESSAGE_TTL),
+            max_age_ms: queue.text(setting::MAX_AGE).and_then(parse_max_age),
+            expires_ms: queue.number(setting::EXPIRES).filter(|ms| *ms > 0),
+            max_length: queue.number(setting::MAX_LENGTH),
+            max_length_bytes: queue.number(setting::MAX_LENGTH_BYTES),
+            overflow: queue
+                .text(setting::OVERFLOW)
+                .and_then(Overflow::from_name)
                 .unwrap_or_default(),
-            dead_letter_exchange: merge.text("dead-letter-exchange").map(Name::from),
-            dead_letter_routing_key: merge.key("dead-letter-routing-key"),
-            dead_letter_strategy: merge
-                .text("dead-letter-strategy")
-                .and_then(|name| DeadLetterStrategy::from_name(&name))
+            dead_letter_exchange: queue
+                .octets(setting::DEAD_LETTER_EXCHANGE)
+                .map(|name| Name::from(&*String::from_utf8_lossy(name))),
+            dead_letter_routing_key: queue
+                .octets(setting::DEAD_LETTER_ROUTING_KEY)
+                .map(Key::from),
+            dead_letter_strategy: queue
+                .text(setting::DEAD_LETTER_STRATEGY)
+                .and_then(DeadLetterStrategy::from_name)
                 .unwrap_or_default(),
-            max_priority: merge.max_priority(),
-            delivery_limit: merge.delivery_limit(),
-            single_active_consumer: merge.flag("single-active-consumer"),
-            consumer_timeout_ms: merge.smallest("consumer-timeout"),
-            lazy: merge.text("queue-mode").is_some_and(|mode| mode == "lazy"),
+            max_priority: self.max_priority(arguments),
+            delivery_limit: queue.delivery_limit(),
+            single_active_consumer: queue.flag(setting::SINGLE_ACTIVE_CONSUMER),
+            consumer_timeout_ms: queue.number(setting::CONSUMER_TIMEOUT),
+            lazy: queue.text(setting::QUEUE_MODE) == Some("lazy"),
             ha_mode: self.ha_mode(),
         }
     }
 
-    /// Applies the keys for which a policy takes precedence over an argument of this queue type.
-    ///
-    /// Only a queue's leader acts on a stream's length limit, and the policy's value is never below
-    /// the one that releases up to 0.5.0 use. The rule therefore needs no cluster version.
-    pub(crate) fn override_arguments(
-        &self,
-        kind: QueueType,
-        arguments: &Arguments,
-        settings: &mut EffectiveQueueSettings,
-    ) {
-        match kind {
-            QueueType::Quorum if arguments.marks().has_strict_policies => {
-                let overflow = self.text("overflow");
-                let overflow = overflow.and_then(|name| Overflow::from_name(&name));
-                settings.overflow = overflow.unwrap_or(settings.overflow);
-            }
-            QueueType::Stream => {
-                let limit = self.number("max-length-bytes");
-                settings.max_length_bytes = limit.or(settings.max_length_bytes);
-            }
-            QueueType::Classic | QueueType::Quorum => {}
-        }
-    }
-
     /// The highest priority of a new queue with these arguments.
-    pub(crate) fn max_priority(&self, arguments: &Arguments) -> Option<u8> {
-        let merge = Merge {
-            policies: self,
-            arguments,
-        };
-        merge.max_priority()
+    pub fn max_priority(&self, arguments: &Arguments) -> Option<u8> {
+        let row = setting::MAX_PRIORITY;
+        let argument = arguments.get(row.argument).and_then(FieldValue::as_integer);
+        let number = row.merge(argument, self.get(row).and_then(Value::as_i64))?;
+        (number > 0).then(|| u8::try_from(number).unwrap_or(u8::MAX))
     }
 
-    fn ha_mode(&self) -> Option<HaMode> {
-        let params = self.get("ha-params");
-        match self.text("ha-mode")?.as_str() {
+    pub fn ha_mode(&self) -> Option<HaMode> {
+        let params = || self.get(setting::HA_PARAMS);
+        match self.text(setting::HA_MODE)? {
             "all" => Some(HaMode::All),
             "exactly" => {
-                let count = params?.as_u64()?;
+                let count = params()?.as_u64()?;
                 Some(HaMode::Exactly(u32::try_from(count).unwrap_or(u32::MAX)))
             }
             "nodes" => {
-                let nodes = params?;
-                let nodes = nodes
-                    .as_array()?
-                    .iter()
-                    .filter_map(Value::as_str)
-                    .map(Name::from);
-                Some(HaMode::Nodes(nodes.collect()))
+                let nodes = params()?.as_array()?.iter().filter_map(Value::as_str);
+                Some(HaMode::Nodes(nodes.map(Name::from).collect()))
             }
             _ => None,
         }
@@ -126,120 +113,72 @@ impl<'a> Effective<'a> {
 
     /// The alternate exchange of an exchange with these arguments.
     pub fn alternate_exchange(&self, arguments: &Arguments) -> Option<Name> {
-        match arguments.get("alternate-exchange") {
-            Some(value) => value.as_text().map(Name::from),
-            None => self.text("alternate-exchange").map(Name::from),
-        }
+        let row = setting::ALTERNATE_EXCHANGE;
+        let argument = arguments.get(row.argument).map(FieldValue::as_text);
+        row.merge(argument, self.text(row).map(Some))?
+            .map(Name::from)
     }
 }
 
-/// Merges an argument `x-KEY` with the policies' `KEY`.
-struct Merge<'a> {
-    policies: &'a Effective<'a>,
+/// Reads the settings of one queue, each by its row's merge rule.
+struct Queue<'a> {
+    policies: Effective<'a>,
+    kind: QueueType,
     arguments: &'a Arguments,
 }
 
-impl Merge<'_> {
-    fn argument(&self, key: &str) -> Option<&FieldValue> {
-        let mut arguments = self.arguments.iter();
-        let found =
-            arguments.find(|(name, _)| name.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
-        found.map(|(_, value)| value)
-    }
-
-    /// The smaller of the argument and the policy value. A negative value is ignored: it means no
-    /// limit for `delivery-limit`, and validation refuses it for other keys.
-    fn smallest(&self, key: &str) -> Option<u64> {
-        let argument = self.argument(key).and_then(FieldValue::as_integer);
-        let argument = argument.and_then(|number| u64::try_from(number).ok());
-        match (argument, self.policies.number(key)) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
-        }
+impl Queue<'_> {
+    /// A negative value is ignored: it means no limit for `delivery-limit`, and validation refuses
+    /// it for other keys.
+    fn number(&self, row: &Setting) -> Option<u64> {
+        let argument = self.arguments.get(row.argument);
+        let argument = argument.and_then(|value| u64::try_from(value.as_integer()?).ok());
+        row.merge_in(
+            self.kind,
+            self.arguments,
+            argument,
+            self.policies.number(row),
+        )
     }
 
     fn delivery_limit(&self) -> Option<u64> {
-        const KEY: &str = "delivery-limit";
         const RABBITMQ_4_DEFAULT: u64 = 20;
-        let is_unset = || self.argument(KEY).is_none() && self.policies.get(KEY).is_none();
-        match self.arguments.is_rabbitmq_4() && is_unset() {
-            true => Some(RABBITMQ_4_DEFAULT),
-            false => self.smallest(KEY),
+        let row = setting::DELIVERY_LIMIT;
+        let is_unset =
+            || !self.arguments.contains(row.argument) && self.policies.get(row).is_none();
+        if self.arguments.is_rabbitmq_4() && is_unset() {
+            return Some(RABBITMQ_4_DEFAULT);
         }
+        self.number(row)
     }
 
-    /// The argument if present, and otherwise the policy value.
-    fn text(&self, key: &str) -> Option<String> {
-        match self.argument(key) {
-            Some(value) => Some(String::from_utf8_lossy(value.as_longstr()?).into_owned()),
-            None => self.policies.text(key),
-        }
+    /// An argument that is no string still takes part in the merge, and then gives `None`.
+    fn octets(&self, row: &Setting) -> Option<&[u8]> {
+        let argument = self.arguments.get(row.argument).map(FieldValue::as_longstr);
+        let policy = self.policies.text(row).map(|text| Some(text.as_bytes()));
+        row.merge_in(self.kind, self.arguments, argument, policy)?
     }
 
-    fn key(&self, key: &str) -> Option<Key> {
-        match self.argument(key) {
-            Some(value) => value.as_longstr().map(Key::from),
-            None => self.policies.text(key).map(|text| Key::from(text.as_str())),
-        }
+    fn text(&self, row: &Setting) -> Option<&str> {
+        str::from_utf8(self.octets(row)?).ok()
     }
 
-    fn flag(&self, key: &str) -> bool {
-        match self.argument(key) {
-            Some(value) => value.as_bool().unwrap_or(false),
-            None => self
-                .policies
-                .get(key)
-                .and_then(|value| value.as_bool())
-                .unwrap_or(false),
-        }
-    }
-
-    /// The policy overrides the argument, as for RabbitMQ's streams.
-    fn max_age_ms(&self) -> Option<u64> {
-        let age = match self.policies.text("max-age") {
-            Some(age) => age,
-            None => self.text("max-age")?,
-        };
-        parse_max_age(&age)
-    }
-
-    fn max_priority(&self) -> Option<u8> {
-        let argument = self
-            .argument("max-priority")
-            .and_then(FieldValue::as_integer);
-        let number = match argument {
-            Some(number) => u64::try_from(number).ok(),
-            None => self.policies.number("max-priority"),
-        };
-        number
-            .map(|n| u8::try_from(n).unwrap_or(u8::MAX))
-            .filter(|n| *n > 0)
+    fn flag(&self, row: &Setting) -> bool {
+        let argument = self.arguments.get(row.argument).map(FieldValue::as_bool);
+        let policy = self.policies.get(row).map(Value::as_bool);
+        row.merge_in(self.kind, self.arguments, argument, policy) == Some(Some(true))
     }
 }
 
 /// Merges a policy's `value` with an operator policy's `limit`.
-fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
-    match key {
-        "message-ttl"
-        | "expires"
-        | "max-length"
-        | "max-length-bytes"
-        | "max-in-memory-length"
-        | "max-in-memory-bytes"
-        | "delivery-limit" => {
-            // A negative value means no limit.
-            let most = |side: &Value| side.as_u64().unwrap_or(u64::MAX);
-            if most(value) <= most(limit) {
-                value
-            } else {
-                limit
-            }
-        }
-        "delayed-retry-min" if value.as_u64() > limit.as_u64() => value,
-        "delayed-retry-max" if value.as_u64() < limit.as_u64() => value,
-        "delivery-rate" if value.as_f64() < limit.as_f64() => value,
-        "ha-mode" => stronger_ha_mode(value, limit),
-        "ha-params" => larger_ha_params(value, limit),
+fn merge_value<'a>(row: &Setting, value: &'a Value, limit: &'a Value) -> &'a Value {
+    let most = |side: &Value| side.as_u64().unwrap_or(u64::MAX);
+    match row.operator {
+        Some(Operator::Lower) if most(value) <= most(limit) => value,
+        Some(Operator::LowerRate) if value.as_f64() < limit.as_f64() => value,
+        Some(Operator::Higher) if value.as_u64() > limit.as_u64() => value,
+        Some(Operator::StrongerMode) => stronger_ha_mode(value, limit),
+        Some(Operator::LargerParams) => larger_ha_params(value, limit),
         _ => limit,
     }
 }
@@ -281,19 +220,15 @@ fn larger_ha_params<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
 
 /// The effective definition of a policy and an operator policy, for listings.
 pub(crate) fn merged_definition(effective: Effective<'_>) -> Map<String, Value> {
-    let keys = |policy: Option<&Policy>| -> Vec<String> {
-        policy
-            .map(|policy| policy.definition.keys().cloned().collect())
-            .unwrap_or_default()
-    };
-    let mut merged = Map::new();
-    for key in keys(effective.policy)
-        .into_iter()
-        .chain(keys(effective.operator))
+    let own = effective.policy.map(|policy| policy.definition.clone());
+    let mut merged = own.unwrap_or_default();
+    for (key, limit) in effective
+        .operator
+        .iter()
+        .flat_map(|policy| &policy.definition)
     {
-        if let Some(value) = effective.get(&key) {
-            merged.insert(key, value.into_owned());
-        }
+        let value = Setting::of_key(key).and_then(|row| effective.get(row));
+        merged.insert(key.clone(), value.unwrap_or(limit).clone());
     }
     merged
 }
@@ -348,7 +283,7 @@ mod tests {
                     policy: own.as_ref(),
                     operator: limit.as_ref(),
                 };
-                let settings = effective.queue_settings(&arguments);
+                let settings = effective.queue_settings(QueueType::Classic, &arguments);
                 let actual = match key {
                     "message-ttl" => settings.message_ttl_ms,
                     "max-length" => settings.max_length,
@@ -377,7 +312,7 @@ mod tests {
                 policy: Some(&own),
                 operator: Some(&limit),
             };
-            let settings = effective.queue_settings(&arguments);
+            let settings = effective.queue_settings(QueueType::Classic, &arguments);
             assert_eq!(settings.delivery_limit, expected, "{arguments:?}");
         }
     }
@@ -391,7 +326,7 @@ mod tests {
             policy: Some(&own),
             operator: None,
         };
-        let plain = effective.queue_settings(&Arguments::new());
+        let plain = effective.queue_settings(QueueType::Classic, &Arguments::new());
         assert_eq!(plain.overflow, Overflow::RejectPublish);
         assert_eq!(plain.dead_letter_exchange, Some(Name::from("p")));
         assert!(plain.lazy);
@@ -400,7 +335,7 @@ mod tests {
             ("x-dead-letter-exchange", FieldValue::from("")),
             ("x-queue-mode", FieldValue::from("default")),
         ]);
-        let own = effective.queue_settings(&arguments);
+        let own = effective.queue_settings(QueueType::Classic, &arguments);
         assert_eq!(own.overflow, Overflow::DropHead);
         assert_eq!(own.dead_letter_exchange, Some(Name::from("")));
         assert!(!own.lazy);
@@ -418,7 +353,9 @@ mod tests {
             if let Some(age) = argument {
                 arguments.insert("x-max-age", age);
             }
-            effective.queue_settings(&arguments).max_age_ms
+            effective
+                .queue_settings(QueueType::Classic, &arguments)
+                .max_age_ms
         };
         assert_eq!(age_ms(None, None), None);
         assert_eq!(age_ms(None, Some("1800s")), Some(1_800_000));
@@ -455,7 +392,9 @@ mod tests {
                 operator: Some(&limit),
             };
             assert_eq!(
-                effective.queue_settings(&Arguments::new()).ha_mode,
+                effective
+                    .queue_settings(QueueType::Classic, &Arguments::new())
+                    .ha_mode,
                 expected,
                 "{definition}"
             );

@@ -10,10 +10,11 @@ mod set;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::model::{Arguments, Name, QueueType};
+use crate::model::{Arguments, Name, QueueInfo, QueueType};
 use crate::pattern::Pattern;
+use crate::setting::Setting;
 
-pub(crate) use keys::{STREAM_UNSUPPORTED, validate_definition};
+pub(crate) use keys::validate_definition;
 pub use keys::{parse_max_age, policy_keys};
 pub(crate) use merge::{Effective, merged_definition};
 pub(crate) use set::PolicySet;
@@ -94,21 +95,13 @@ impl Policy {
     /// Leveret's classic and quorum queues support all keys. The rule still holds for streams, and
     /// for `delivery-limit` on classic queues, because that limit discards messages.
     pub fn matches_queue(&self, name: &str, kind: QueueType) -> bool {
-        let unsupported: &[&str] = match kind {
-            QueueType::Classic => &["delivery-limit"],
-            QueueType::Quorum => &[],
-            QueueType::Stream if crate::dispatch::has_keys(&self.definition) => return false,
-            QueueType::Stream => STREAM_UNSUPPORTED,
-        };
-        let is_exempt =
-            crate::delay::belongs_to_exchange(name) || crate::ops::ending::is_ownerless(name);
-        if is_exempt && !crate::is_restore_policy(&self.name) {
-            return false;
-        }
-        let mut keys = self.definition.keys();
-        self.apply_to.covers_queues(kind)
-            && !keys.any(|key| unsupported.contains(&key.as_str()))
-            && self.pattern.is_match(name)
+        self.applies_to_queue(name, kind, &Arguments::new())
+    }
+
+    /// Whether the policy matches a queue by the rules of the queue's mode, regardless of priority.
+    #[doc(hidden)]
+    pub fn fits(&self, queue: &QueueInfo) -> bool {
+        self.applies_to_queue(&queue.name, queue.kind, &queue.arguments)
     }
 
     /// Like [`Policy::matches_queue`], but for a queue that is marked for it, the rule holds for
@@ -119,16 +112,15 @@ impl Policy {
         kind: QueueType,
         arguments: &Arguments,
     ) -> bool {
-        let unsupported = match kind {
-            _ if !arguments.marks().has_strict_policies => &[],
-            QueueType::Classic => keys::CLASSIC_UNSUPPORTED,
-            QueueType::Quorum => keys::QUORUM_UNSUPPORTED,
-            QueueType::Stream => &[],
-        };
-        !unsupported
-            .iter()
-            .any(|key| self.definition.contains_key(*key))
-            && self.matches_queue(name, kind)
+        let is_exempt =
+            crate::delay::belongs_to_exchange(name) || crate::ops::ending::is_ownerless(name);
+        if is_exempt && !crate::is_restore_policy(&self.name) {
+            return false;
+        }
+        self.apply_to.covers_queues(kind)
+            && !Setting::in_policy(&self.definition)
+                .any(|(row, _)| row.skips_queue(kind, arguments))
+            && self.pattern.is_match(name)
     }
 
     /// Whether the policy matches an exchange of this name, regardless of priority.

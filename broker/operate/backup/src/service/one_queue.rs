@@ -11,7 +11,7 @@ use leveret_node::Node;
 use leveret_node::backup::check_not_held;
 use leveret_node::internal::QueueCensus;
 use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange, declared_settings};
+use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange};
 use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -307,7 +307,7 @@ impl Restore<'_> {
         if source != name {
             isolate_copy(vhost, &mut declare);
         }
-        let settings = declared_settings(vhost, &declare);
+        let settings = vhost.declared_settings(&declare);
         if settings.overflow == Overflow::DropHead
             && vhost.declared_type(&declare) != QueueType::Stream
             && exceeds_limit(&settings, totals.messages, totals.body_bytes)

@@ -1,16 +1,14 @@
 //! Keeps the restore of one queue from losing messages, and its copy from reaching live queues.
 
 use leveret_node::internal::QueueCounts;
-use leveret_topology::internal::{NewQueue, declared_settings};
+use leveret_topology::internal::NewQueue;
+use leveret_topology::internal::setting::{self, Setting, Tag};
 use leveret_topology::{EffectiveQueueSettings, QueueInfo, QueueType, VHost};
 use serde::{Deserialize, Serialize};
 
-const DEAD_LETTER_ROUTE: [&str; 2] = ["x-dead-letter-exchange", "x-dead-letter-routing-key"];
-/// The further arguments that a copy under another name does not get.
-const OMITTED: [&str; 3] = [
-    "x-dead-letter-strategy",
-    "x-max-length",
-    "x-max-length-bytes",
+const DEAD_LETTER_ROUTE: [&str; 2] = [
+    setting::DEAD_LETTER_EXCHANGE.argument,
+    setting::DEAD_LETTER_ROUTING_KEY.argument,
 ];
 
 /// Removes the dead-letter route and the length limits from the declare of a copy.
@@ -19,11 +17,12 @@ pub(super) fn isolate_copy(vhost: &VHost, declare: &mut NewQueue) {
         return;
     }
     let mut arguments = declare.arguments.as_table().clone();
-    for name in DEAD_LETTER_ROUTE.iter().chain(&OMITTED) {
-        arguments.remove(name);
+    for row in Setting::tagged(Tag::NotCopied) {
+        arguments.remove(row.argument);
     }
     declare.arguments = arguments.into();
-    if declared_settings(vhost, declare)
+    if vhost
+        .declared_settings(declare)
         .dead_letter_exchange
         .is_some()
     {

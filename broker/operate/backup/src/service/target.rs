@@ -14,7 +14,7 @@ use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::internal::{Command, NewQueue, RestoreHold};
+use leveret_topology::internal::{Command, NewQueue, RestoreHold, setting};
 use leveret_topology::{DeleteUser, Name, QueueInfo, QueueType, Topology, VHost};
 use serde::{Deserialize, Serialize};
 
@@ -248,7 +248,7 @@ pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
         .and_then(VHost::default_queue_type)
         .unwrap_or_default();
     let has_default = default != QueueType::Classic || node.base().behaviour().defaults_to_quorum;
-    if has_default && !declare.arguments.contains("x-queue-type") {
+    if has_default && !declare.arguments.contains(setting::QUEUE_TYPE.argument) {
         make_classic(declare);
     }
 }
@@ -258,7 +258,9 @@ pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
 fn make_classic(declare: &mut NewQueue) {
     let written = Command::DeclareQueue(declare.clone()).released();
     if let leveret_topology::Command::DeclareQueue(mut written) = written {
-        written.arguments.insert("x-queue-type", "classic");
+        written
+            .arguments
+            .insert(setting::QUEUE_TYPE.argument, "classic");
         *declare = written.into();
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION};
 use leveret_queue::internal::tracking_in;
-use leveret_topology::internal::{Command, NewQueue};
+use leveret_topology::internal::{Command, NewQueue, setting};
 use leveret_topology::{ChangeBinding, Destination};
 
 use super::input::{Contents, Input};
@@ -69,7 +69,7 @@ pub(super) fn run(
         }
     }
     client.check_version()?;
-    let is_stream = declare.arguments.text("x-queue-type") == Some("stream");
+    let is_stream = declare.arguments.text(setting::QUEUE_TYPE.argument) == Some("stream");
     let (restore, mut has_begun) = (
         Restore {
             client,

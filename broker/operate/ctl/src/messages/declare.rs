@@ -3,6 +3,7 @@
 use clap::{Arg, ArgMatches, Command};
 use leveret_protocol::Method;
 use leveret_protocol::method::{ExchangeDeclare, QueueBind, QueueDeclare};
+use leveret_topology::internal::setting;
 
 use super::{Error, Result, connect, counted, fields, flag, name, report, table, text};
 
@@ -66,7 +67,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
     if matches.contains_id("queue") {
         let mut arguments = table(matches, "arg");
         if let Some(kind) = text(matches, "type") {
-            arguments.insert("x-queue-type", kind);
+            arguments.insert(setting::QUEUE_TYPE.argument, kind);
         }
         let declare = QueueDeclare {
             queue,

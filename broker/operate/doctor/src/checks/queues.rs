@@ -1,5 +1,7 @@
 //! Findings about queues.
 
+use leveret_topology::internal::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
+
 use super::{agents, policy};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
@@ -302,7 +304,7 @@ fn growing(
     );
     Some(finding.or_destroy(
         &loss,
-        policy::set(more, queue, Tier::Operator, "max-length-bytes", size),
+        policy::set(more, queue, Tier::Operator, MAX_LENGTH_BYTES.key, size),
     ))
 }
 
@@ -379,9 +381,11 @@ fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
     let next_bytes = queue.ready_bytes + queue.ready_bytes / now.ready.max(1);
     let (limit, key, most, used) = match queue.rejects_at {
         (Some(most), _) if now.ready >= most => {
-            (counted(most, "message"), "max-length", most, now.ready)
+            (counted(most, "message"), MAX_LENGTH.key, most, now.ready)
         }
-        (_, Some(most)) if next_bytes > most => (bytes(most), "max-length-bytes", most, next_bytes),
+        (_, Some(most)) if next_bytes > most => {
+            (bytes(most), MAX_LENGTH_BYTES.key, most, next_bytes)
+        }
         _ => return None,
     };
     let mut refusals = more.services.values().flat_map(|it| &it.refusals);
@@ -444,6 +448,6 @@ fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Opti
 pub(super) fn or_limit_deliveries(finding: Finding, more: &MoreFacts, queue: &Queue) -> Finding {
     let loss =
         "discards a message after 20 deliveries, unless the queue has a dead-letter exchange";
-    let limit = policy::set(more, queue, Tier::Operator, "delivery-limit", 20);
+    let limit = policy::set(more, queue, Tier::Operator, DELIVERY_LIMIT.key, 20);
     finding.or_destroy(loss, limit.filter(|_| queue.quorum))
 }

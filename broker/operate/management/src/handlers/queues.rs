@@ -7,7 +7,7 @@ use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
 use leveret_stats::{
     MessageStats, Place, QueueDetails, QueueReport, Ranges, RetryReport, SoleConsumer, StuckReport,
 };
-use leveret_topology::internal::Compatibility;
+use leveret_topology::internal::{Compatibility, setting};
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -44,9 +44,9 @@ fn set(out: &mut Map<String, Value>, name: &str, value: impl Into<Value>) {
 pub fn implied_arguments(queue: &QueueInfo, version: &str) -> FieldTable {
     let mut implied = FieldTable::new();
     if Compatibility::of_version(version).shows_queue_types
-        && !queue.arguments.contains("x-queue-type")
+        && !queue.arguments.contains(setting::QUEUE_TYPE.argument)
     {
-        implied.insert("x-queue-type", queue.kind.as_str());
+        implied.insert(setting::QUEUE_TYPE.argument, queue.kind.as_str());
     }
     implied
 }
@@ -60,7 +60,7 @@ fn basic(queue: &QueueInfo, place: &Place, version: &str) -> Map<String, Value> 
     set(&mut out, "exclusive", queue.is_exclusive());
     let mut arguments = arguments_to_json(&queue.arguments);
     if !implied_arguments(queue, version).is_empty() {
-        arguments["x-queue-type"] = json!(queue.kind.as_str());
+        arguments[setting::QUEUE_TYPE.argument] = json!(queue.kind.as_str());
     }
     set(&mut out, "arguments", arguments);
     set(&mut out, "type", queue.kind.as_str());
@@ -504,9 +504,9 @@ pub fn put(call: &Call) -> Result {
     let mut arguments = json::arguments(&body)?;
     // Newer API versions also accept the type outside the arguments.
     if let Some(kind) = json::optional_text(&body, "type")?.filter(|kind| !kind.is_empty())
-        && !arguments.contains("x-queue-type")
+        && !arguments.contains(setting::QUEUE_TYPE.argument)
     {
-        arguments.insert("x-queue-type", kind);
+        arguments.insert(setting::QUEUE_TYPE.argument, kind);
     }
     if json::flag(&body, "exclusive")? {
         let reason = "an exclusive queue needs a connection, so the HTTP API cannot declare one";

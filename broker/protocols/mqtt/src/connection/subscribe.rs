@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
+use leveret_topology::internal::setting;
 use leveret_topology::{Destination, Name};
 use rustc_hash::FxHashSet;
 
@@ -334,7 +335,7 @@ impl Connection {
         if exclusive {
             if *source == Source::Own(0) && settings.mailbox_soft_limit > 0 {
                 arguments.insert(
-                    "x-max-length",
+                    setting::MAX_LENGTH.argument,
                     i64::from(settings.mailbox_soft_limit.max(BACKLOG_MIN)),
                 );
             }
@@ -349,10 +350,10 @@ impl Connection {
             // This has no effect while a session names the queue. It removes a copy that is
             // imported without its session.
             if let seconds @ 1..=EXPIRES_S_MAX = settings.max_session_expiry_s {
-                arguments.insert("x-expires", i64::from(seconds) * 1000);
+                arguments.insert(setting::EXPIRES.argument, i64::from(seconds) * 1000);
             }
             arguments.insert(
-                "x-queue-type",
+                setting::QUEUE_TYPE.argument,
                 if settings.quorum_queues {
                     "quorum"
                 } else {
@@ -361,7 +362,7 @@ impl Connection {
             );
             if settings.quorum_queues {
                 // A default limit would drop a message after 20 lost connections.
-                arguments.insert("x-delivery-limit", -1_i64);
+                arguments.insert(setting::DELIVERY_LIMIT.argument, -1_i64);
             }
         }
         QueueSpec {

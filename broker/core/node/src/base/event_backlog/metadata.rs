@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_audit::without_secrets;
-use leveret_topology::internal::{Command, is_reserved_parameter};
+use leveret_topology::internal::{Command, is_reserved_parameter, setting};
 use leveret_topology::{
     BindingChange, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost, QueueChange,
     QueueInfo, QueueType, SetPolicy, Topology, VHost,
@@ -94,8 +94,8 @@ fn queue(it: &QueueInfo) -> Value {
 
 fn queue_created(it: &QueueInfo, node: &str) -> Draft {
     let mut arguments = it.arguments.clone();
-    if arguments.get("x-queue-type").is_none() {
-        arguments.insert("x-queue-type", it.kind.as_str());
+    if arguments.get(setting::QUEUE_TYPE.argument).is_none() {
+        arguments.insert(setting::QUEUE_TYPE.argument, it.kind.as_str());
     }
     let owner = it.exclusive_owner.map(|owner| pid(node, owner, 0));
     let more = json!({

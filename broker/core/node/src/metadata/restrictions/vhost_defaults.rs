@@ -1,7 +1,7 @@
 //! The limits, operator policies and users that a new virtual host gets.
 
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, setting};
 use leveret_topology::{
     ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal, SetPermissions,
     SetPolicy, SetVhostLimits, Topology,
@@ -70,10 +70,10 @@ impl VhostDefaults {
 /// Builds the command for a default policy, and tries it on a scratch topology.
 fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
     let apply_to = policy.apply_to.as_deref().unwrap_or("all");
-    let value = |key: &str, text: &str| match (text.parse::<u64>(), key) {
-        (Ok(number), _) => Value::from(number),
-        (Err(_), "ha-params") => text.split(',').map(str::trim).collect(),
-        (Err(_), _) => Value::from(text),
+    let value = |key: &str, text: &str| match text.parse::<u64>() {
+        Ok(number) => Value::from(number),
+        Err(_) if key == setting::HA_PARAMS.key => text.split(',').map(str::trim).collect(),
+        Err(_) => Value::from(text),
     };
     let definition = policy.definition.iter();
     let content = DefaultContent::default();

@@ -9,6 +9,7 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{FieldTable, Method};
 use leveret_topology::internal::PIN_EXCHANGE;
+use leveret_topology::internal::setting::{self, Setting, Tag};
 use leveret_topology::table_from_json;
 use serde_json::{Value, json};
 
@@ -40,21 +41,21 @@ impl Object {
     pub fn spare(&self) -> Object {
         let mut arguments = match text(&self.0, "type") {
             "quorum" => quorum_arguments(),
-            _ => json!({"x-queue-type": "classic"}),
+            _ => json!({setting::QUEUE_TYPE.argument: "classic"}),
         };
-        if let Some(ttl) = self.setting("message-ttl") {
-            arguments["x-message-ttl"] = ttl.into();
+        if let Some(ttl) = self.setting(setting::MESSAGE_TTL) {
+            arguments[setting::MESSAGE_TTL.argument] = ttl.into();
         }
         let (name, durable) = (spare_name(self.name()), self.flag("durable"));
         Object(json!({"name": name, "durable": durable, "arguments": arguments}))
     }
 
     /// The lower of a queue's argument and its policy's value.
-    fn setting(&self, key: &str) -> Option<u64> {
-        let argument = self.0["arguments"][format!("x-{key}")].as_u64();
+    fn setting(&self, row: &Setting) -> Option<u64> {
+        let argument = self.0["arguments"][row.argument].as_u64();
         argument
             .into_iter()
-            .chain(self.0[POLICY][key].as_u64())
+            .chain(self.0[POLICY][row.key].as_u64())
             .min()
     }
 
@@ -63,24 +64,17 @@ impl Object {
         match self.flag("auto_delete") {
             true => Some(Duration::ZERO),
             false if self.is_stream() => None,
-            false => self.setting("expires").map(Duration::from_millis),
+            false => self.setting(setting::EXPIRES).map(Duration::from_millis),
         }
     }
 
     /// Whether a policy can delete the queue, limit it or dead-letter its messages.
     pub fn has_lossy_policy(&self) -> bool {
-        [
-            "expires",
-            "max-length",
-            "max-length-bytes",
-            "dead-letter-exchange",
-        ]
-        .iter()
-        .any(|key| !self.0[POLICY][key].is_null())
+        Setting::tagged(Tag::Lossy).any(|row| !self.0[POLICY][row.key].is_null())
     }
 
     pub fn has_priorities(&self) -> bool {
-        self.setting("max-priority").is_some()
+        self.setting(setting::MAX_PRIORITY).is_some()
     }
 
     pub fn has_exclusive_consumer(&self) -> bool {
@@ -141,7 +135,7 @@ impl Object {
     pub fn is_temporary(&self) -> bool {
         self.flag("auto_delete")
             || self.is_per_process()
-            || !self.0["arguments"]["x-expires"].is_null()
+            || !self.0["arguments"][setting::EXPIRES.argument].is_null()
     }
 
     /// The reason why the queue cannot have a twin, if any.
@@ -180,7 +174,7 @@ impl Object {
 
 fn quorum_arguments() -> Value {
     // RabbitMQ 4 drops a message after 20 requeues by default, and 3.10 refuses a limit of -1.
-    json!({"x-queue-type": "quorum", "x-delivery-limit": 1_000_000})
+    json!({setting::QUEUE_TYPE.argument: "quorum", setting::DELIVERY_LIMIT.argument: 1_000_000})
 }
 
 fn table(arguments: &Value) -> Result<FieldTable, Closed> {

@@ -10,9 +10,8 @@ use super::change::is_durable;
 use crate::model::{Arguments, QueueId, QueueInfo};
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
+use crate::setting::TARGET_GROUP_SIZE;
 use crate::state::Topology;
-
-const TARGET_SIZE: &str = "target-group-size";
 
 /// An operator's choice for one queue. It holds until a policy changes the queue's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,7 +109,8 @@ impl Topology {
         request: Option<ReplicaRequest>,
     ) -> Option<ReplicaRequest> {
         let both = policies.policy.into_iter().chain(policies.operator);
-        let sizes = both.filter_map(|policy| policy.definition.get(TARGET_SIZE)?.as_u64());
+        let sizes =
+            both.filter_map(|policy| policy.definition.get(TARGET_GROUP_SIZE.key)?.as_u64());
         match (request, sizes.max().filter(|_| self.has_moves())) {
             (None, size) => size.map(ReplicaRequest::Count),
             (Some(ReplicaRequest::Count(count)), Some(size)) => {
@@ -126,7 +126,7 @@ impl Topology {
         policies: Effective<'_>,
         arguments: &Arguments,
     ) -> Option<ReplicaRequest> {
-        let ha_mode = policies.queue_settings(arguments).ha_mode;
+        let ha_mode = policies.ha_mode();
         self.with_target_size(policies, ReplicaRequest::of(arguments, ha_mode.as_ref()))
     }
 
@@ -136,11 +136,7 @@ impl Topology {
             let policies = vhost.replica_policies(&queue.name, queue.kind, &queue.arguments);
             return self.request_under(policies, &queue.arguments);
         }
-        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
-        let policies = Effective {
-            policy: policy.and_then(|name| vhost.policies.get(name)),
-            operator: operator.and_then(|name| vhost.operator_policies.get(name)),
-        };
+        let policies = vhost.policies_of_queue(queue);
         self.with_target_size(policies, queue.requested_replicas())
     }
 
