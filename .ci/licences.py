@@ -30,6 +30,7 @@ ALLOWED = {
     "ISC",
     "MIT",
     "MIT-0",
+    "NCSA",  # libFuzzer, which only the fuzz targets link
     "Unicode-3.0",
     "Unlicense",
     "Zlib",

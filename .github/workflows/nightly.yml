@@ -63,11 +63,19 @@ jobs:
       - run: .ci/seeds
   fuzz:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    # On two cores, the 24 targets take 60 minutes after the build.
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/fuzz
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-runs
+          path: |
+            target/fuzz/runs
+            !target/fuzz/runs/*/corpus/**
   platforms:
     runs-on: ubuntu-24.04
     timeout-minutes: 120

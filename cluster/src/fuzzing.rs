@@ -1,4 +1,4 @@
-//! Entry points of the fuzz targets in `fuzz/`. `cargo test` runs their corpus through them.
+//! Entry points of fuzz targets in `tests/fuzz`. `cargo test` runs their corpus through them.
 //!
 //! Each function accepts arbitrary bytes and panics if an invariant is violated.
 

@@ -9,10 +9,10 @@ use leveret_cluster::fuzzing;
 #[track_caller]
 fn run(target: &str, function: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("fuzz/corpus")
+        .join("../tests/fuzz/corpus")
         .join(target);
     let mut files = 0;
-    for entry in fs::read_dir(&folder).expect("the corpus is part of the crate") {
+    for entry in fs::read_dir(&folder).expect("the corpus exists") {
         let path = entry.expect("a corpus file").path();
         println!("{}", path.display());
         let bytes = fs::read(&path).expect("a corpus file");
@@ -44,10 +44,10 @@ fn run(target: &str, function: fn(&[u8])) {
 
 #[test]
 fn codec() {
-    run("codec", fuzzing::codec);
+    run("raft-codec", fuzzing::codec);
 }
 
 #[test]
 fn replay() {
-    run("replay", fuzzing::replay);
+    run("raft-replay", fuzzing::replay);
 }

@@ -8,10 +8,10 @@ use leveret_cluster::wire::fuzzing;
 #[track_caller]
 fn run(target: &str, function: fn(&[u8]) -> usize, refused: &[&str]) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("fuzz/corpus")
+        .join("../tests/fuzz/corpus")
         .join(target);
     let mut files = 0;
-    for entry in fs::read_dir(&folder).expect("the corpus is part of the crate") {
+    for entry in fs::read_dir(&folder).expect("the corpus exists") {
         let path = entry.expect("a corpus file").path();
         println!("{}", path.display());
         let bytes = fs::read(&path).expect("a corpus file");
@@ -42,13 +42,13 @@ fn hello() {
         "too-long-name",
         "version-2",
     ];
-    run("hello", fuzzing::hello, &refused);
+    run("peer-hello", fuzzing::hello, &refused);
 }
 
 #[test]
 fn frames() {
     run(
-        "frames",
+        "peer-frames",
         fuzzing::frames,
         &["flags", "huge", "largest", "wrong-checksum"],
     );
@@ -57,7 +57,7 @@ fn frames() {
 #[test]
 fn messages() {
     run(
-        "messages",
+        "peer-messages",
         fuzzing::messages,
         &["append-cut", "append-wrong-body"],
     );

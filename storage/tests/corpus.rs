@@ -8,10 +8,10 @@ use leveret_storage::fuzzing;
 #[track_caller]
 fn run(target: &str, function: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("fuzz/corpus")
+        .join("../tests/fuzz/corpus")
         .join(target);
     let mut files = 0;
-    for entry in fs::read_dir(&folder).expect("the corpus is part of the crate") {
+    for entry in fs::read_dir(&folder).expect("the corpus exists") {
         let path = entry.expect("a corpus file").path();
         println!("{}", path.display());
         let bytes = fs::read(&path).expect("a corpus file");
@@ -28,15 +28,15 @@ fn run(target: &str, function: fn(&[u8])) {
 
 #[test]
 fn records() {
-    run("records", fuzzing::records);
+    run("journal-records", fuzzing::records);
 }
 
 #[test]
 fn recovery() {
-    run("recovery", fuzzing::recovery);
+    run("journal-recovery", fuzzing::recovery);
 }
 
 #[test]
 fn checkpoint() {
-    run("checkpoint", fuzzing::checkpoint);
+    run("journal-checkpoint", fuzzing::checkpoint);
 }

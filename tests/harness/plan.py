@@ -30,7 +30,11 @@ CHECKS = {
     "format": [["cargo", "fmt", "--all", "--check"]],
     "lint": [[sys.executable, "-m", "harness.lint"]],
     "licences": [[sys.executable, ".ci/licences.py"], [sys.executable, ".ci/licences.py", "--self-test"]],
-    "clippy": [["cargo", "clippy", *WORKSPACE, "--all-targets", "--keep-going", "--", "-D", "warnings"]],
+    "clippy": [
+        ["cargo", "clippy", *WORKSPACE, "--all-targets", "--keep-going", "--", "-D", "warnings"],
+        # The fuzz targets. Naming a test keeps the dev-dependencies' features on, so only the crates with a feature `fuzzing` are checked again.
+        ["cargo", "clippy", *WORKSPACE, "--bin=fuzz", "--test=config", "--features=leveret-fuzz/fuzzing", "--", "-D", "warnings"],
+    ],
     # One run of rustdoc checks the documentation and lists the public paths.
     "docs": [[*AS_CLIPPY, sys.executable, "tests/compat/list_public_paths.py", "--check"]],
 }

@@ -8,10 +8,10 @@ use leveret_protocol::fuzzing;
 #[track_caller]
 fn run(target: &str, function: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("fuzz/corpus")
+        .join("../../../tests/fuzz/corpus")
         .join(target);
     let mut files = 0;
-    for entry in fs::read_dir(&folder).expect("the corpus is part of the crate") {
+    for entry in fs::read_dir(&folder).expect("the corpus exists") {
         let path = entry.expect("a corpus file").path();
         let octets = fs::read(&path).expect("a corpus file");
         println!("{}", path.display());
@@ -23,20 +23,20 @@ fn run(target: &str, function: fn(&[u8])) {
 
 #[test]
 fn frames() {
-    run("frames", fuzzing::frames);
+    run("amqp-frames", fuzzing::frames);
 }
 
 #[test]
 fn method() {
-    run("method", fuzzing::method);
+    run("amqp-method", fuzzing::method);
 }
 
 #[test]
 fn table() {
-    run("table", fuzzing::table);
+    run("amqp-table", fuzzing::table);
 }
 
 #[test]
 fn properties() {
-    run("properties", fuzzing::properties);
+    run("amqp-properties", fuzzing::properties);
 }

@@ -1,5 +1,5 @@
 //! Invariants that hold for any bytes given as a configuration. Run by the fuzzer
-//! (`fuzz/fuzz_targets`) and, on its corpus, by the tests.
+//! (`tests/fuzz`) and, on its corpus, by the tests.
 
 use crate::ConfigError;
 use crate::configuration::Configuration;

@@ -5,9 +5,11 @@ use std::path::Path;
 
 use proptest::prelude::*;
 
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
+
 #[test]
 fn corpus() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/config");
+    let directory = Path::new(CORPUS).join("config-file");
     let mut files = 0;
     for entry in fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
@@ -19,7 +21,7 @@ fn corpus() {
 
 #[test]
 fn corpus_of_terms() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/terms");
+    let directory = Path::new(CORPUS).join("config-terms");
     let files: Vec<_> = fs::read_dir(directory).unwrap().collect();
     assert!(files.len() >= 3);
     for entry in files {

@@ -403,7 +403,7 @@ fn damage(good: &[u8]) {
 
 #[test]
 fn fuzz_corpus_passes() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
     let targets: [Target; 2] = [
         ("entry", fuzzing::entry),
@@ -411,7 +411,9 @@ fn fuzz_corpus_passes() {
     ];
     for (target, check) in targets {
         let mut files = 0;
-        for file in std::fs::read_dir(format!("{root}/{target}")).expect("the corpus is there") {
+        for file in
+            std::fs::read_dir(format!("{root}/queue-{target}")).expect("the corpus is there")
+        {
             let data = std::fs::read(file.expect("readable").path()).expect("readable");
             check(&data);
             files += 1;
@@ -422,11 +424,11 @@ fn fuzz_corpus_passes() {
 
 /// Writes the first inputs of the fuzz targets' corpus.
 #[test]
-#[ignore = "writes fuzz/corpus"]
+#[ignore = "writes tests/fuzz/corpus"]
 fn write_the_corpus() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     let write = |name: &str, data: &[u8]| {
-        let path = format!("{root}/{name}");
+        let path = format!("{root}/queue-{name}");
         let folder = std::path::Path::new(&path).parent().expect("a folder");
         std::fs::create_dir_all(folder).expect("writable");
         std::fs::write(path, data).expect("writable");

@@ -301,7 +301,7 @@ fn the_bytes_of_a_replica_are_frozen_and_damaged_ones_are_errors() {
 
 #[test]
 fn fuzz_corpus_passes() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
     for (target, check) in [
         ("batch", fuzzing::batch as fn(&[u8])),
@@ -309,7 +309,9 @@ fn fuzz_corpus_passes() {
     ] as [Target; 2]
     {
         let mut files = 0;
-        for file in std::fs::read_dir(format!("{root}/{target}")).expect("the corpus is there") {
+        for file in
+            std::fs::read_dir(format!("{root}/queue-{target}")).expect("the corpus is there")
+        {
             let data = std::fs::read(file.expect("readable").path()).expect("readable");
             check(&data);
             files += 1;
@@ -320,11 +322,11 @@ fn fuzz_corpus_passes() {
 
 /// Writes the first inputs of the fuzz targets' corpus.
 #[test]
-#[ignore = "writes fuzz/corpus"]
+#[ignore = "writes tests/fuzz/corpus"]
 fn write_the_corpus() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     let write = |name: &str, data: &[u8]| {
-        let path = format!("{root}/{name}");
+        let path = format!("{root}/queue-{name}");
         let folder = std::path::Path::new(&path).parent().expect("a folder");
         std::fs::create_dir_all(folder).expect("writable");
         std::fs::write(path, data).expect("writable");

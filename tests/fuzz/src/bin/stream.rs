@@ -1,3 +1,0 @@
-#![no_main]
-
-leveret_fuzz::target!(leveret_stream_codec);
