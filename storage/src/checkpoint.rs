@@ -266,6 +266,9 @@ pub fn decode(bytes: Bytes, path: &Path) -> Result<Checkpoint, CheckpointError> 
     if u32_at(76) != crc32c::crc32c(&header[..76]) {
         return Err(damaged(0, "the header's checksum does not match"));
     }
+    if u32_at(12) != 0 || u32_at(44) != 0 {
+        return Err(damaged(0, "the header's reserved bytes are not zero"));
+    }
     if u64_at(64) != (bytes.len() - HEADER_BYTES) as u64 {
         return Err(damaged(
             HEADER_BYTES,

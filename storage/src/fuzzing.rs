@@ -1,4 +1,4 @@
-//! The bodies of the fuzz targets in `fuzz/`. `cargo test` also runs the corpus through them.
+//! Entry points of fuzz targets in `tests/fuzz`. `cargo test` runs their corpus through them.
 //!
 //! Each function accepts arbitrary bytes, and panics if the crate violates an invariant.
 
@@ -95,9 +95,21 @@ pub fn recovery(data: &[u8]) {
 }
 
 /// Decodes `data` as a checkpoint. Decoding must not panic, and an accepted checkpoint must encode
-/// to the same bytes.
+/// to the same bytes. A second pass corrects the checksums, so that fuzzed fields reach the later
+/// checks.
 pub fn checkpoint(data: &[u8]) {
     index_file(data);
+    checkpoint_file(data);
+    let mut sealed = data.to_vec();
+    if let Some((header, state)) = sealed.split_at_mut_checked(checkpoint::HEADER_BYTES) {
+        header[72..76].copy_from_slice(&crc32c::crc32c(state).to_le_bytes());
+        let crc = crc32c::crc32c(&header[..76]);
+        header[76..].copy_from_slice(&crc.to_le_bytes());
+        checkpoint_file(&sealed);
+    }
+}
+
+fn checkpoint_file(data: &[u8]) {
     let (path, dir) = (Path::new("a.checkpoint"), Path::new(""));
     let Ok(found) = checkpoint::decode(Bytes::copy_from_slice(data), path) else {
         return;
@@ -106,12 +118,11 @@ pub fn checkpoint(data: &[u8]) {
     let written = checkpoint::write(&disk, dir, "a", &found.covers, &found.data);
     assert!(written.is_ok());
     let bytes = disk.content(path).unwrap_or_default();
-    // Bytes 12 to 16 and 44 to 48 are zero in format 1; the checksum covers them.
     assert_eq!(bytes, data);
 }
 
 /// Uses `data` as the blocks of an index file, and as the file itself. Neither may panic, and a
-/// file that opens must be readable.
+/// file that opens must be readable. After damage to one byte, no read may return a wrong block.
 fn index_file(data: &[u8]) {
     let (disk, dir) = (SimDisk::new(), Path::new(""));
     let blocks: Vec<&[u8]> = data.chunks(50).collect();
@@ -121,7 +132,19 @@ fn index_file(data: &[u8]) {
     for (slot, block) in (0..).zip(&blocks) {
         assert!(file.read(slot).is_ok_and(|read| read == *block));
     }
-    disk.set_content(&file.id().path(dir), data);
+    let path = file.id().path(dir);
+    if let (Some(&[low, high, flip]), Some(mut damaged)) = (data.first_chunk(), disk.content(&path))
+    {
+        let at = usize::from(u16::from_le_bytes([low, high])) % damaged.len();
+        damaged[at] ^= flip;
+        disk.set_content(&path, &damaged);
+        let mut expected = blocks.iter();
+        let _ = IndexFile::open(&disk, dir, file.id(), &mut |block| {
+            assert_eq!(Some(&block), expected.next());
+            true
+        });
+    }
+    disk.set_content(&path, data);
     let mut count = 0;
     let mut accept = |_: &[u8]| {
         count += 1;

@@ -102,3 +102,18 @@ fn every_flipped_bit_and_truncation_is_detected() {
         assert!(checkpoint::decode(bytes, &path).is_err(), "cut at {len}");
     }
 }
+
+#[test]
+fn reserved_header_bytes_must_be_zero() {
+    let disk = SimDisk::new();
+    checkpoint::write(&disk, Path::new("j"), "a", &covers(1), b"state").unwrap();
+    let path = Path::new("j/a.checkpoint");
+    for at in (12..16).chain(44..48) {
+        let mut bytes = disk.content(path).unwrap();
+        bytes[at] = 1;
+        let crc = crc32c::crc32c(&bytes[..76]);
+        bytes[76..80].copy_from_slice(&crc.to_le_bytes());
+        let error = checkpoint::decode(Bytes::from(bytes), path).unwrap_err();
+        assert!(error.to_string().contains("reserved bytes"), "{error}");
+    }
+}
