@@ -126,7 +126,7 @@ impl Report {
 
 /// The status that two members exchange when they connect, and then about once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Status {
+pub(crate) struct Status {
     /// The last mark that the sender has of the receiver.
     pub(super) witnessed: Option<Mark>,
     /// The sender's current mark.
@@ -137,7 +137,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_mark(&mut out, self.witnessed.as_ref());
         put_mark(&mut out, self.own.as_ref());
@@ -153,7 +153,7 @@ impl Status {
         out
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Status, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Status, Malformed> {
         let reader = &mut Reader::new(bytes);
         let mut status = Status {
             witnessed: take_mark(reader)?,
@@ -290,7 +290,7 @@ pub fn take_committed(request: &[u8]) -> Vec<LogId> {
 
 /// The answer to [`WantedEntries`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Offered {
+pub(crate) struct Offered {
     /// The sender has its checkpoint, and its log has no gap.
     pub(super) is_whole: bool,
     /// The sender leads the group, and a majority follows it.
@@ -308,7 +308,7 @@ pub(super) struct Offered {
 }
 
 impl Offered {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![u8::from(self.is_whole), u8::from(self.leads)];
         out.put_u64_le(self.generation.into());
         out.put_u64_le(self.first);
@@ -327,7 +327,7 @@ impl Offered {
         out
     }
 
-    pub(super) fn decode(bytes: &Bytes) -> Result<Offered, Malformed> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Offered, Malformed> {
         let reader = &mut Reader::new(bytes);
         let mut offered = Offered {
             is_whole: reader.u8(WHAT)? != 0,

@@ -1,4 +1,4 @@
-//! Entry points of the wire fuzz targets in `fuzz/`. `cargo test` runs their corpus through them.
+//! Entry points of fuzz targets in `tests/fuzz`. `cargo test` runs their corpus through them.
 //!
 //! Each function accepts arbitrary bytes, panics if an invariant is violated, and returns the
 //! number of successful decodes.
@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use crate::bootstrap::message;
 use crate::identity::Identity;
+use crate::raft::codec::Malformed;
 use crate::raft::rpc;
+use crate::repair::message::{Fetch, Offered, Report, Status};
 use crate::wire::frame::{self, HEADER_BYTES, OutFrame};
 use crate::wire::hello::Hello;
 use crate::wire::pieces::Joiner;
@@ -118,11 +120,40 @@ pub fn messages(data: &[u8]) -> usize {
         assert_eq!(message::encode_joined(&joined), data);
         accepted += 1;
     }
-    if let Ok(identity) = Identity::decode(data) {
-        assert_eq!(identity.encode(), data);
+    if let Ok((node, disk)) = message::decode_standing(data) {
+        assert_eq!(message::encode_standing(node, disk), data);
         accepted += 1;
     }
+    // The second input has a correct checksum, so that changed fields reach the later checks.
+    let sealed = [data, &crc32c::crc32c(data).to_le_bytes()].concat();
+    for file in [data, &sealed] {
+        if let Ok(identity) = Identity::decode(file) {
+            assert_eq!(identity.encode(), file);
+            accepted += 1;
+        }
+    }
+    round_trip(
+        &body,
+        |b| message::decode_replaced(b),
+        message::encode_replaced,
+    );
+    round_trip(&body, |b| Fetch::decode(b), Fetch::encode);
+    round_trip(&body, |b| Report::decode(b), Report::encode);
+    round_trip(&body, |b| Status::decode(b), Status::encode);
+    round_trip(&body, Offered::decode, Offered::encode);
     accepted
+}
+
+/// Checks a message type that has several encodings of one value, for example because its decoder
+/// ignores the fields of later releases. An accepted value must survive a round trip.
+fn round_trip<T: PartialEq + std::fmt::Debug>(
+    body: &Bytes,
+    decode: fn(&Bytes) -> Result<T, Malformed>,
+    encode: fn(&T) -> Vec<u8>,
+) {
+    if let Ok(value) = decode(body) {
+        assert_eq!(decode(&encode(&value).into()), Ok(value));
+    }
 }
 
 /// Fixes the checksums of consecutive frames.
