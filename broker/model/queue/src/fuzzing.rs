@@ -2,9 +2,11 @@
 //! hold for the input.
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 
 use crate::checkpoint::Format;
 use crate::entry::{EntryReader, Op, batch};
+use crate::handover::Notes;
 use crate::{
     BatchBuilder, Block, EntryBuf, EntryBuilder, Location, Machine, NewMessage, NoStore, Part,
     Replica, Seq, Settings, checkpoint,
@@ -122,7 +124,14 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
     assert_eq!(machine.check_lists(), Ok(()));
     let mut second = Machine::new(0);
     ids.iter().for_each(|id| second.create(*id, settings, 0));
-    assert_eq!(second.replay(buf, Location(0)), applied);
+    // A running machine has written the notes itself, so only a replay decodes them.
+    let is_known = |slot| reader.queue(slot).is_some_and(|id| ids.contains(&id));
+    let ops = reader.ops().map_while(Result::ok);
+    let decoded = ops
+        .filter(|op| op.slots().any(is_known))
+        .filter_map(|op| op.notes())
+        .try_for_each(|records| Notes::decode(&mut ByteReader::new(records)).map(drop));
+    assert_eq!(second.replay(buf, Location(0)), decoded.and(applied));
     second.finish_replay(false, 0, &NoStore, &mut crate::Effects::default());
     assert_eq!(second.check_lists(), Ok(()));
     let state = second.snapshot();
@@ -141,7 +150,7 @@ pub fn checkpoint(data: &[u8]) {
         crate::varint::put(&mut bytes, at.slot.into());
         slots.next().and(Block::parse(&bytes)).map(Into::into)
     };
-    let Ok(state) = checkpoint::decode_with(data, &mut load) else {
+    let Ok((state, mut sections)) = checkpoint::decode_whole(data, &mut load) else {
         return;
     };
     let again = checkpoint::encode(&state);
@@ -149,6 +158,9 @@ pub fn checkpoint(data: &[u8]) {
     let compact = checkpoint::encode_as(&state, Format::SELF_CONTAINED);
     assert_eq!(checkpoint::decode(&compact).as_ref(), Ok(&state));
     let mut machine = Machine::new(0);
+    machine.restore_notes(&mut sections);
+    machine.restore_keys(sections.keys);
+    machine.restore_amendments(sections.amendments);
     for (id, state) in state {
         let settings = Settings {
             durable: true,

@@ -402,6 +402,18 @@ fn damage(good: &[u8]) {
 }
 
 #[test]
+fn replay_refuses_notes_with_an_unknown_tag() {
+    let mut bytes = deliver().finish(None).to_vec();
+    // The op's flag for notes, and a record with tag 255 and no body.
+    bytes[17] = 1;
+    bytes[40] = 255;
+    let mut machine = Machine::new(0);
+    machine.create(5, Settings::default(), 0);
+    assert!(machine.replay(&shared(&bytes), Location(0)).is_err());
+    fuzzing::entry(&bytes);
+}
+
+#[test]
 fn fuzz_corpus_passes() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
