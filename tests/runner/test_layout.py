@@ -33,6 +33,12 @@ def test_groups_of_crates_use_only_what_the_table_allows():
     assert not {edge: lines for edge, lines in edges.items() if edge not in allowed}
 
 
+def test_http_api_uses_the_released_broker_trait_only_in_compat():
+    modules = layout.product_modules(ROOT / "broker/operate/management/src")
+    assert modules
+    assert not [module.file for module in modules if ".broker()" in module.code or "dyn Broker" in module.code]
+
+
 @pytest.mark.parametrize("group", ["model", "access", "core", "protocols", "links", "operate"])
 def test_readme_of_a_group_lists_its_crates(group):
     folder = ROOT / "broker" / group

@@ -19,7 +19,7 @@ pub(crate) use handlers::plugins::enabled as enabled_plugins;
 pub(crate) use handlers::upgrade::fixed_flags;
 pub(crate) use peers::register;
 pub use peers::{answer_command, answer_here};
+pub(crate) use remote::stream_remote;
 pub use remote::{answer_remote, is_of_vhost, only_shows};
-pub(crate) use remote::{encode_remote, stream_remote};
 pub(crate) use socket::bind_private_socket;
 pub use socket::{Control, CtlServer};

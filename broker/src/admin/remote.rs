@@ -30,15 +30,6 @@ pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
     dispatch::reply(node, run(node, request, transport))
 }
 
-/// Like [`answer_remote`], but returns the reply's JSON, which takes far less memory for a long one.
-pub(crate) fn encode_remote(
-    node: &Node,
-    request: &Request,
-    transport: &str,
-) -> io::Result<Vec<u8>> {
-    encode(node, run(node, request, transport))
-}
-
 fn encode(node: &Node, result: Result<(String, Handled), Failure>) -> io::Result<Vec<u8>> {
     let mut json = Vec::new();
     match result {
@@ -48,8 +39,8 @@ fn encode(node: &Node, result: Result<(String, Handled), Failure>) -> io::Result
     Ok(json)
 }
 
-/// Like [`encode_remote`], for the JSON of a request that has arrived over HTTP. The rows of a list
-/// are rendered as the client takes them.
+/// Like [`answer_remote`], for the JSON of a request that has arrived over HTTP. The reply is JSON
+/// too, and the rows of a list are rendered as the client takes them.
 pub(crate) fn stream_remote(
     node: &Arc<Node>,
     request: &[u8],

@@ -1,27 +1,21 @@
 //! Starts the listeners of the HTTP API and of Prometheus metrics.
 //!
 //! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
-//! request delays an AMQP connection. `broker` gives the API access to the node.
+//! request delays an AMQP connection. `subjects` gives the API access to the node.
 
-mod broker;
-mod calls;
+mod subjects;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::NodeBroker;
-use leveret_management::internal::{
-    set_activity_source, set_call_source, set_command_sink, set_command_stream,
-    set_connection_source, set_needed_nodes, set_queue_source, set_stream_source, stop_api,
-};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
+use subjects::NodeSubjects;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
 pub use crate::compat::management::*;
 use crate::listeners::http::{self, Endpoint, HttpListeners};
-use crate::status;
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
@@ -47,7 +41,7 @@ impl Management {
     /// Closes the listeners, and gives the requests in flight up to `grace` to finish.
     pub(crate) async fn stop(mut self, grace: Duration) {
         self.listeners = None;
-        stop_api(&self.api, grace).await;
+        self.api.stop(grace).await;
     }
 }
 
@@ -57,7 +51,7 @@ impl Drop for Management {
         if let Some(runtime) = self.runtime.take() {
             let (api, handle) = (Arc::clone(&self.api), runtime.handle().clone());
             leveret_host::spawn_on(&handle, async move {
-                stop_api(&api, Duration::ZERO).await;
+                api.stop(Duration::ZERO).await;
                 runtime.shutdown_background();
             });
         }
@@ -86,24 +80,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .then(new_runtime)
         .transpose()?;
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
-    let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
-    let api = Api::new(broker.clone());
-    set_activity_source(&api, Box::new(status::activity::Source(Arc::clone(node))));
-    set_stream_source(&api, Box::new(status::streams::Source(Arc::clone(node))));
-    set_command_sink(&api, Box::new(move |command| broker.commit(command)));
-    set_call_source(&api, Box::new(calls::NodeCalls(Arc::clone(node.calls()))));
-    let source = Arc::clone(node);
-    let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
-    set_connection_source(&api, Box::new(connections));
-    let source = Arc::clone(node);
-    set_needed_nodes(&api, Box::new(move || source.admin().needed_nodes()));
+    let api = Api::serving(Arc::new(NodeSubjects::new(Arc::clone(node), amqp.clone())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
-    set_queue_source(&api, Box::new(status::selected::Leaders(Arc::clone(node))));
-    let source = Arc::clone(node);
-    set_command_stream(
-        &api,
-        Box::new(move |request| crate::admin::stream_remote(&source, request)),
-    );
     // From here on an early return shuts the runtime down in the background. A plain drop would
     // block, which is not allowed on a thread of another runtime.
     let mut management = Management {
@@ -119,10 +97,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: leveret_management::internal::with_cors(
-                Http::api(&api, &config.management.path),
-                &config.cors,
-            ),
+            service: Http::api(&api, &config.management.path).with_cors(&config.cors),
         },
         Endpoint {
             family: "prometheus",

@@ -1,14 +1,11 @@
 //! Collects the waits and the publishers of queues, here and from the peers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use leveret_cluster::internal::ClusterFeature;
-use leveret_management::internal::ActivitySource;
 use leveret_node::Node;
 use leveret_node::internal::ActivityReports;
-use leveret_stats::internal::{NodeTotals, QueueActivity, WaitReport};
-use leveret_topology::Name;
+use leveret_stats::internal::QueueActivity;
 
 use super::queries::by_node;
 use super::query::StatusQuery;
@@ -48,25 +45,4 @@ pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
 /// The activity of one queue on all nodes that answer.
 pub(crate) fn of_queue(node: &Node, id: u64) -> QueueActivity {
     of_queues(node, &[id]).pop().unwrap_or_default()
-}
-
-/// Gives the HTTP API and the metrics a node's activity.
-pub(crate) struct Source(pub Arc<Node>);
-
-impl ActivitySource for Source {
-    fn of_queue(&self, id: u64) -> QueueActivity {
-        of_queue(&self.0, id)
-    }
-
-    fn own_waits(&self) -> Vec<(u64, WaitReport)> {
-        own(&self.0).waits()
-    }
-
-    fn own_users(&self) -> Vec<(u64, Name, u64)> {
-        own(&self.0).users()
-    }
-
-    fn totals(&self) -> NodeTotals {
-        own(&self.0).totals()
-    }
 }

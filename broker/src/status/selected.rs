@@ -1,11 +1,10 @@
 //! Collects the figures of the queues that have changed, and of those on a page of a list.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use leveret_cluster::internal::ClusterFeature;
 use leveret_management::Reach;
-use leveret_management::internal::{Cursors, GroupChanges, QueueRow, QueueSource, SampledFigures};
+use leveret_management::internal::{Cursors, GroupChanges, QueueRow, SampledFigures};
 use leveret_node::Node;
 use leveret_node::internal::ChangedViews;
 use leveret_queue::internal::Cursor;
@@ -14,32 +13,26 @@ use super::queries::{ask_all, gather};
 use super::query::StatusQuery;
 use super::report;
 
-/// Asks a node and its peers.
-pub(crate) struct Leaders(pub(crate) Arc<Node>);
-
-impl Leaders {
-    /// The node, if all its peers understand the queries.
-    fn node(&self) -> Option<&Node> {
-        let node = &*self.0;
-        (!node.queues().is_replicated() || ClusterFeature::QueueActivity.is_on(node.base()))
-            .then_some(node)
-    }
+/// Whether all peers understand the queries.
+fn peers_understand(node: &Node) -> bool {
+    !node.queues().is_replicated() || ClusterFeature::QueueActivity.is_on(node.base())
 }
 
-impl QueueSource for Leaders {
-    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
-        let node = self.node()?;
+/// The changes of each group whose leader answers.
+pub(crate) fn changes(node: &Node, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
+    peers_understand(node).then(|| {
         let mut groups = own_changes(node, &cursors);
         let answers =
             ask_all::<BTreeMap<u32, GroupChanges>>(node, &StatusQuery::QueueChanges(cursors));
         groups.extend(answers.into_values().flatten());
-        Some(groups)
-    }
+        groups
+    })
+}
 
-    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>> {
-        let (node, query) = (self.node()?, StatusQuery::QueueRows(ids.to_vec()));
-        Some(gather(node, Reach::Everywhere, &query, own_rows(node, ids)))
-    }
+/// The rows of those of these queues whose leaders answer.
+pub(crate) fn rows(node: &Node, ids: &[u64]) -> Option<Vec<QueueRow>> {
+    let query = StatusQuery::QueueRows(ids.to_vec());
+    peers_understand(node).then(|| gather(node, Reach::Everywhere, &query, own_rows(node, ids)))
 }
 
 /// The changes of the groups that this node serves.

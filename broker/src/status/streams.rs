@@ -7,14 +7,13 @@ use std::time::Duration;
 use leveret_cluster::internal::ClusterFeature;
 use leveret_config::internal::StreamSettings;
 use leveret_management::Reach;
-use leveret_management::internal::StreamSource;
 use leveret_node::Node;
 use leveret_node::internal::StreamClients;
 use leveret_node::internal::streams::{StreamAdmin, StreamStats};
 use leveret_stats::internal::{
     StreamConsumerReport, StreamExtent, StreamPublisherReport, StreamTrackingReport,
 };
-use leveret_topology::{DeclareQueue, QueueId, QueueInfo};
+use leveret_topology::{QueueId, QueueInfo};
 
 use super::queries::gather;
 use super::query::StatusQuery;
@@ -110,44 +109,17 @@ pub(crate) fn partitions_max(node: &Node) -> usize {
     StreamSettings::of(&node.configuration().protocols).partitions_max
 }
 
-/// Gives the HTTP API and the metrics a node's stream clients.
-pub(crate) struct Source(pub Arc<Node>);
+/// A stream's stored offsets and publisher sequences, or `None` if it has no leader.
+pub(crate) fn tracking(node: &Node, stream: &QueueInfo) -> Option<StreamTrackingReport> {
+    let tracking = StreamAdmin::new(node.queues(), stream).tracking().ok()?;
+    Some(StreamTrackingReport {
+        offsets: tracking.offsets.into_iter().collect(),
+        writers: tracking.sequences.into_iter().collect(),
+    })
+}
 
-impl StreamSource for Source {
-    fn publishers(&self, reach: Reach) -> Vec<StreamPublisherReport> {
-        publishers(&self.0, reach)
-    }
-
-    fn consumers(&self, reach: Reach) -> Vec<StreamConsumerReport> {
-        with_lag(&self.0, consumers(&self.0, reach))
-    }
-
-    fn tracking(&self, stream: &QueueInfo) -> Option<StreamTrackingReport> {
-        let tracking = StreamAdmin::new(self.0.queues(), stream).tracking().ok()?;
-        Some(StreamTrackingReport {
-            offsets: tracking.offsets.into_iter().collect(),
-            writers: tracking.sequences.into_iter().collect(),
-        })
-    }
-
-    fn extent(&self, stream: &QueueInfo) -> Option<StreamExtent> {
-        StreamAdmin::new(self.0.queues(), stream)
-            .stats()
-            .ok()
-            .map(extent)
-    }
-
-    fn errors(&self, code: u16) -> u64 {
-        own(&self.0).errors(code)
-    }
-
-    fn partitions_max(&self) -> usize {
-        partitions_max(&self.0)
-    }
-
-    fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
-        self.0
-            .queues()
-            .place_partition(super_stream, order, declare);
-    }
+/// The offsets that a stream has, or `None` if it has no leader.
+pub(crate) fn extent_of(node: &Node, stream: &QueueInfo) -> Option<StreamExtent> {
+    let stats = StreamAdmin::new(node.queues(), stream).stats();
+    stats.ok().map(extent)
 }

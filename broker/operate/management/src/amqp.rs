@@ -3,16 +3,14 @@
 //! It adapts [`leveret_client::amqp::Client`]: it logs in as the requesting user or as the broker,
 //! decodes message properties, and puts one deadline on the whole HTTP request.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use leveret_client::amqp::{self, Client};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::{BasicProperties, Method, ReplyCode};
 use leveret_topology::INTERNAL_USER;
+use tokio::io::DuplexStream;
 use tokio::time::{Instant, timeout_at};
-
-use crate::broker::Broker;
 
 /// Timeout for all AMQP operations of one HTTP request together.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,13 +88,10 @@ async fn before<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> 
 }
 
 impl Channel {
-    /// Connects to a virtual host and opens a channel. The [`REQUEST_TIMEOUT`] starts now.
-    ///
-    /// # Errors
-    /// The broker refused the login or the virtual host.
-    pub async fn open(
-        broker: &dyn Broker,
-        caller: Option<SocketAddr>,
+    /// Connects to a virtual host and opens a channel. The [`REQUEST_TIMEOUT`] starts now. `dial`
+    /// is told whether the connection is trusted.
+    pub(crate) async fn connect(
+        dial: &(dyn Fn(bool) -> DuplexStream + Sync),
         login: Login<'_>,
         vhost: &str,
     ) -> Result<Channel, Closed> {
@@ -109,7 +104,7 @@ impl Channel {
             Login::User(user, password) => (false, user, password),
         };
         let deadline = Some(Instant::now() + REQUEST_TIMEOUT);
-        let stream = Box::new(broker.dial(caller, trusted));
+        let stream = Box::new(dial(trusted));
         let opening = Client::open_in_process(stream, user, password, vhost);
         let client = before(deadline, opening).await??;
         Ok(Channel { client, deadline })

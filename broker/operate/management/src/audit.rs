@@ -9,7 +9,7 @@ use leveret_audit::{Action, Entry, Origin, Pending, Query, Verdict, Via};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::broker::Broker;
+use crate::api::Api;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::text;
@@ -33,12 +33,12 @@ fn verdict(failure: &Failure) -> (Verdict, &str) {
 
 /// Records a request that did not reach its handler.
 pub(crate) fn rejected(
-    broker: &dyn Broker,
+    api: &Api,
     origin: Origin,
     (method, route, params): (&str, &str, &[(String, String)]),
     failure: &Failure,
 ) {
-    if let Some(trail) = broker.audit().filter(|_| is_audited(method, route)) {
+    if let Some(trail) = api.security.audit().filter(|_| is_audited(method, route)) {
         let (verdict, reason) = verdict(failure);
         trail.record(origin, Action::http(method, route, params), verdict, reason);
     }
@@ -65,7 +65,7 @@ pub(crate) fn run(
     route: &str,
     handler: impl FnOnce() -> Option<Result>,
 ) -> Option<Result> {
-    let trail = call.broker().audit();
+    let trail = call.api.security.audit();
     let Some(trail) = trail.filter(|_| is_audited(call.method, route)) else {
         return handler();
     };
@@ -120,5 +120,5 @@ pub fn audit_json(entry: &Entry) -> Value {
 /// `GET /events`.
 pub(crate) fn list(call: &Call) -> Result {
     let query = Query::parse(|name| call.query(name)).map_err(Failure::bad_request)?;
-    call.list_rows(call.broker().audit_entries(&query), &[], audit_json)
+    call.list_rows(call.api.security.audit_entries(&query), &[], audit_json)
 }

@@ -12,13 +12,13 @@ use tokio::runtime::Handle;
 
 use crate::amqp::{Channel, Closed, Login};
 use crate::api::Api;
-use crate::broker::Broker;
 use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
+use crate::operations::Operations;
 use crate::operations::vhosts::VhostHandle;
-use crate::operations::{ApiBackend, Operations};
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Metadata;
 
 /// An authorized request. Handlers run on a blocking thread.
 pub struct Call {
@@ -50,14 +50,9 @@ impl std::fmt::Debug for Call {
 }
 
 impl Call {
-    /// The broker.
-    pub fn broker(&self) -> &dyn Broker {
-        self.api.broker()
-    }
-
     /// The metadata.
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.broker().topology()
+        self.api.metadata.topology()
     }
 
     /// A path parameter; empty if the route lacks it.
@@ -105,7 +100,7 @@ impl Call {
 
     /// Converts a range to a window that ends one interval ago, so that every node has its samples.
     fn points(&self, range: Range) -> Window {
-        Window::until(self.broker().now_ms().saturating_sub(INTERVAL_MS), range)
+        Window::until(self.api.node.now_ms().saturating_sub(INTERVAL_MS), range)
     }
 
     /// The requested sample window for message rates.
@@ -172,15 +167,12 @@ impl Call {
     }
 
     /// The operations that the API shares with the CLI.
-    pub(crate) fn operations(&self) -> Operations<ApiBackend<'_>> {
-        Operations(ApiBackend {
-            broker: self.broker(),
-            sink: self.api.command_sink.get(),
-        })
+    pub(crate) fn operations(&self) -> Operations<&dyn Metadata> {
+        Operations(&*self.api.metadata)
     }
 
     /// The virtual host in the path, for a change of one of its settings.
-    pub(crate) fn parent_vhost(&self) -> Result<VhostHandle<ApiBackend<'_>>> {
+    pub(crate) fn parent_vhost(&self) -> Result<VhostHandle<&dyn Metadata>> {
         let found = self.operations().vhost(self.vhost());
         found.map_err(|_| Failure::not_found("vhost_not_found"))
     }
@@ -232,8 +224,8 @@ impl Call {
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
         let login = Login::User(&self.caller.login_name, &self.caller.password);
         let result = self.api.blocked.block_on(&self.runtime, async {
-            let caller = Some(self.caller.peer);
-            let opened = Channel::open(self.broker(), caller, login, self.vhost()).await;
+            let dial = |trusted| self.api.connections.dial(Some(self.caller.peer), trusted);
+            let opened = Channel::connect(&dial, login, self.vhost()).await;
             let mut channel = opened.map_err(|closed| match closed {
                 Closed::ByServer(530 | 403, _) => Failure::not_authorised("Access refused."),
                 Closed::ByServer(_, text) => Failure::new(503, "service_unavailable", text),

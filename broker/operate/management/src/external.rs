@@ -13,22 +13,21 @@ use parking_lot::RwLockReadGuard;
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::broker::Broker;
 use crate::call::Call;
 use crate::login::{self, Caller, Credentials};
 use crate::reply::{Failure, Result};
 
 impl Host for Api {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.broker().topology()
+        self.metadata.topology()
     }
 
     fn logins(&self) -> &Logins {
-        self.broker().logins()
+        self.security.logins()
     }
 
     fn now_ms(&self) -> u64 {
-        self.broker().now_ms()
+        self.node.now_ms()
     }
 }
 
@@ -117,12 +116,7 @@ pub(crate) async fn log_in(
         Err(Denial::Throttled) => return Err(login::throttled()),
         Err(denial) => Err(denial.to_string()),
     };
-    login::admit(
-        api.broker(),
-        leveret_auth::printable_name(&name),
-        peer,
-        caller,
-    )
+    login::admit(api, leveret_auth::printable_name(&name), peer, caller)
 }
 
 /// Obtains the decisions that the caller's checks have lacked.
@@ -130,7 +124,7 @@ pub(crate) async fn log_in(
 /// # Errors
 /// 503 if the backend fails.
 pub(crate) async fn resolve(api: &Api, caller: &Caller) -> Result<()> {
-    let (Some(auth), Some(identity)) = (api.broker().auth(), caller.identity.clone()) else {
+    let (Some(auth), Some(identity)) = (api.security.auth(), caller.identity.clone()) else {
         return Err(unavailable());
     };
     let resolved = on_backends(auth, async move { identity.resolve().await }).await;
@@ -138,8 +132,8 @@ pub(crate) async fn resolve(api: &Api, caller: &Caller) -> Result<()> {
 }
 
 /// The ways to log in that the page offers.
-pub(crate) fn settings(broker: &dyn Broker) -> Value {
-    let sso = broker.auth().and_then(|auth| auth.single_sign_on());
+pub(crate) fn settings(api: &Api) -> Value {
+    let sso = api.security.auth().and_then(|auth| auth.single_sign_on());
     sso.map_or_else(|| json!({"oauth_enabled": false}), |sso| sso.settings())
 }
 
@@ -149,7 +143,7 @@ pub(crate) fn settings(broker: &dyn Broker) -> Value {
 /// 404 without single sign-on, 400 for a refusal, and 503 if the provider fails.
 pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8]) -> Result<Value> {
     let auth = api
-        .broker()
+        .security
         .auth()
         .filter(|auth| auth.single_sign_on().is_some());
     let auth = auth.ok_or_else(Failure::missing)?;
@@ -174,11 +168,8 @@ pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8])
 
 /// The external backends of the node that answers.
 pub(crate) fn backends(call: &Call) -> Result {
-    let all = call
-        .broker()
-        .auth()
-        .map(|auth| auth.status())
-        .unwrap_or_default();
+    let auth = call.api.security.auth();
+    let all = auth.map(|auth| auth.status()).unwrap_or_default();
     let rows = all.into_iter().map(|status| {
         json!({
             "name": status.backend, "allowed": status.allowed, "refused": status.refused,

@@ -1,12 +1,14 @@
 //! The HTTP API of a node and its metrics, in the form of RabbitMQ's management and Prometheus plugins (3.13), so that rabbitmqadmin,
 //! Kolla, Juju, Prometheus and Grafana's dashboards work unchanged.
 //!
-//! The API reaches the broker through the [`Broker`] trait. The server calls [`Http::serve`] once
-//! per connection. The module `operations`, which the CLI shares, changes users, virtual hosts,
-//! policies and parameters. Queues,
-//! exchanges, bindings and messages go through an in-process connection ([`amqp`]) as the
-//! requesting user, so permissions, equivalence checks and error texts are the same as for any
-//! client.
+//! The API reaches the broker through one internal interface for each subject, such as queues,
+//! connections or the cluster (the module `subjects`). A program that serves the API from its own
+//! broker implements [`Broker`], which `compat` adapts to these.
+//!
+//! The server calls [`Http::serve`] once per connection. The module `operations`, which the CLI
+//! shares, changes users, virtual hosts, policies and parameters. Queues, exchanges, bindings and
+//! messages go through an in-process connection ([`amqp`]) as the requesting user, so permissions,
+//! equivalence checks and error texts are the same as for any client.
 //!
 //! Invariants: a change is acknowledged once it is durable. A body is at most
 //! [`server::BODY_BYTES_MAX`] long by default. Blocking work runs on the blocking threads of the
@@ -20,13 +22,10 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-mod activity;
 pub mod amqp;
 mod api;
 mod audit;
-mod broker;
 mod call;
-mod call_source;
 pub mod checks;
 mod compat;
 mod cors;
@@ -43,7 +42,7 @@ mod operations;
 mod page;
 mod pattern;
 mod phash2;
-mod queue_source;
+mod queue_figures;
 mod rates;
 mod reply;
 mod restrictions;
@@ -51,7 +50,7 @@ mod routes;
 pub mod server;
 mod shares;
 mod stream;
-mod stream_source;
+mod subjects;
 mod text;
 mod totals;
 mod trace_request;
@@ -61,7 +60,7 @@ mod waiting;
 
 pub use api::{Api, ApiSlot};
 pub use audit::audit_json;
-pub use broker::{Broker, MessageRequest, Reach};
+pub use compat::broker::Broker;
 #[doc(hidden)]
 pub use compat::*;
 pub use handlers::absent::removed_features;
@@ -71,6 +70,7 @@ pub use handlers::vhosts::shown_queue_type;
 pub use rates::{Past, QueueSample, entries_behind};
 pub use server::Http;
 pub use shares::CONNECTIONS_MAX;
+pub use subjects::{MessageRequest, Reach};
 pub use text::plain_time;
 pub use trace_request::TraceRequest as TraceQuestion;
 pub use traces::{THREADS as TRACE_THREADS, Traces};

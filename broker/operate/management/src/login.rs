@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_auth::Identity;
 use leveret_topology::{Topology, User};
 
-use crate::broker::Broker;
+use crate::api::Api;
 use crate::reply::{Failure, Result};
 use crate::text;
 
@@ -156,23 +156,19 @@ pub fn throttled() -> Failure {
 ///
 /// # Errors
 /// 401, or 429 after too many wrong passwords.
-pub fn log_in(
-    broker: &dyn Broker,
-    credentials: Option<Credentials>,
-    peer: SocketAddr,
-) -> Result<Caller> {
+pub fn log_in(api: &Api, credentials: Option<Credentials>, peer: SocketAddr) -> Result<Caller> {
     let (name, password) = credentials.ok_or_else(failed)?;
     let from = peer.ip().to_canonical();
     let verify = || {
-        let topology = broker.topology();
+        let topology = api.metadata.topology();
         let user = topology.authenticate(&name, password.as_bytes());
         user.map(|user: &User| user.tags.iter().map(|tag| tag.to_string()).collect())
     };
     let (guesses, tried) = (
-        &broker.logins().guesses,
+        &api.security.logins().guesses,
         (from, &*name, password.as_bytes()),
     );
-    let verified = guesses.verify(tried, broker.now_ms(), verify);
+    let verified = guesses.verify(tried, api.node.now_ms(), verify);
     let caller = verified.ok_or_else(throttled)?.map(|tags| Caller {
         tags,
         name: name.clone(),
@@ -181,7 +177,7 @@ pub fn log_in(
         peer,
         identity: None,
     });
-    admit(broker, &name, peer, caller)
+    admit(api, &name, peer, caller)
 }
 
 /// Counts a login, and refuses a user who may not use the API. `name` is the one that was given.
@@ -189,7 +185,7 @@ pub fn log_in(
 /// # Errors
 /// 401.
 pub fn admit(
-    broker: &dyn Broker,
+    api: &Api,
     name: &str,
     peer: SocketAddr,
     caller: Result<Caller, String>,
@@ -204,7 +200,7 @@ pub fn admit(
             tracing::warn!(%peer, "HTTP access denied: {why}");
             Err(failed())
         }
-        Ok(_) if is_shut_out(broker, &name, from) => Err(Failure::not_authorised(
+        Ok(_) if is_shut_out(api, &name, from) => Err(Failure::not_authorised(
             "User can only log in via localhost",
         )),
         Ok(caller) if !caller.is_management() => {
@@ -212,13 +208,14 @@ pub fn admit(
         }
         Ok(caller) => Ok(caller),
     };
-    let attempts = &broker.logins().http;
+    let attempts = &api.security.logins().http;
     attempts.tried(from, &name, caller.is_ok());
     caller
 }
 
-fn is_shut_out(broker: &dyn Broker, user: &str, from: IpAddr) -> bool {
-    broker.loopback_users().iter().any(|only| only == user) && !from.is_loopback()
+fn is_shut_out(api: &Api, user: &str, from: IpAddr) -> bool {
+    let users = api.security.loopback_users();
+    users.iter().any(|only| only == user) && !from.is_loopback()
 }
 
 /// Authorizes the caller for a route. `vhost` is the virtual host in the path, if any.

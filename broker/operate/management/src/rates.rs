@@ -18,8 +18,9 @@ use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use self::queues::Histories;
-use crate::broker::{Broker, Reach};
-use crate::queue_source::{Cursors, GroupChanges};
+use crate::api::Api;
+use crate::queue_figures::{Cursors, GroupChanges};
+use crate::subjects::Reach;
 
 /// Samples of all queues together: some 25 MB. That is a day for 600 queues that change all the
 /// time; with more of them, each history is shorter.
@@ -298,10 +299,10 @@ impl Samples {
 
     /// Takes a statistics snapshot. Without `changes` it reads all queues, as if they were in one
     /// group. This may be slow, so hold no lock meanwhile.
-    pub fn look(broker: &dyn Broker, changes: Option<BTreeMap<u32, GroupChanges>>) -> Seen {
-        broker.sample();
+    pub fn look(api: &Api, changes: Option<BTreeMap<u32, GroupChanges>>) -> Seen {
+        api.traffic.sample();
         let all = || {
-            let reports = broker.queues(Reach::Everywhere);
+            let reports = api.queues.reports(Reach::Everywhere);
             let queues = reports
                 .iter()
                 .map(|(id, report)| (*id, Some(report.into())));
@@ -312,10 +313,10 @@ impl Samples {
             }
         };
         Seen {
-            now_ms: broker.now_ms(),
+            now_ms: api.node.now_ms(),
             groups: changes.unwrap_or_else(|| [(0, all())].into()),
-            nodes: broker.nodes(),
-            details: broker.node_details(Reach::Everywhere, false),
+            nodes: api.cluster.nodes(),
+            details: api.cluster.node_details(Reach::Everywhere, false),
         }
     }
 
@@ -492,7 +493,7 @@ mod tests {
     use super::*;
     use leveret_stats::SAMPLES_MAX;
 
-    use crate::queue_source::SampledFigures;
+    use crate::queue_figures::SampledFigures;
 
     /// A sampling of one group, with the length of each queue that has not left it.
     fn changes(step: u64, is_complete: bool, lengths: &[(u64, Option<u64>)]) -> Seen {

@@ -56,7 +56,7 @@ pub struct Http {
     router: Router,
     /// Decides the headers of every response.
     rules: Arc<ApiRestrictions>,
-    pub(crate) cors: Arc<CorsSettings>,
+    cors: Arc<CorsSettings>,
     clients: WorkTracker,
 }
 
@@ -75,7 +75,7 @@ impl Http {
             };
             router = router.route(&format!("/api{}", route.path), any(handler));
         }
-        let rules = Arc::new(api.broker().restrictions().api.clone());
+        let rules = Arc::new(api.settings.restrictions().api.clone());
         let guard = rules.reference_needs_login.then(|| Arc::clone(api));
         let description = {
             let guard = guard.clone();
@@ -141,6 +141,13 @@ impl Http {
         }
     }
 
+    /// Lets the pages of other origins use the API.
+    #[doc(hidden)]
+    pub fn with_cors(mut self, cors: &CorsSettings) -> Http {
+        self.cors = Arc::new(cors.clone());
+        self
+    }
+
     /// Serves a connection until it is over. When the node stops, the connection closes after the
     /// response to its request in flight.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
@@ -186,7 +193,7 @@ impl Http {
 
 /// The routes of the page's single sign-on. They need no login.
 fn single_sign_on(api: &Arc<Api>) -> Router {
-    let (settings, api) = (external::settings(api.broker()), Arc::clone(api));
+    let (settings, api) = (external::settings(api), Arc::clone(api));
     let step = move |request: Request| async move {
         if is_foreign(request.headers()) {
             return empty(403);
@@ -350,12 +357,7 @@ async fn answer(
     let seat = request.extensions().get::<Arc<Seat>>().cloned();
     let reject = |user: &str, failure: Failure| {
         let origin = Origin::new(Via::Http, user, peer);
-        audit::rejected(
-            api.broker(),
-            origin,
-            (method, route.path, &params),
-            &failure,
-        );
+        audit::rejected(&api, origin, (method, route.path, &params), &failure);
         failure.into_response()
     };
     if method != "GET"
@@ -368,7 +370,7 @@ async fn answer(
     let path = request.uri().path().to_owned();
     let query = text::query(request.uri().query().unwrap_or_default());
     // Authenticate before reading any body other than a short login form.
-    let rules = &api.broker().restrictions().api;
+    let rules = &api.settings.restrictions().api;
     let (request, credentials) = match op.access {
         Access::Form => match body_of(request, FORM_BYTES_MAX).await {
             Ok(body) => (
@@ -402,12 +404,12 @@ async fn answer(
             let permit = probe_permits(route.path).acquire().await;
             let answer = blocking(move || {
                 let _permit = permit;
-                Ok(probe(api.broker())?.into_response())
+                Ok(probe(&api)?.into_response())
             });
             return answer.await.unwrap_or_else(Failure::into_response);
         }
     };
-    let limit = api.broker().restrictions().management.connections_max;
+    let limit = api.settings.restrictions().management.connections_max;
     let limit = limit.map_or(CONNECTIONS_MAX, |configured| {
         configured.min(CONNECTIONS_MAX)
     });
@@ -421,7 +423,7 @@ async fn answer(
         response.headers_mut().insert(header::CONNECTION, close);
         return response;
     }
-    let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
+    let bytes_max = restrictions::body_bytes_max(&api.settings.restrictions().api);
     let body = match body_of(request, bytes_max).await {
         Ok(body) => body,
         Err(failure) => return reject(&user, failure),
@@ -483,7 +485,7 @@ fn credentials(
     headers: &HeaderMap,
     basic_allowed: Result<(), Failure>,
 ) -> Result<Option<Credentials>, Failure> {
-    match api.broker().auth().and_then(|_| external::bearer(headers)) {
+    match api.security.auth().and_then(|_| external::bearer(headers)) {
         Some(token) => Ok(Some(token)),
         None => basic_allowed.and_then(|()| login::basic(headers)),
     }
@@ -502,11 +504,11 @@ async fn enter(
     if let Some((name, _)) = &credentials {
         leveret_auth::printable_name(name).clone_into(user);
     }
-    let Some(auth) = api.broker().auth() else {
+    let Some(auth) = api.security.auth() else {
         let api = Arc::clone(api);
         let work = move || {
-            let caller = log_in(api.broker(), credentials, peer)?;
-            check(&caller, access, vhost.as_deref(), &api.broker().topology())?;
+            let caller = log_in(&api, credentials, peer)?;
+            check(&caller, access, vhost.as_deref(), &api.metadata.topology())?;
             Ok(caller)
         };
         return blocking(work).await;
@@ -516,7 +518,7 @@ async fn enter(
     loop {
         let (shared, user, vhost) = (Arc::clone(api), caller.clone(), vhost.clone());
         let work = move || {
-            user.scope(|| check(&user, access, vhost.as_deref(), &shared.broker().topology()))
+            user.scope(|| check(&user, access, vhost.as_deref(), &shared.metadata.topology()))
         };
         let checked = blocking(work).await;
         if !caller.has_unresolved() {
@@ -576,7 +578,7 @@ async fn reference(
     let Some(api) = guard else {
         return serve(&request.headers);
     };
-    let basic_allowed = restrictions::check_basic_auth(&api.broker().restrictions().api);
+    let basic_allowed = restrictions::check_basic_auth(&api.settings.restrictions().api);
     if let Err(failure) = admit(&api, &request, Access::Any, basic_allowed).await {
         return failure.into_response();
     }

@@ -52,11 +52,11 @@ impl Totals {
         }
         // With a majority a queue lacks a report only while it is created or changes its leader.
         // Programs rely on the fields, so they stay during that moment.
-        let is_shown = is_known || !call.broker().node().alarms.minority;
+        let is_shown = is_known || !call.api.node.report().alarms.minority;
         Totals {
             depths: is_shown.then_some((ready, unacked)),
             unavailable: missing.len(),
-            age_ms: oldest_ms.map(|ms| call.broker().now_ms().saturating_sub(ms)),
+            age_ms: oldest_ms.map(|ms| call.api.node.now_ms().saturating_sub(ms)),
         }
     }
 

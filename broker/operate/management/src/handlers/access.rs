@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use crate::call::Call;
 use crate::json;
-use crate::operations::ApiBackend;
 use crate::operations::permissions::PermissionKind::{self, Resource, Topic};
 use crate::operations::permissions::PermissionsHandle;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Metadata;
 
 /// The permissions of the user and the virtual host in the path, as far as the path names them.
 fn selected(call: &Call, kind: PermissionKind) -> Result<Vec<Value>> {
@@ -21,7 +21,7 @@ fn existing(call: &Call, kind: PermissionKind) -> Result<Vec<Value>> {
     found.ok_or_else(Failure::missing)
 }
 
-fn permissions(call: &Call) -> Result<PermissionsHandle<ApiBackend<'_>>> {
+fn permissions(call: &Call) -> Result<PermissionsHandle<&dyn Metadata>> {
     let found = call
         .operations()
         .permissions(call.param("user"), call.vhost());

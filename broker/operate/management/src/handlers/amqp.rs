@@ -41,15 +41,16 @@ pub(super) fn expect_node(call: &Call, body: &Map<String, Value>) -> Result<()> 
     };
     // As in RabbitMQ, a name without a host refers to this host.
     let host = call
-        .broker()
-        .node_name()
+        .api
+        .node
+        .name()
         .split_once('@')
         .map_or("", |(_, host)| host);
     let name = match wanted.contains('@') {
         true => wanted.to_owned(),
         false => format!("{wanted}@{host}"),
     };
-    match call.broker().member_names().contains(&name) {
+    match call.api.cluster.member_names().contains(&name) {
         true => Ok(()),
         false => {
             let reason = format!("Node {name} could not be contacted");

@@ -8,9 +8,9 @@ use leveret_topology::internal::PluginType;
 use serde_json::{Map, Value, json};
 
 use super::vhosts::{MessageSums, with_samples};
-use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::totals::Totals;
 use crate::{checks, json, rates};
 
@@ -74,15 +74,13 @@ fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
 
 pub fn overview(call: &Call) -> Result {
     let ranges = call.ranges()?;
-    let broker = call.broker();
-    let (nodes, details) = (broker.nodes(), broker.node_details(Reach::Everywhere, true));
+    let api = &call.api;
+    let nodes = api.cluster.nodes();
+    let details = api.cluster.node_details(Reach::Everywhere, true);
     let has_stats = !call.is_set("disable_stats");
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
-    set(
-        "management_version",
-        json!(call.broker().rabbitmq_version()),
-    );
+    set("management_version", json!(api.settings.rabbitmq_version()));
     set("rates_mode", json!("detailed"));
     let ages = RETENTION_S.map(|(age_s, _)| age_s);
     let policies = json!({"global": ages, "basic": ages, "detailed": ages});
@@ -90,13 +88,13 @@ pub fn overview(call: &Call) -> Result {
     set("exchange_types", exchange_types());
     set("product_name", json!("Leveret"));
     set("product_version", json!(env!("CARGO_PKG_VERSION")));
-    set("rabbitmq_version", json!(call.broker().rabbitmq_version()));
-    set("cluster_name", json!(broker.cluster_name()));
+    set("rabbitmq_version", json!(api.settings.rabbitmq_version()));
+    set("cluster_name", json!(api.metadata.cluster_name()));
     set("erlang_version", json!(""));
     set("erlang_full_version", json!(""));
     set("release_series_support_status", json!("supported"));
     set("disable_stats", json!(!has_stats));
-    let is_locked = call.broker().restrictions().api.operator_policies_locked;
+    let is_locked = api.settings.restrictions().api.operator_policies_locked;
     set("is_op_policy_updating_enabled", json!(!is_locked));
     set(
         "enable_queue_totals",
@@ -104,22 +102,22 @@ pub fn overview(call: &Call) -> Result {
     );
     let tags = call.topology().global_parameter("cluster_tags").cloned();
     let tags = tags.filter(Value::is_object);
-    let configured = details.get(broker.node_name()).cloned().unwrap_or_default();
+    let configured = details.get(api.node.name()).cloned().unwrap_or_default();
     set(
         "cluster_tags",
         tags.unwrap_or_else(|| json!(configured.cluster_tags)),
     );
     set("node_tags", json!(configured.tags));
-    let kind = match call.broker().defaults_to_quorum() {
+    let kind = match api.settings.defaults_to_quorum() {
         true => "quorum",
         false => "classic",
     };
     set("default_queue_type", json!(kind));
-    set("node", json!(broker.node_name()));
+    set("node", json!(api.node.name()));
     if call.caller.is_monitor() && has_stats {
         set("listeners", listeners(&nodes));
         set("contexts", contexts(&nodes, &details));
-        if let Some(account) = broker.account(None) {
+        if let Some(account) = api.messages.account(None) {
             set("message_account", json!(account));
         }
     }
@@ -138,7 +136,7 @@ pub fn overview(call: &Call) -> Result {
         .filter(|q| seen.contains(q.vhost.as_str()));
     let own: Vec<u64> = visible.map(|queue| queue.id.0).collect();
     drop(topology);
-    let queues = broker.queues(Reach::Everywhere);
+    let queues = api.queues.reports(Reach::Everywhere);
     let all = call.caller.is_monitor();
     let (connections, channels) = match all {
         true => {
@@ -146,7 +144,7 @@ pub fn overview(call: &Call) -> Result {
             (sum(|node| node.connections), sum(|node| node.channels))
         }
         false => {
-            let mut own = call.api.connections(Reach::Everywhere, None);
+            let mut own = call.api.connections.list(Reach::Everywhere, None);
             own.retain(|c| c.user == call.caller.name);
             let channels = own.iter().map(|c| c.channels as u64).sum();
             (own.len() as u64, channels)
@@ -175,7 +173,7 @@ pub fn overview(call: &Call) -> Result {
     }
     let (window, mut of_vhosts) = (call.window()?, MessageSums::default());
     if !all {
-        let counters = broker.vhost_messages(window).into_iter();
+        let counters = api.traffic.vhost_messages(window).into_iter();
         let counters = counters.filter(|(vhost, _)| seen.contains(vhost));
         counters.for_each(|(_, counters)| of_vhosts.add(counters));
     }
@@ -213,7 +211,7 @@ pub fn overview(call: &Call) -> Result {
 
 /// The reason why a running node is unsafe to stop, if any.
 fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
-    if call.broker().member_names().len() <= 1 {
+    if call.api.cluster.member_names().len() <= 1 {
         return Some(
             "it is the only node, so its queues are unavailable while it is stopped".to_owned(),
         );
@@ -232,7 +230,7 @@ fn partitions(call: &Call, node: &NodeReport, details: &NodeDetails) -> Vec<Stri
 
 /// The release that `node` runs. It differs between the nodes during an upgrade.
 fn release(call: &Call, node: &NodeReport) -> String {
-    let mut members = call.broker().versions().nodes.into_iter();
+    let mut members = call.api.cluster.versions().nodes.into_iter();
     let member = members.find(|member| member.name == node.name);
     let build = member.and_then(|member| member.build);
     let release = build.as_deref().and_then(|build| build.split('+').next());
@@ -286,7 +284,7 @@ fn node_value(
     set("mem_calculation_strategy", json!("anonymous"));
     set("disk_free_limit", json!(node.disk_free_limit));
     set("disk_free_alarm", json!(node.alarms.disk));
-    let condition = checks::condition(call.broker().conditions(), node);
+    let condition = checks::condition(call.api.cluster.conditions(), node);
     set("publishers_blocked", json!(condition.publishers_blocked));
     set("replicas_paused", json!(condition.replicas_paused));
     set("slow_disk", json!(condition.slow_disk));
@@ -302,7 +300,8 @@ fn node_value(
         "name": "leveret", "description": "Leveret", "version": release(call, node),
     });
     set("applications", json!([application]));
-    set("rabbitmq_version", json!(call.broker().rabbitmq_version()));
+    let version = call.api.settings.rabbitmq_version();
+    set("rabbitmq_version", json!(version));
     set("exchange_types", exchange_types());
     set("contexts", contexts(std::slice::from_ref(node), details));
     set("listeners", listeners(std::slice::from_ref(node)));
@@ -324,7 +323,7 @@ fn node_value(
     set("raft_groups", groups);
     // A node of an earlier release gives no details. Typed clients require the fields, and the
     // nodes of a cluster are configured alike.
-    let own = details.get(call.broker().node_name());
+    let own = details.get(call.api.node.name());
     let known = details.get(&node.name).cloned().unwrap_or_else(|| {
         let mut alike = own.cloned().unwrap_or_default();
         (alike.run_queue, alike.syncs, alike.sync_us, alike.links) = Default::default();
@@ -362,12 +361,12 @@ fn put_details(out: &mut Map<String, Value>, details: &NodeDetails) {
 
 /// The reports of all nodes, and the details of those that answer.
 fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
-    let broker = call.broker();
-    let (mut nodes, details) = (broker.nodes(), broker.node_details(Reach::Everywhere, true));
+    let cluster = &call.api.cluster;
+    let mut nodes = cluster.nodes();
+    let details = cluster.node_details(Reach::Everywhere, true);
     // A node's own report misses a peer that has just hung. Ask last, so that the answer is fresh.
-    let source = call.api.needed_nodes.get();
-    if let Some(source) = source.filter(|_| !call.is_set("disable_stats")) {
-        let mut needed = source();
+    if !call.is_set("disable_stats") {
+        let mut needed = cluster.needed_nodes();
         for node in nodes.iter_mut().filter(|node| node.critical.is_none()) {
             node.critical = needed.remove(&node.name);
         }
@@ -383,7 +382,7 @@ pub fn nodes(call: &Call) -> Result {
 }
 
 pub(super) fn find(call: &Call) -> Result<NodeReport> {
-    let mut all = call.broker().nodes().into_iter();
+    let mut all = call.api.cluster.nodes().into_iter();
     let found = all.find(|node| node.name == call.param("node"));
     found.ok_or_else(Failure::missing)
 }
@@ -399,7 +398,7 @@ pub fn node(call: &Call) -> Result {
 /// The configuration, as `rabbitmqctl environment` shows it.
 pub fn configuration(call: &Call) -> Result {
     let request = json!({"v": 1, "verb": "environment"});
-    let reply = call.broker().command(request.to_string().as_bytes());
+    let reply = call.api.commands.run(request.to_string().as_bytes());
     let reply = reply.unwrap_or_default();
     let text = reply.pointer("/ok/report/text").and_then(Value::as_str);
     Ok(Reply::Text(text.unwrap_or_default().into()))
@@ -411,7 +410,7 @@ pub fn reset_statistics(call: &Call) -> Result {
     if node.is_some() && !find(call)?.running {
         return Err(Failure::missing());
     }
-    call.broker().forget_samples(node);
+    call.api.traffic.forget_samples(node);
     Ok(Reply::Done)
 }
 
@@ -421,7 +420,7 @@ pub fn login(_: &Call) -> Result {
 }
 
 pub fn cluster_name(call: &Call) -> Result {
-    call.one(json!({"name": call.broker().cluster_name()}))
+    call.one(json!({"name": call.api.metadata.cluster_name()}))
 }
 
 pub fn set_cluster_name(call: &Call) -> Result {
@@ -437,7 +436,7 @@ pub fn extensions(_: &Call) -> Result {
 }
 
 pub fn version(call: &Call) -> Result {
-    Ok(Reply::Json(json!(call.broker().rabbitmq_version())))
+    Ok(Reply::Json(json!(call.api.settings.rabbitmq_version())))
 }
 
 pub fn whoami(call: &Call) -> Result {
@@ -448,7 +447,7 @@ pub fn whoami(call: &Call) -> Result {
         .is_none_or(|identity| identity.is_internal());
     let mut user =
         json!({"name": caller.name, "tags": caller.tags, "is_internal_user": is_internal});
-    let minutes = call.broker().restrictions().api.session_minutes;
+    let minutes = call.api.settings.restrictions().api.session_minutes;
     if let (Some(fields), Some(minutes)) = (user.as_object_mut(), minutes) {
         fields.insert("login_session_timeout".to_owned(), json!(minutes));
     }
@@ -466,13 +465,13 @@ pub fn rebalance(call: &Call) -> Result {
 }
 
 pub fn auth(call: &Call) -> Result {
-    Ok(Reply::Json(crate::external::settings(call.broker())))
+    Ok(Reply::Json(crate::external::settings(&call.api)))
 }
 
 /// The node in the path, down or not.
 pub(super) fn member(call: &Call) -> Result<&str> {
     let node = call.param("node");
-    match call.broker().member_names().iter().any(|n| n == node) {
+    match call.api.cluster.member_names().iter().any(|n| n == node) {
         true => Ok(node),
         false => Err(Failure::missing()),
     }
@@ -490,7 +489,7 @@ fn logins(call: &Call, by_source: bool) -> Result {
         }
         out
     };
-    let all = call.broker().logins_of(member(call)?, by_source);
+    let all = call.api.security.logins_of(member(call)?, by_source);
     call.one(match all {
         Some(all) => all.iter().map(one).collect(),
         // RabbitMQ's reply for a node that is down.
@@ -507,7 +506,7 @@ pub fn attempts_by_source(call: &Call) -> Result {
 }
 
 pub fn reset_attempts(call: &Call) -> Result {
-    match call.broker().forget_logins(member(call)?) {
+    match call.api.security.forget_logins(member(call)?) {
         true => Ok(Reply::Done),
         false => Err(Failure::new(
             503,

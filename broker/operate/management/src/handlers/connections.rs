@@ -12,10 +12,11 @@ use leveret_topology::internal::Compatibility;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use crate::broker::{Broker, Reach};
+use crate::api::Api;
 use crate::call::Call;
 use crate::rates;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::text::timestamp;
 
 fn connection_value(c: &ConnectionStatus, window: Option<Window>) -> Value {
@@ -73,7 +74,7 @@ pub fn list(call: &Call) -> Result {
 pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
-    let mut all = call.api.connections(Reach::Everywhere, None);
+    let mut all = call.api.connections.list(Reach::Everywhere, None);
     all.retain(|c| is_wanted(c) && is_visible(call, &c.user, &c.vhost));
     if call.is_set("disable_stats") {
         return call.list_rows(all, &["vhost", "name"], brief);
@@ -90,7 +91,7 @@ pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) 
     if let Some(window) = window {
         let of = selection.rows.iter().map(|c| c.name.clone()).collect();
         let samples = Some(Samples { window, of });
-        let all = call.api.connections(Reach::Everywhere, samples);
+        let all = call.api.connections.list(Reach::Everywhere, samples);
         sampled.extend(all.into_iter().map(|c| (c.id, c)));
     }
     Ok(selection.reply(move |c| match sampled.get(&c.id) {
@@ -110,8 +111,9 @@ fn find_over(call: &Call, window: Option<Window>) -> Result<ConnectionStatus> {
         window,
         of: [name.to_owned()].into(),
     });
-    let mut all = call.api.connections(Reach::Everywhere, samples).into_iter();
-    let found = all.find(|c| c.name == name).ok_or_else(Failure::missing)?;
+    let all = call.api.connections.list(Reach::Everywhere, samples);
+    let found = all.into_iter().find(|c| c.name == name);
+    let found = found.ok_or_else(Failure::missing)?;
     own(call, &found.user)?;
     Ok(found)
 }
@@ -144,14 +146,14 @@ fn reason(call: &Call) -> &str {
 
 pub fn close(call: &Call) -> Result {
     let found = find(call)?;
-    call.broker().close_connection(found.id, reason(call));
+    call.api.connections.close(found.id, reason(call));
     Ok(Reply::Done)
 }
 
 fn of_user(call: &Call) -> Result<Vec<ConnectionStatus>> {
     let user = call.param("username");
     own(call, user)?;
-    let mut all = call.api.connections(Reach::Everywhere, None);
+    let mut all = call.api.connections.list(Reach::Everywhere, None);
     all.retain(|c| c.user == user);
     Ok(all)
 }
@@ -162,7 +164,7 @@ pub fn list_of_user(call: &Call) -> Result {
 
 pub fn close_of_user(call: &Call) -> Result {
     for connection in of_user(call)? {
-        call.broker().close_connection(connection.id, reason(call));
+        call.api.connections.close(connection.id, reason(call));
     }
     Ok(Reply::Done)
 }
@@ -180,7 +182,7 @@ impl ClientNames {
     fn of(call: &Call, channels: &[DetailedChannel]) -> ClientNames {
         let all = match channels.is_empty() {
             true => Vec::new(),
-            false => call.api.connections(Reach::Everywhere, None),
+            false => call.api.connections.list(Reach::Everywhere, None),
         };
         let named = all
             .into_iter()
@@ -275,7 +277,7 @@ pub fn channels(call: &Call) -> Result {
 
 /// Channels of all nodes, without their counters if the query says `disable_stats`.
 fn detailed(call: &Call, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
-    let mut all = call.broker().detailed_channels(which, window);
+    let mut all = call.api.connections.detailed_channels(which, window);
     if call.is_set("disable_stats") {
         for DetailedChannel { report, .. } in &mut all {
             (report.numbers, report.publishes, report.deliveries) = Default::default();
@@ -329,7 +331,7 @@ pub fn channel(call: &Call) -> Result {
     let consumers = found
         .consumers
         .iter()
-        .map(|c| consumer_value(call.broker(), &names, &found, c));
+        .map(|c| consumer_value(&call.api, &names, &found, c));
     item.insert("consumer_details".to_owned(), consumers.collect());
     let parts = found.publishes.len() + found.deliveries.len();
     let window = window.and_then(|window| window.for_each(parts));
@@ -347,7 +349,7 @@ pub fn channel(call: &Call) -> Result {
 }
 
 fn consumer_value(
-    broker: &dyn Broker,
+    api: &Api,
     names: &ClientNames,
     channel: &DetailedChannel,
     c: &ConsumerReport,
@@ -357,18 +359,19 @@ fn consumer_value(
         (None, 0) => json!({}),
         (None, priority) => json!({"x-priority": priority}),
     };
-    let queue = broker.topology().queue_by_id(QueueId(c.queue_id)).cloned();
+    let topology = || api.metadata.topology();
+    let queue = topology().queue_by_id(QueueId(c.queue_id)).cloned();
     let settings = queue.as_ref().map(|queue| &queue.settings);
     let own = arguments.get("x-consumer-timeout");
     let own_ms =
         own.and_then(|timeout| timeout.as_u64().or_else(|| timeout.as_str()?.parse().ok()));
     let own_ms = own_ms.filter(|ms| {
-        *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
+        *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(api.cluster.versions().cluster_version)
     });
-    let mode = Compatibility::of_version(broker.rabbitmq_version());
+    let mode = Compatibility::of_version(api.settings.rabbitmq_version());
     let timeout_ms = match &queue {
         // As for a node without a timeout.
-        Some(queue) if mode.timeout_action(&broker.topology(), queue).is_none() => Some(0),
+        Some(queue) if mode.timeout_action(&topology(), queue).is_none() => Some(0),
         _ => own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms)),
     };
     let is_single = settings.is_some_and(|queue| queue.single_active_consumer);
@@ -378,7 +381,7 @@ fn consumer_value(
         "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
         "exclusive": c.exclusive, "active": c.active,
         "activity_status": leveret_stats::activity_status(c.active, is_single),
-        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| broker.consumer_timeout_ms()),
+        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| api.settings.consumer_timeout_ms()),
         "queue": {"name": c.queue, "vhost": channel.vhost},
         "channel_details": details,
     })
@@ -397,7 +400,7 @@ pub fn consumers(call: &Call) -> Result {
     let api = Arc::clone(&call.api);
     let order = ["queue.vhost", "queue.name", "consumer_tag"];
     call.list_rows(rows, &order, move |(channel, consumer)| {
-        consumer_value(api.broker(), &names, channel, consumer)
+        consumer_value(&api, &names, channel, consumer)
     })
 }
 
@@ -412,8 +415,7 @@ pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Valu
     let (mut consumers, mut deliveries) = (Vec::new(), Vec::new());
     for channel in &all {
         let own = channel.consumers.iter().filter(|c| c.queue_id == queue);
-        consumers
-            .extend(own.map(|consumer| consumer_value(call.broker(), &names, channel, consumer)));
+        consumers.extend(own.map(|consumer| consumer_value(&call.api, &names, channel, consumer)));
         let mut of_queues = channel.deliveries.iter();
         if let Some((_, _, numbers)) = of_queues.find(|(id, ..)| *id == queue) {
             let stats = rates::flow(numbers, window);

@@ -37,12 +37,12 @@ pub fn run(call: &Call) -> Result {
     if verb == "doctor" {
         return super::doctor::command(call, body);
     }
-    if !call.caller.is_admin() && !call.broker().only_shows(verb) {
+    if !call.caller.is_admin() && !call.api.commands.only_shows(verb) {
         return Err(Failure::not_authorised("Not administrator user"));
     }
     // As elsewhere in the API, a monitoring user needs access to a virtual host to see its
     // contents.
-    if !call.caller.is_admin() && call.broker().is_of_vhost(verb) {
+    if !call.caller.is_admin() && call.api.commands.is_of_vhost(verb) {
         let options = body.get("options");
         let vhost = options.and_then(|options| options.get("vhost")?.as_str());
         let all = options.is_some_and(|options| options.get("global").is_some());
@@ -51,7 +51,7 @@ pub fn run(call: &Call) -> Result {
             return Err(Failure::not_authorised(reason));
         }
     }
-    crate::restrictions::check_verb(&call.broker().restrictions().api, verb)?;
+    crate::restrictions::check_verb(&call.api.settings.restrictions().api, verb)?;
     let changes_user = matches!(
         verb,
         "delete_user" | "change_password" | "clear_password" | "set_user_tags"
@@ -66,15 +66,8 @@ pub fn run(call: &Call) -> Result {
         true => confined(call, body)?.into(),
         false => call.body.clone(),
     };
-    let reply = match call.api.command_stream.get() {
-        Some(stream) => stream(&request).map(Pieces::new),
-        None => call
-            .broker()
-            .command_json(&request)
-            .map(|json| Pieces::new(std::iter::once(json))),
-    };
-    match reply {
-        Some(pieces) => Ok(Reply::Stream(pieces)),
+    match call.api.commands.stream(&request) {
+        Some(pieces) => Ok(Reply::Stream(Pieces::new(pieces))),
         None => Err(Failure::bad_request("not a request of the command line")),
     }
 }

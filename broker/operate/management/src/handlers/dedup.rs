@@ -11,7 +11,7 @@ pub(super) fn put(
     call: &Call,
     is_own: impl Fn(&DedupReport) -> bool,
 ) {
-    let mut sets = call.broker().dedup_reports(call.vhost());
+    let mut sets = call.api.messages.dedup_reports(call.vhost());
     sets.retain(is_own);
     if !sets.is_empty() {
         item.insert("deduplication".to_owned(), json!(sets));

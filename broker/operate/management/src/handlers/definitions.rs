@@ -17,7 +17,7 @@ pub fn export(call: &Call) -> Result {
     drop(topology);
     let found = found
         .ok_or_else(Failure::missing)?
-        .with_rabbitmq_version(call.broker().rabbitmq_version());
+        .with_rabbitmq_version(call.api.settings.rabbitmq_version());
     let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {
         Some(name) => Ok(Reply::Download(found, name.to_owned())),
@@ -64,8 +64,9 @@ pub fn import(call: &Call) -> Result {
     if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
     }
-    crate::restrictions::check_import(&call.broker().restrictions().api, body, vhost)?;
-    call.broker()
+    crate::restrictions::check_import(&call.api.settings.restrictions().api, body, vhost)?;
+    call.api
+        .metadata
         .import(body, vhost, &call.caller.name)
         .map_err(Failure::bad_request)?;
     Ok(Reply::Done)

@@ -20,7 +20,7 @@ fn run(call: &Call, mut options: Map<String, Value>) -> Result<Value> {
         options.insert("scope".to_owned(), json!(scope.to_string()));
     }
     let request = json!({"v": 1, "verb": "doctor", "options": options});
-    let reply = call.broker().command(request.to_string().as_bytes());
+    let reply = call.api.commands.run(request.to_string().as_bytes());
     reply.ok_or_else(|| Failure::bad_request("not a request of the command line"))
 }
 

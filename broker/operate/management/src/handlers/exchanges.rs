@@ -11,9 +11,9 @@ use serde_json::{Map, Value, json};
 
 use super::amqp::{expect_node, refused, short};
 use super::{connections, dedup};
-use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::{json, rates};
 
 fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
@@ -49,7 +49,7 @@ type Flows = FxHashMap<(String, String), ExchangeReport>;
 /// The message counts of exchanges on all nodes.
 fn flows(call: &Call, which: Exchanges, window: Option<Window>) -> Flows {
     let mut all = Flows::default();
-    for report in call.broker().exchanges(which, window) {
+    for report in call.api.traffic.exchanges(which, window) {
         let sum = all.entry((report.vhost, report.name)).or_default();
         sum.incoming += report.incoming;
         sum.outgoing += report.outgoing;
@@ -76,7 +76,8 @@ fn published(counted: &Counted, window: Option<Window>) -> Value {
 /// A queue's incoming messages by exchange.
 pub(super) fn incoming(call: &Call, vhost: &str, queue: u64, window: Option<Window>) -> Value {
     let mut by_exchange: BTreeMap<String, Counted> = BTreeMap::new();
-    for report in call.broker().exchanges(Exchanges::ToQueue(queue), window) {
+    let which = Exchanges::ToQueue(queue);
+    for report in call.api.traffic.exchanges(which, window) {
         for (_, counted) in report.queues {
             *by_exchange.entry(report.name.clone()).or_default() += counted;
         }
@@ -98,11 +99,7 @@ fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, 
     if ids.is_empty() {
         return FxHashMap::default();
     }
-    let rows = call
-        .api
-        .queue_source
-        .get()
-        .and_then(|source| source.rows(&ids));
+    let rows = call.api.queues.rows(&ids);
     let reports = rows
         .into_iter()
         .flatten()
@@ -110,7 +107,7 @@ fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, 
     // The query for all queues waits for a missing leader.
     Some(FxHashMap::from_iter(reports))
         .filter(|reports| reports.len() == ids.len())
-        .unwrap_or_else(|| call.broker().queues(Reach::Everywhere))
+        .unwrap_or_else(|| call.api.queues.reports(Reach::Everywhere))
 }
 
 pub fn list(call: &Call) -> Result {
@@ -177,7 +174,7 @@ pub fn get(call: &Call) -> Result {
         .delay_queue()
         .and(found.plugin_id())
         .and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
-    if let Some(report) = queue.and_then(|queue| call.broker().queue(&queue)) {
+    if let Some(report) = queue.and_then(|queue| call.api.queues.report(&queue)) {
         item.insert("messages_delayed".to_owned(), json!(report.ready));
     }
     let key = (call.vhost().to_owned(), name.to_owned());
@@ -203,7 +200,8 @@ pub fn get(call: &Call) -> Result {
     item.insert("outgoing".to_owned(), json!(outgoing));
     let mut incoming = Vec::new();
     let which = Channels::ToExchange(key.0, key.1);
-    let channels = call.broker().channels(Reach::Everywhere, which, window);
+    let connections = &call.api.connections;
+    let channels = connections.channels(Reach::Everywhere, which, window);
     let window = window.and_then(|window| window.for_each(channels.len()));
     for channel in channels {
         let mut publishes = channel.publishes.iter();

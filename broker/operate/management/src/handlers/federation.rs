@@ -3,13 +3,13 @@
 use leveret_stats::{LinkReport, LinkState};
 use serde_json::{Map, Value, json};
 
-use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::text::plain_time;
 
 fn items(call: &Call, links: &[LinkReport]) -> Vec<Value> {
-    let drops = call.broker().federation_drops();
+    let drops = call.api.links.federation_drops();
     links
         .iter()
         .map(|link| item(link, drops.get(&link.id).copied().unwrap_or(0)))
@@ -47,7 +47,7 @@ fn item(link: &LinkReport, dropped: u64) -> Value {
 
 /// The links of the path's virtual host, or of all, as far as the user may see them.
 fn visible(call: &Call) -> Result<Vec<LinkReport>> {
-    let mut links = call.broker().federation_links(Reach::Everywhere);
+    let mut links = call.api.links.federation_links(Reach::Everywhere);
     let topology = call.topology();
     match call.optional("vhost") {
         Some(name) if topology.vhost(name).is_none() => return Err(Failure::missing()),
@@ -76,8 +76,8 @@ pub fn get(call: &Call) -> Result {
 
 /// The node in the path is ignored, because the link may have moved since it was listed.
 pub fn restart(call: &Call) -> Result {
-    let broker = call.broker();
-    match broker.restart_federation_link(call.vhost(), call.param("id")) {
+    let links = &call.api.links;
+    match links.restart_federation_link(call.vhost(), call.param("id")) {
         true => Ok(Reply::Done),
         false => Err(Failure::missing()),
     }

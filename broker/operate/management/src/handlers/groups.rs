@@ -6,6 +6,6 @@ use crate::call::Call;
 use crate::reply::Result;
 
 pub fn list(call: &Call) -> Result {
-    let groups = call.broker().groups();
+    let groups = call.api.cluster.groups();
     call.list(groups.iter().map(|g| json!(g)).collect(), &["group"])
 }

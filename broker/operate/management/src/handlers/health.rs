@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
 use crate::amqp::{Channel, Closed};
-use crate::broker::Broker;
+use crate::api::Api;
 use crate::call::Call;
 use crate::checks;
 use crate::pattern::Pattern;
@@ -33,7 +33,7 @@ fn failed(reason: &str, more: Value) -> Result {
 
 /// This node's report.
 fn this(call: &Call) -> NodeReport {
-    call.broker().node()
+    call.api.node.report()
 }
 
 fn alarms_of<'n>(nodes: impl IntoIterator<Item = &'n NodeReport>) -> Vec<Value> {
@@ -43,7 +43,7 @@ fn alarms_of<'n>(nodes: impl IntoIterator<Item = &'n NodeReport>) -> Vec<Value> 
 }
 
 pub fn alarms(call: &Call) -> Result {
-    let on = alarms_of(&call.broker().nodes());
+    let on = alarms_of(&call.api.cluster.nodes());
     match on.is_empty() {
         true => ok(),
         false => failed(
@@ -66,7 +66,7 @@ pub fn local_alarms(call: &Call) -> Result {
 
 /// Names no queue, because every user may ask.
 pub fn damage(call: &Call) -> Result {
-    let mut reports = call.broker().damage(crate::broker::Reach::Everywhere);
+    let mut reports = call.api.cluster.damage(crate::subjects::Reach::Everywhere);
     reports.retain(|report| !report.is_healthy());
     let nodes = reports.iter().map(|report| {
         json!({
@@ -113,7 +113,7 @@ pub fn protocol(call: &Call) -> Result {
         let body = json!({"status": "ok", "protocol": wanted.join(","), "protocols": protocols});
         return Ok(Reply::Json(body));
     }
-    let mode = Compatibility::of_version(call.broker().rabbitmq_version());
+    let mode = Compatibility::of_version(call.api.settings.rabbitmq_version());
     let missing = match &wanted[..] {
         [only] if !mode.lists_missing_protocols => json!(only),
         _ => json!(missing),
@@ -133,13 +133,13 @@ pub fn certificates(call: &Call) -> Result {
         let reason = "Time unit not recognised. Supported units: days, weeks, months, years.";
         Failure::bad_request(reason)
     })?;
-    let until_ms = call.broker().wall_ms().saturating_add(period_ms);
-    let expiring: Vec<Value> = checks::ending(call.broker().certificate_ends(), until_ms)
+    let until_ms = call.api.node.wall_ms().saturating_add(period_ms);
+    let expiring: Vec<Value> = checks::ending(call.api.settings.certificate_ends(), until_ms)
         .into_iter()
         .map(|(port, file, ends_ms)| {
             let on: Vec<String> = ends_ms.map(crate::text::timestamp).into_iter().collect();
             json!({
-                "node": call.broker().node_name(), "port": port, "certfile": file,
+                "node": call.api.node.name(), "port": port, "certfile": file,
                 "certfile_expires_on": on,
             })
         })
@@ -166,23 +166,23 @@ pub fn virtual_hosts(call: &Call) -> Result {
 
 /// The check at a route's path, if it is one that needs no login. Kubernetes probes and load
 /// balancers send none.
-pub fn probe(path: &str) -> Option<fn(&dyn Broker) -> Result> {
-    let check: fn(&dyn Broker) -> Result = match path.strip_prefix("/health/checks/")? {
-        "below-node-connection-limit" => |broker| has_room(broker, &broker.node()),
-        "is-in-service" => |broker| is_in_service(&broker.node()),
+pub fn probe(path: &str) -> Option<fn(&Api) -> Result> {
+    let check: fn(&Api) -> Result = match path.strip_prefix("/health/checks/")? {
+        "below-node-connection-limit" => |api| has_room(api, &api.node.report()),
+        "is-in-service" => |api| is_in_service(&api.node.report()),
         "ready-to-serve-clients" => is_ready,
-        "reached-target-cluster-size" => |broker| has_target_size(broker, false),
+        "reached-target-cluster-size" => |api| has_target_size(api, false),
         _ => return None,
     };
     Some(check)
 }
 
 pub fn connection_limit(call: &Call) -> Result {
-    has_room(call.broker(), &this(call))
+    has_room(&call.api, &this(call))
 }
 
-fn has_room(broker: &dyn Broker, node: &NodeReport) -> Result {
-    if let Some(reason) = broker.reached_limit() {
+fn has_room(api: &Api, node: &NodeReport) -> Result {
+    if let Some(reason) = api.node.reached_limit() {
         return failed(reason, Value::Null);
     }
     match node
@@ -206,11 +206,11 @@ pub fn queue_at_risk(queue: &leveret_topology::QueueInfo) -> Value {
 /// Names only the queues of the caller's virtual hosts, because every user may ask.
 pub fn quorum_critical(call: &Call) -> Result {
     const LISTED_QUEUES_MAX: usize = 100;
-    if call.broker().member_names().len() <= 1 {
+    if call.api.cluster.member_names().len() <= 1 {
         let body = json!({"status": "ok", "reason": "single node cluster"});
         return Ok(Reply::Json(body));
     }
-    let Some((reason, groups)) = call.broker().stop_obstacle() else {
+    let Some((reason, groups)) = call.api.node.stop_obstacle() else {
         return ok();
     };
     let topology = call.topology();
@@ -246,11 +246,11 @@ fn is_in_service(node: &NodeReport) -> Result {
 
 /// Checks that the node is in service, listening, and below its connection limit.
 pub fn ready(call: &Call) -> Result {
-    is_ready(call.broker())
+    is_ready(&call.api)
 }
 
-fn is_ready(broker: &dyn Broker) -> Result {
-    let node = &broker.node();
+fn is_ready(api: &Api) -> Result {
+    let node = &api.node.report();
     let serves_clients = |listener: &ListenerReport| {
         ["amqp", "mqtt", "stomp", "stream"]
             .iter()
@@ -263,34 +263,35 @@ fn is_ready(broker: &dyn Broker) -> Result {
         _ if !node.listeners.iter().any(serves_clients) => {
             failed("the node does not listen for clients", Value::Null)
         }
-        _ => has_room(broker, node),
+        _ => has_room(api, node),
     }
 }
 
 pub fn cluster_size(call: &Call) -> Result {
-    has_target_size(call.broker(), true)
+    has_target_size(&call.api, true)
 }
 
 /// Whether the cluster has the configured number of members or, if none is configured, all members
 /// run. `names_nodes` is false for a caller that has not logged in.
-fn has_target_size(broker: &dyn Broker, names_nodes: bool) -> Result {
+fn has_target_size(api: &Api, names_nodes: bool) -> Result {
     // As in RabbitMQ, members count while they are down. This is a startup probe, and a pod must
     // be able to restart while another one is missing.
-    let members = broker.member_names().len();
-    if broker
+    let members = api.cluster.member_names().len();
+    if api
+        .settings
         .target_cluster_size()
         .is_some_and(|target| members >= target)
     {
         return ok();
     }
-    let nodes = broker.nodes();
+    let nodes = api.cluster.nodes();
     let down: Vec<&str> = nodes
         .iter()
         .filter(|node| !node.running)
         .map(|node| node.name.as_str())
         .collect();
     let online = nodes.len() - down.len();
-    let target = broker.target_cluster_size().unwrap_or(nodes.len());
+    let target = api.settings.target_cluster_size().unwrap_or(nodes.len());
     if online >= target {
         return ok();
     }
@@ -331,7 +332,7 @@ pub fn leaders(call: &Call) -> Result {
         .filter(|queue| {
             let is_led = led
                 .entry(queue.group)
-                .or_insert_with(|| call.broker().place(queue).leader.is_some());
+                .or_insert_with(|| call.api.queues.place(queue).leader.is_some());
             !*is_led
         })
         .map(|queue| json!({"name": queue.name, "virtual_host": queue.vhost, "type": queue.kind.as_str()}))
@@ -347,8 +348,8 @@ pub fn leaders(call: &Call) -> Result {
 
 /// The legacy health check: the node responds and has no alarms.
 pub fn node(call: &Call) -> Result {
-    let nodes = call.broker().nodes();
-    let name = call.optional("node").unwrap_or(call.broker().node_name());
+    let nodes = call.api.cluster.nodes();
+    let name = call.optional("node").unwrap_or(call.api.node.name());
     let node = nodes.iter().find(|node| node.name == name);
     let node = node.ok_or_else(Failure::missing)?;
     let mut on = alarms_of([node]);

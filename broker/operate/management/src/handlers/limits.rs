@@ -5,16 +5,19 @@ use serde_json::{Map, Value, json};
 
 use crate::call::Call;
 use crate::json;
+use crate::operations::named_limits;
 use crate::operations::users::UserHandle;
-use crate::operations::{ApiBackend, named_limits};
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Metadata;
 
 fn vhost_item(call: &Call, vhost: &VHost) -> Value {
-    let (broker, name) = (call.broker(), vhost.name());
+    let messages = &call.api.messages;
+    let name = vhost.name();
     let mut item = json!({"vhost": name, "value": vhost.all_limits()});
-    if let Some(bytes) = vhost.all_limits().max_bytes().and(broker.vhost_bytes(name)) {
+    let limit = vhost.all_limits().max_bytes();
+    if let Some(bytes) = limit.and(messages.vhost_bytes(name)) {
         item["message_bytes"] = json!(bytes);
-        item["publishers_blocked"] = json!(broker.vhost_blocked_reason(name).is_some());
+        item["publishers_blocked"] = json!(messages.vhost_blocked_reason(name).is_some());
     }
     item
 }
@@ -73,7 +76,7 @@ pub fn delete_of_vhost(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-fn user(call: &Call) -> Result<UserHandle<ApiBackend<'_>>> {
+fn user(call: &Call) -> Result<UserHandle<&dyn Metadata>> {
     let found = call.operations().user(call.param("user"));
     found.map_err(|_| Failure::not_found("user_not_found"))
 }

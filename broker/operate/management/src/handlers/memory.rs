@@ -67,7 +67,7 @@ impl Memory {
     fn of(call: &Call) -> Result<Option<Memory>> {
         let options = json!({"node": member(call)?, "timeout": "5"});
         let request = json!({"v": 1, "verb": "memory_breakdown", "options": options});
-        let reply = call.broker().command(request.to_string().as_bytes());
+        let reply = call.api.commands.run(request.to_string().as_bytes());
         let reply = reply.unwrap_or_default();
         Ok(reply.pointer("/ok/report/value").map(|parts| {
             let uses = CATEGORIES.iter().flat_map(|(_, uses)| *uses);

@@ -5,9 +5,9 @@ use leveret_protocol::ReplyCode;
 use serde_json::{Value, json};
 
 use super::messages::number;
-use crate::broker::MessageRequest;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::MessageRequest;
 
 /// Whether a route only reads messages, although its method is POST.
 pub fn is_search(route: &str) -> bool {
@@ -23,8 +23,9 @@ fn run(call: &Call, operation: &str, body: &[u8]) -> Result<Value> {
         operation,
         body,
     };
-    call.broker()
-        .run_message_tool(&request)
+    call.api
+        .messages
+        .run_tool(&request)
         .map_err(|refusal| match refusal.reply_code {
             ReplyCode::AccessRefused => Failure::not_authorised(refusal.text),
             _ => refusal.into(),

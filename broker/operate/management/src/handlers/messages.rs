@@ -46,7 +46,7 @@ pub fn publish(call: &Call) -> Result {
         mandatory: true,
         ..Default::default()
     };
-    if let Some(reason) = call.broker().vhost_blocked_reason(call.vhost()) {
+    if let Some(reason) = call.api.messages.vhost_blocked_reason(call.vhost()) {
         return Err(Failure::new(429, "publishers_blocked", reason));
     }
     let routed = call.channel(async |channel| {
@@ -256,7 +256,7 @@ pub fn peek(call: &Call) -> Result {
             .map_err(|refusal| Failure::not_authorised(refusal.text))?;
         Arc::clone(queue)
     };
-    match call.broker().peek(&queue, &peek) {
+    match call.api.messages.peek(&queue, &peek) {
         Some(messages) => Ok(Reply::Json(Value::Array(messages))),
         None => Err(Failure::new(
             503,

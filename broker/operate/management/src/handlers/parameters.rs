@@ -74,7 +74,9 @@ pub fn put(call: &Call) -> Result {
         value: value.clone(),
     };
     let given = Command::SetParameter(set.clone());
-    call.broker().check_parameter(&given, &call.caller.name)?;
+    call.api
+        .metadata
+        .check_parameter(&given, &call.caller.name)?;
     if !call.caller.is_admin() {
         super::link_users::confine(call, &mut set)?;
         if !exists {
@@ -87,7 +89,7 @@ pub fn put(call: &Call) -> Result {
 
 /// Keeps a part of `runtime_parameters.limits.*` for other virtual hosts and for administrators.
 fn check_share(call: &Call, set: &SetParameter) -> Result<()> {
-    let limits = &call.broker().restrictions().counts.parameters;
+    let limits = &call.api.settings.restrictions().counts.parameters;
     let Some(&limit) = limits.get(set.component.as_str()) else {
         return Ok(());
     };
@@ -111,7 +113,7 @@ pub fn delete(call: &Call) -> Result {
 
 fn global(call: &Call) -> BTreeMap<String, Value> {
     call.operations()
-        .global_parameters(call.broker().cluster_id())
+        .global_parameters(call.api.metadata.cluster_id())
 }
 
 pub fn list_global(call: &Call) -> Result {

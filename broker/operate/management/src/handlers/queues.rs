@@ -15,11 +15,11 @@ use serde_json::{Map, Value, json};
 use super::amqp::{expect_node, refused, short};
 use super::{connections, dedup, exchanges};
 use crate::api::Api;
-use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::json;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::text::timestamp;
 
 /// The columns that are available without querying the queue.
@@ -70,15 +70,10 @@ fn basic(queue: &QueueInfo, place: &Place, version: &str) -> Map<String, Value> 
 }
 
 /// Adds the remaining fields that need no answer of the queue's leader.
-fn put_settings(
-    out: &mut Map<String, Value>,
-    broker: &dyn Broker,
-    queue: &QueueInfo,
-    place: &Place,
-) {
-    let definition = definition(&broker.topology(), queue);
+fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, place: &Place) {
+    let definition = definition(&api.metadata.topology(), queue);
     set(out, "effective_policy_definition", definition);
-    put_delivery_limit(out, queue, broker.rabbitmq_version());
+    put_delivery_limit(out, queue, api.settings.rabbitmq_version());
     set(
         out,
         "internal",
@@ -96,11 +91,12 @@ fn put_settings(
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(status) = leveret_topology::internal::Moves::of(&broker.topology()).status(queue.id)
+    if let Some(status) =
+        leveret_topology::internal::Moves::of(&api.metadata.topology()).status(queue.id)
     {
         set(out, "replica_move", status);
     }
-    if let Some(requested) = broker.topology().requested_replicas(queue) {
+    if let Some(requested) = api.metadata.topology().requested_replicas(queue) {
         set(out, "requested_replicas", requested.to_json());
     }
     set(out, "members", place.members.clone());
@@ -128,9 +124,9 @@ struct Details {
 }
 
 impl Details {
-    fn of(broker: &dyn Broker, only: Option<u64>) -> Details {
-        let queues = broker.queue_details(Reach::Everywhere, only);
-        let consumers = broker.sole_consumers(&queues);
+    fn of(api: &Api, only: Option<u64>) -> Details {
+        let queues = api.queues.details(Reach::Everywhere, only);
+        let consumers = api.queues.sole_consumers(&queues);
         Details { queues, consumers }
     }
 
@@ -287,10 +283,10 @@ fn definition(topology: &Topology, queue: &QueueInfo) -> Map<String, Value> {
 struct Places(FxHashMap<u32, Place>);
 
 impl Places {
-    fn of(&mut self, broker: &dyn Broker, queue: &QueueInfo) -> &Place {
+    fn of(&mut self, api: &Api, queue: &QueueInfo) -> &Place {
         self.0
             .entry(queue.group)
-            .or_insert_with(|| broker.place(queue))
+            .or_insert_with(|| api.queues.place(queue))
     }
 }
 
@@ -357,34 +353,29 @@ impl Items {
     /// Asks the leaders for the figures of the queues on a `page`, or of all queues.
     fn fetch_figures(&mut self, page: Option<&[Arc<QueueInfo>]>) {
         let is_fetched = page.is_some_and(|page| self.fetch_page(page));
-        let broker = self.api.broker();
+        let api = &self.api;
         if !is_fetched {
-            self.details = Details::of(broker, None);
-            self.reports = broker.queues(Reach::Everywhere);
-            self.ages = broker.oldest_ages(Reach::Everywhere, None);
+            self.details = Details::of(api, None);
+            self.reports = api.queues.reports(Reach::Everywhere);
+            self.ages = api.queues.oldest_ages(Reach::Everywhere, None);
         }
-        self.stuck = broker.stuck_reports(Reach::Everywhere);
-        self.retrying = broker.retry_reports(Reach::Everywhere);
+        self.stuck = api.queues.stuck_reports(Reach::Everywhere);
+        self.retrying = api.queues.retry_reports(Reach::Everywhere);
     }
 
     /// Returns `false` if a queue that still exists has no figures. The query for all queues then
     /// waits for its next leader.
     fn fetch_page(&mut self, page: &[Arc<QueueInfo>]) -> bool {
         let ids = Vec::from_iter(page.iter().map(|queue| queue.id.0));
-        let rows = self
-            .api
-            .queue_source
-            .get()
-            .and_then(|source| source.rows(&ids));
-        for row in rows.unwrap_or_default() {
+        for row in self.api.queues.rows(&ids).unwrap_or_default() {
             let id = row.report.id;
             self.reports.insert(id, row.report);
             self.details.queues.insert(id, row.details);
             self.ages.extend(row.age_ms.map(|age_ms| (id, age_ms)));
         }
-        let broker = self.api.broker();
-        self.details.consumers = broker.sole_consumers(&self.details.queues);
-        let topology = broker.topology();
+        let api = &self.api;
+        self.details.consumers = api.queues.sole_consumers(&self.details.queues);
+        let topology = api.metadata.topology();
         page.iter().all(|queue| {
             self.reports.contains_key(&queue.id.0) || topology.queue_by_id(queue.id).is_none()
         })
@@ -392,11 +383,11 @@ impl Items {
 
     /// The item of a queue; with its statistics if there are `ranges`.
     fn of(&mut self, queue: &QueueInfo, ranges: Option<Ranges>) -> Value {
-        let broker = self.api.broker();
-        let place = self.places.of(broker, queue);
-        let mut item = basic(queue, place, broker.rabbitmq_version());
+        let api = &self.api;
+        let place = self.places.of(api, queue);
+        let mut item = basic(queue, place, api.settings.rabbitmq_version());
         if self.shows_settings {
-            put_settings(&mut item, broker, queue, place);
+            put_settings(&mut item, api, queue, place);
         }
         if let Some(ranges) = ranges {
             let report = self.reports.get(&queue.id.0);
@@ -408,7 +399,7 @@ impl Items {
                 &mut self.api.samples(),
                 ranges,
             );
-            put_retry(&mut item, &broker.topology(), queue, &self.retrying);
+            put_retry(&mut item, &api.metadata.topology(), queue, &self.retrying);
             put_stuck(&mut item, queue, &self.stuck);
             put_age(&mut item, queue, &self.ages);
         }
@@ -424,13 +415,13 @@ fn find(call: &Call) -> Option<Arc<QueueInfo>> {
 pub fn get(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let queue = find(call).ok_or_else(Failure::missing)?;
-    let place = call.broker().place(&queue);
-    let mut item = basic(&queue, &place, call.broker().rabbitmq_version());
-    put_settings(&mut item, call.broker(), &queue, &place);
+    let place = call.api.queues.place(&queue);
+    let mut item = basic(&queue, &place, call.api.settings.rabbitmq_version());
+    put_settings(&mut item, &call.api, &queue, &place);
     if !call.is_set("disable_stats") || call.is_set("enable_queue_totals") {
-        let report = call.broker().queue(&queue);
+        let report = call.api.queues.report(&queue);
         let details = match report {
-            Some(_) => Details::of(call.broker(), Some(queue.id.0)),
+            Some(_) => Details::of(&call.api, Some(queue.id.0)),
             None => Details::default(),
         };
         put_figures(
@@ -442,15 +433,16 @@ pub fn get(call: &Call) -> Result {
             ranges,
         );
         let stuck = match queue.passes_messages_on() {
-            true => call.broker().stuck_reports(Reach::Everywhere),
+            true => call.api.queues.stuck_reports(Reach::Everywhere),
             false => FxHashMap::default(),
         };
         put_stuck(&mut item, &queue, &stuck);
-        let retrying = call.broker().retry_reports(Reach::Everywhere);
+        let retrying = call.api.queues.retry_reports(Reach::Everywhere);
         put_retry(&mut item, &call.topology(), &queue, &retrying);
         if item.get("messages").is_some_and(|count| count != 0) {
             let ages = call
-                .broker()
+                .api
+                .queues
                 .oldest_ages(Reach::Everywhere, Some(queue.id.0));
             put_age(&mut item, &queue, &ages);
         }
@@ -462,12 +454,12 @@ pub fn get(call: &Call) -> Result {
         set(&mut item, "deliveries", deliveries);
         dedup::put(&mut item, call, |set| set.queue == *queue.name);
         // Without the leader's part, the queue would seem to be empty.
-        if let Some(account) = report.and_then(|_| call.broker().account(Some(&queue))) {
+        if let Some(account) = report.and_then(|_| call.api.messages.account(Some(&queue))) {
             set(&mut item, "message_account", json!(account));
         }
     }
     if let Some(owner) = queue.exclusive_owner {
-        let all = call.api.connections(Reach::Everywhere, None);
+        let all = call.api.connections.list(Reach::Everywhere, None);
         if let Some(connection) = all.iter().find(|c| c.id == owner) {
             let details = json!({
                 "name": connection.name, "peer_host": connection.peer.ip(),
@@ -481,10 +473,8 @@ pub fn get(call: &Call) -> Result {
 
 /// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
 pub fn activity(call: &Call) -> Result {
-    let (queue, source) = find(call)
-        .zip(call.api.activity.get())
-        .ok_or_else(Failure::missing)?;
-    let mut activity = source.of_queue(queue.id.0);
+    let activity = find(call).and_then(|queue| call.api.queues.activity(queue.id.0));
+    let mut activity = activity.ok_or_else(Failure::missing)?;
     let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
     activity
         .connections

@@ -30,7 +30,7 @@ fn move_replicas(call: &Call, verb: &str, args: &[&str], mut options: Value) -> 
 fn run(call: &Call, verb: &str, args: &[&str], options: Value) -> Result {
     let may_continue = options.get("timeout").is_some();
     let request = json!({"v": 1, "verb": verb, "args": args, "options": options});
-    let reply = call.broker().command(request.to_string().as_bytes());
+    let reply = call.api.commands.run(request.to_string().as_bytes());
     let reply = reply.unwrap_or_default();
     if reply.get("ok").is_some() {
         return Ok(Reply::Done);
@@ -65,7 +65,8 @@ pub fn add(call: &Call) -> Result {
 }
 
 fn is_member(call: &Call, node: &str) -> bool {
-    call.broker().member_names().iter().any(|name| name == node)
+    let members = call.api.cluster.member_names();
+    members.iter().any(|name| name == node)
 }
 
 /// Removes a replica. Does nothing if the node is not a member.
@@ -84,7 +85,7 @@ pub fn delete(call: &Call) -> Result {
 }
 
 pub fn grow(call: &Call) -> Result {
-    let (nodes, name) = (call.broker().nodes(), call.param("node"));
+    let (nodes, name) = (call.api.cluster.nodes(), call.param("node"));
     if !nodes.iter().any(|node| node.running && node.name == name) {
         return Err(Failure::missing());
     }
@@ -120,7 +121,7 @@ pub fn status(call: &Call) -> Result {
         topology.queue(call.vhost(), call.param("queue")).cloned()
     };
     let queue = queue.ok_or_else(Failure::missing)?;
-    let (place, nodes) = (call.broker().place(&queue), call.broker().nodes());
+    let (place, nodes) = (call.api.queues.place(&queue), call.api.cluster.nodes());
     // Only the leader knows the lag of every follower, including those that are down.
     let groups = nodes.iter().flat_map(|node| &node.groups);
     let led = groups.filter(|group| group.group == queue.group && group.leads);

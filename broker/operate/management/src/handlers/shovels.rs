@@ -67,7 +67,7 @@ fn item(report: &ShovelReport) -> Value {
 
 /// Lists the shovels of the virtual hosts that the user can access.
 pub fn list(call: &Call) -> Result {
-    let mut reports = call.broker().shovels();
+    let mut reports = call.api.links.shovels();
     let topology = call.topology();
     match call.optional("vhost") {
         Some(name) if topology.vhost(name).is_none() => return Err(Failure::missing()),
@@ -118,7 +118,7 @@ pub fn delete(call: &Call) -> Result {
 pub fn restart(call: &Call) -> Result {
     value(call)?;
     let name = call.param("name");
-    match call.broker().restart_shovel(call.vhost(), name) {
+    match call.api.links.restart_shovel(call.vhost(), name) {
         true => Ok(Reply::Done),
         false => Err(Failure::missing()),
     }

@@ -7,11 +7,11 @@ use leveret_topology::{Actor, Permission, QueueInfo, QueueType, Resource};
 use serde_json::{Map, Value, json};
 
 use super::connections;
-use crate::broker::Reach;
 use crate::call::Call;
 use crate::json;
 use crate::operations::super_streams::Partitioning;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 
 fn is_stream(connection: &ConnectionStatus) -> bool {
     connection.profile.protocol_family() == "stream"
@@ -78,8 +78,8 @@ fn with_endpoint(endpoint: &StreamEndpoint, mut item: Value) -> Value {
 }
 
 pub(crate) fn publishers(call: &Call) -> Result {
-    let (is_selected, source) = (selector(call)?, call.api.stream_source.get());
-    let mut all = source.map_or_else(Vec::new, |source| source.publishers(Reach::Everywhere));
+    let is_selected = selector(call)?;
+    let mut all = call.api.streams.publishers(Reach::Everywhere);
     all.retain(|publisher| is_selected(&publisher.endpoint));
     call.list_rows(all, &[], |publisher| {
         let item = json!({
@@ -92,8 +92,8 @@ pub(crate) fn publishers(call: &Call) -> Result {
 }
 
 pub(crate) fn consumers(call: &Call) -> Result {
-    let (is_selected, source) = (selector(call)?, call.api.stream_source.get());
-    let mut all = source.map_or_else(Vec::new, |source| source.consumers(Reach::Everywhere));
+    let is_selected = selector(call)?;
+    let mut all = call.api.streams.consumers(Reach::Everywhere);
     all.retain(|consumer| is_selected(&consumer.endpoint));
     call.list_rows(all, &[], |consumer| {
         let item = json!({
@@ -126,20 +126,17 @@ pub(crate) fn tracking(call: &Call) -> Result {
             "The stream leader is not available",
         )
     };
-    let source = call
-        .api
-        .stream_source
-        .get()
-        .filter(|_| stream.kind == QueueType::Stream);
-    let source = source.ok_or_else(no_leader)?;
-    let tracking = source.tracking(&stream).ok_or_else(no_leader)?;
+    if stream.kind != QueueType::Stream {
+        return Err(no_leader());
+    }
+    let tracking = call.api.streams.tracking(&stream).ok_or_else(no_leader)?;
     let mut reply = match call.query("type") {
         Some("offset") => json!({"offsets": tracking.offsets}),
         Some("writer") => json!({"writers": tracking.writers}),
         _ => json!(tracking),
     };
     if call.is_set("lags") {
-        let extent = source.extent(&stream).ok_or_else(no_leader)?;
+        let extent = call.api.streams.extent(&stream).ok_or_else(no_leader)?;
         let offsets = tracking.offsets.into_iter();
         reply["lags"] = offsets
             .map(|(name, offset)| (name, extent.lag(offset.saturating_add(1))))
@@ -169,11 +166,10 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
     let exchange = Resource::exchange(call.vhost(), name);
     call.topology()
         .check_permission(&actor(call), exchange, Permission::Configure)?;
-    let (body, source) = (
-        call.json()?,
-        call.api.stream_source.get().ok_or_else(Failure::missing)?,
-    );
-    let keys = partitioning(&body)?.keys(source.partitions_max())?;
+    let body = call.json()?;
+    let streams = &call.api.streams;
+    let limit = streams.partitions_max().ok_or_else(Failure::missing)?;
+    let keys = partitioning(&body)?.keys(limit)?;
     let as_text = |value: &Value| {
         value
             .as_str()
@@ -187,7 +183,7 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
             .collect(),
         Some(_) => return Err(Failure::bad_request("arguments must be an object")),
     };
-    let place = |order, declare: &mut _| source.place_partition(name, order, declare);
+    let place = |order, declare: &mut _| streams.place_partition(name, order, declare);
     vhost.add_super_stream(Some(&actor(call)), name, &keys, &arguments, &place)?;
     Ok(Reply::Done)
 }

@@ -10,7 +10,7 @@ use crate::traces::{Traces, piece};
 
 /// The nodes that a request addresses: the one in the path, or else all, with this node first.
 fn nodes(call: &Call) -> Result<Vec<String>> {
-    let (own, mut members) = (call.broker().node_name(), call.broker().member_names());
+    let (own, mut members) = (call.api.node.name(), call.api.cluster.member_names());
     match call.optional("node") {
         None => members.sort_by_key(|name| name != own),
         Some(node) => members.retain(|name| name == node),
@@ -23,9 +23,9 @@ fn nodes(call: &Call) -> Result<Vec<String>> {
 
 /// Sends a request to a node; `None` if it does not respond.
 fn ask(call: &Call, node: &str, request: TraceRequest) -> Option<Result<Value, String>> {
-    match node == call.broker().node_name() {
+    match node == call.api.node.name() {
         true => Some(Traces::answer(&call.api, request)),
-        false => call.broker().traces_of(node, request),
+        false => call.api.cluster.traces_of(node, request),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 
 pub fn cluster_version(call: &Call) -> Result {
-    call.one(json!(call.broker().versions()))
+    call.one(json!(call.api.cluster.versions()))
 }
 
 pub fn feature_flags(call: &Call) -> Result {
@@ -17,8 +17,8 @@ pub fn feature_flags(call: &Call) -> Result {
             "provided_by": "leveret", "doc_url": "",
         })
     };
-    let versions = call.broker().versions();
-    let fixed = call.broker().feature_flags().iter();
+    let versions = call.api.cluster.versions();
+    let fixed = call.api.settings.feature_flags().iter();
     let fixed = fixed.map(|(name, description)| flag(name, "enabled", description));
     let versioned = versions
         .flags()
@@ -28,12 +28,14 @@ pub fn feature_flags(call: &Call) -> Result {
 
 /// As on the command line, `all` finalizes an upgrade only if that is due.
 pub fn enable_feature_flag(call: &Call) -> Result {
-    let (name, broker) = (call.param("name"), call.broker());
-    let versions = broker.versions();
+    let name = call.param("name");
+    let cluster = &call.api.cluster;
+    let versions = cluster.versions();
+    let fixed = call.api.settings.feature_flags();
     let is_all = name == "all";
     if (is_all && versions.finalize_due) || versions.flags().any(|(flag, _)| flag == name) {
-        broker.finalize_upgrade().map_err(Failure::bad_request)?;
-    } else if !is_all && !broker.feature_flags().iter().any(|(flag, _)| *flag == name) {
+        cluster.finalize_upgrade().map_err(Failure::bad_request)?;
+    } else if !is_all && !fixed.iter().any(|(flag, _)| *flag == name) {
         return Err(Failure::bad_request("unsupported"));
     }
     Ok(Reply::Done)

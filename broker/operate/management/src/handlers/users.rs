@@ -51,7 +51,7 @@ pub fn tags(value: &Value) -> Result<Vec<&str>> {
 
 /// The hash function of a password hash that names none.
 fn configured_hashing(call: &Call) -> HashingAlgorithm {
-    let name = call.broker().restrictions().passwords.hashing;
+    let name = call.api.settings.restrictions().passwords.hashing;
     name.and_then(HashingAlgorithm::from_name)
         .unwrap_or_default()
 }
@@ -75,7 +75,7 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
     match (body.get("password"), body.get("password_hash")) {
         (Some(password), None) => {
             let password = json::text(password, "password")?;
-            let salt = call.broker().salt();
+            let salt = call.api.metadata.salt();
             Ok(call.operations().new_password(password, salt, named)?)
         }
         (None, Some(hash)) => {
@@ -207,7 +207,7 @@ pub fn bulk_delete(call: &Call) -> Result {
 }
 
 pub fn hash_password(call: &Call) -> Result {
-    let (password, salt) = (call.param("password"), call.broker().salt());
+    let (password, salt) = (call.param("password"), call.api.metadata.salt());
     let hash = PasswordHash::new(password, salt, configured_hashing(call));
     Ok(Reply::Json(json!({"ok": hash.to_base64()})))
 }

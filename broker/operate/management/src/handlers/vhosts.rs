@@ -7,12 +7,12 @@ use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::users::tags;
-use crate::broker::Reach;
 use crate::call::Call;
 use crate::json;
 use crate::operations::vhosts::VhostChange;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::totals::Totals;
 
 /// The state of every virtual host on a node. A node in a minority serves none.
@@ -23,13 +23,13 @@ pub fn vhost_state(is_in_minority: bool) -> &'static str {
 /// The state of the virtual hosts on each node that is up and reachable. The caller must not hold
 /// the metadata lock, because a second read lock would deadlock with a waiting writer.
 fn states(call: &Call) -> Map<String, Value> {
-    let state = vhost_state(call.broker().node().alarms.minority);
+    let state = vhost_state(call.api.node.report().alarms.minority);
     let topology = call.topology();
-    let is_up = |node: &&NodeInfo| node.up && call.broker().is_heard(node.id);
+    let is_up = |node: &&NodeInfo| node.up && call.api.cluster.is_reachable(node.id);
     let up = topology.nodes().filter(is_up);
     let mut names: Vec<String> = up.map(|node| node.name.to_string()).collect();
     if names.is_empty() {
-        names.push(call.broker().node_name().to_owned());
+        names.push(call.api.node.name().to_owned());
     }
     names.into_iter().map(|name| (name, json!(state))).collect()
 }
@@ -45,11 +45,11 @@ pub fn shown_queue_type(vhost: &VHost, version: &str, defaults_to_quorum: bool) 
 }
 
 fn basic(call: &Call, vhost: &VHost, states: &Map<String, Value>) -> Map<String, Value> {
-    let broker = call.broker();
+    let api = &call.api;
     let kind = json!(shown_queue_type(
         vhost,
-        broker.rabbitmq_version(),
-        broker.defaults_to_quorum()
+        api.settings.rabbitmq_version(),
+        api.settings.defaults_to_quorum()
     ));
     let mut metadata = Map::new();
     metadata.insert("description".to_owned(), json!(vhost.description()));
@@ -118,12 +118,12 @@ fn flows(
     messages: Option<Window>,
 ) -> FxHashMap<String, (VhostReport, MessageSums)> {
     let mut all: FxHashMap<String, (VhostReport, MessageSums)> = FxHashMap::default();
-    for report in call.broker().vhosts(bytes, None) {
+    for report in call.api.traffic.vhosts(bytes, None) {
         let (sum, _) = all.entry(report.name).or_default();
         sum.received_bytes += report.received_bytes;
         sum.sent_bytes += report.sent_bytes;
     }
-    for (name, counters) in call.broker().vhost_messages(messages) {
+    for (name, counters) in call.api.traffic.vhost_messages(messages) {
         all.entry(name).or_default().1.add(counters);
     }
     all
@@ -160,7 +160,7 @@ pub fn list(call: &Call) -> Result {
             .unzip()
     };
     if !call.is_set("disable_stats") {
-        let reports = call.broker().queues(Reach::Everywhere);
+        let reports = call.api.queues.reports(Reach::Everywhere);
         let ranges = ranges.for_each(items.len());
         for (item, queues) in items.iter_mut().zip(&queues) {
             put_totals(item, call, queues, &reports, ranges);
@@ -189,7 +189,7 @@ pub fn get(call: &Call) -> Result {
     if call.is_set("disable_stats") {
         return call.one(Value::Object(item));
     }
-    let reports = call.broker().queues(Reach::Everywhere);
+    let reports = call.api.queues.reports(Reach::Everywhere);
     put_totals(&mut item, call, &queues, &reports, ranges);
     let (bytes, messages) = (call.data_window()?, call.window()?);
     if let Some(flow) = flows(call, bytes, messages).get(call.vhost()) {
@@ -236,7 +236,7 @@ pub fn unprotect(call: &Call) -> Result {
 /// Checks only that the node is up, since a running node runs all virtual hosts.
 pub fn start(call: &Call) -> Result {
     let node = call.param("node");
-    let members = call.broker().member_names();
+    let members = call.api.cluster.member_names();
     let known = members.iter().any(|name| name == node);
     if call.topology().vhost(call.vhost()).is_none() || !known {
         return Err(Failure::missing());

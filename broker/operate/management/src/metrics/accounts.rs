@@ -5,7 +5,7 @@ use leveret_topology::QueueId;
 
 use super::objects::Family;
 use super::text::{Text, labels};
-use crate::broker::Broker;
+use crate::api::Api;
 
 const TERMS: [Family<AccountReport>; 4] = [
     (
@@ -36,8 +36,8 @@ const TERMS: [Family<AccountReport>; 4] = [
 const LEFT_HELP: &str = "Messages that left a queue or did not enter one, by reason";
 
 /// Writes the node's total.
-pub(super) fn total(text: &mut Text, broker: &dyn Broker) {
-    let account = broker.own_account();
+pub(super) fn total(text: &mut Text, api: &Api) {
+    let account = api.messages.own_account();
     for (term, kind, help, value) in TERMS {
         let name = format!("leveret_messages_{term}");
         text.head(&name, kind, help);
@@ -52,9 +52,9 @@ pub(super) fn total(text: &mut Text, broker: &dyn Broker) {
 
 /// Writes the accounts of the queues in `vhosts`, or of all queues if it is empty. Reasons that
 /// have not occurred are left out, because they would add up to eleven series to each queue.
-pub(super) fn queues(text: &mut Text, broker: &dyn Broker, vhosts: &[&str]) {
-    let accounts = broker.own_queue_accounts().into_iter();
-    let topology = broker.topology();
+pub(super) fn queues(text: &mut Text, api: &Api, vhosts: &[&str]) {
+    let accounts = api.messages.own_queue_accounts().into_iter();
+    let topology = api.metadata.topology();
     let mut rows = Vec::from_iter(accounts.filter_map(|(id, account)| {
         let queue = topology.queue_by_id(QueueId(id))?;
         let is_wanted = vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str());

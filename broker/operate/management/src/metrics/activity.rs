@@ -11,7 +11,7 @@ const WAIT_HELP: &str = "Seconds from the publish of a message to its first deli
 
 /// The labels of a queue, if it exists and is in `vhosts` or that is empty.
 fn labels_of(api: &Api, vhosts: &[&str], id: u64) -> Option<String> {
-    let topology = api.broker().topology();
+    let topology = api.metadata.topology();
     let queue = topology.queue_by_id(QueueId(id))?;
     (vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str()))
         .then(|| labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]))
@@ -24,11 +24,7 @@ pub(super) fn all_waits(text: &mut Text, waits: &WaitReport) {
 
 /// Writes a histogram for each queue that has delivered a message.
 pub(super) fn waits(text: &mut Text, api: &Api, vhosts: &[&str]) {
-    let all = api
-        .activity
-        .get()
-        .into_iter()
-        .flat_map(|source| source.own_waits());
+    let all = api.traffic.own_waits().into_iter();
     let rows =
         all.filter_map(|(id, waits)| Some((labels_of(api, vhosts, id)?, waits.in_seconds())));
     text.histogram_table(WAIT, WAIT_HELP, rows.collect());
@@ -36,11 +32,7 @@ pub(super) fn waits(text: &mut Text, api: &Api, vhosts: &[&str]) {
 
 /// Writes the messages of each queue's busiest users.
 pub(super) fn publishers(text: &mut Text, api: &Api, vhosts: &[&str]) {
-    let all = api
-        .activity
-        .get()
-        .into_iter()
-        .flat_map(|source| source.own_users());
+    let all = api.traffic.own_users().into_iter();
     let rows = all.filter_map(|(id, user, messages)| {
         let (queue, user) = (labels_of(api, vhosts, id)?, labels(&[("user", &user)]));
         Some((format!("{queue},{user}"), vec![messages]))

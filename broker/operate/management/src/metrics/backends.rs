@@ -1,10 +1,12 @@
 //! Metrics of the external authentication backends.
 
 use super::text::{Text, labels};
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let Some(auth) = broker.auth() else { return };
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let Some(auth) = api.security.auth() else {
+        return;
+    };
     let all = auth.status();
     let name = "leveret_auth_backend_requests_total";
     text.head(

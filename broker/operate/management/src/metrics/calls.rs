@@ -53,16 +53,12 @@ const HISTOGRAMS: [Family<Buckets>; 2] = [
 
 /// `caller` is `None` if the scrape needs no login.
 pub(super) fn write(text: &mut Text, api: &Api, caller: Option<&Caller>) {
-    let mut views = api
-        .call_source
-        .get()
-        .map(|source| source.metrics())
-        .unwrap_or_default();
+    let mut views = api.calls.metrics();
     if views.is_empty() {
         return;
     }
     for (vhost, view) in &mut views {
-        if !caller.is_some_and(|caller| caller.sees_calls(&api.broker().topology(), vhost)) {
+        if !caller.is_some_and(|caller| caller.sees_calls(&api.metadata.topology(), vhost)) {
             view.hide_methods();
         }
     }

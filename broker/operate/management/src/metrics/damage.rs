@@ -1,10 +1,11 @@
 //! Metrics of the scrubber and of damaged data.
 
 use super::text::Text;
-use crate::broker::{Broker, Reach};
+use crate::api::Api;
+use crate::subjects::Reach;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let report = broker.damage(Reach::Here).pop().unwrap_or_default();
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let report = api.cluster.damage(Reach::Here).pop().unwrap_or_default();
     for (name, help, value) in [
         (
             "leveret_scrub_bytes_total",

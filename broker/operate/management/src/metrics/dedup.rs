@@ -1,10 +1,10 @@
 //! Metrics of deduplication.
 
 use super::text::Text;
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let totals = broker.dedup_totals();
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let totals = api.messages.dedup_totals();
     let help = "Deduplication keys of the queues that this node leads";
     text.gauge("leveret_deduplication_keys", help, totals.keys);
     let (name, help) = (

@@ -3,12 +3,13 @@
 
 use super::queues::Named;
 use super::text::{Text, labels};
-use crate::broker::{Broker, Reach};
+use crate::api::Api;
+use crate::subjects::Reach;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
-    let retrying = broker.retry_reports(Reach::Here);
-    let stuck = broker.stuck_reports(Reach::Here);
-    let topology = broker.topology();
+pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
+    let retrying = api.queues.retry_reports(Reach::Here);
+    let stuck = api.queues.stuck_reports(Reach::Here);
+    let topology = api.metadata.topology();
     let name = "leveret_exchange_messages_delayed";
     text.head(name, "gauge", "Messages that wait in a delayed exchange");
     for queue in queues {

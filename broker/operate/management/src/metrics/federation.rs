@@ -3,10 +3,11 @@
 use leveret_stats::LinkState;
 
 use super::text::{Text, labels};
-use crate::broker::{Broker, Reach};
+use crate::api::Api;
+use crate::subjects::Reach;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let links = broker.federation_links(Reach::Here);
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let links = api.links.federation_links(Reach::Here);
     let name = "federation_links";
     text.head(name, "gauge", "Number of federation links");
     for state in LinkState::ALL {

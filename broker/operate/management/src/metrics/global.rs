@@ -90,7 +90,7 @@ fn queue_type(kind: &str) -> String {
 
 /// Writes RabbitMQ's global counters.
 pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &ChannelTotals) {
-    let mut protocols = api.broker().protocol_reports();
+    let mut protocols = api.traffic.protocol_reports();
     if protocols.is_empty() {
         protocols.push(("amqp091", node.clone()));
     }
@@ -102,7 +102,7 @@ pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &Ch
             text.line(&name, &label(protocol), of(report));
         }
     }
-    let deliveries = api.broker().deliveries_by_queue_type();
+    let deliveries = api.traffic.deliveries_by_queue_type();
     for (name, help, of) in OF_CONSUMERS {
         let name = format!("global_messages_{name}_total");
         text.head(&name, "counter", help);
@@ -131,7 +131,7 @@ pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &Ch
 
 /// As in RabbitMQ, the strategy `disabled` counts the messages that had no dead-letter exchange.
 fn discards(text: &mut Text, api: &Api) {
-    for counts in api.broker().discards().chunk_by(|a, b| a.0[0] == b.0[0]) {
+    for counts in api.messages.discards().chunk_by(|a, b| a.0[0] == b.0[0]) {
         let Some(([event, ..], _)) = counts.first() else {
             continue;
         };

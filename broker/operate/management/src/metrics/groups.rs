@@ -3,10 +3,10 @@
 use leveret_stats::GroupCondition;
 
 use super::text::Text;
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let groups = broker.groups();
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let groups = api.cluster.groups();
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&GroupCondition) -> u64| {
         text.gauge(name, help, groups.iter().map(value).sum::<u64>());
     };

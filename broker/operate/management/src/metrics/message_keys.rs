@@ -4,10 +4,10 @@ use leveret_stats::KeyTotals;
 
 use super::queues::Named;
 use super::text::{Text, labels};
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
-    let all = broker.key_totals();
+pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
+    let all = api.queues.key_totals();
     let mut gauge = |name: &str, help: &str, value: fn(&KeyTotals) -> u64| {
         text.head(name, "gauge", help);
         for queue in queues {

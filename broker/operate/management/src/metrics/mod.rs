@@ -77,8 +77,7 @@ pub(crate) fn pieces(
     query: &[(String, String)],
     caller: Option<&Caller>,
 ) -> Pieces {
-    let broker = api.broker();
-    let node = broker.node();
+    let node = api.node.report();
     let mut text = Text::new("rabbitmq_");
     match scope {
         Scope::Memory => {
@@ -90,16 +89,16 @@ pub(crate) fn pieces(
         }
         Scope::Aggregated => {
             identity(&mut text, api, "aggregated");
-            let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
+            let (queues, totals) = (own_queues(api, &[], true), api.connections.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
-            ages::write(&mut text, broker, &queues, false);
+            ages::write(&mut text, api, &queues, false);
             streams::highest_lag(&mut text, api);
             totals::write(&mut text, api, &node, &queues, &totals);
         }
         Scope::PerObject => {
             identity(&mut text, api, "per-object");
-            let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
+            let (queues, totals) = (own_queues(api, &[], true), api.connections.channel_totals());
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
             for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
@@ -111,8 +110,8 @@ pub(crate) fn pieces(
             let all = rates::own_exchanges(api, &[]);
             rates::publishes(&mut text, &all);
             rates::routed(&mut text, api, &all);
-            ages::write(&mut text, broker, &queues, true);
-            accounts::queues(&mut text, broker, &[]);
+            ages::write(&mut text, api, &queues, true);
+            accounts::queues(&mut text, api, &[]);
             activity::waits(&mut text, api, &[]);
             activity::publishers(&mut text, api, &[]);
             streams::lags(&mut text, api, &[]);
@@ -147,30 +146,30 @@ fn of_node(
     logs::raft(text, api, node);
     logs::journal(text, node);
     memory(text, api);
-    space::write(text, api.broker());
-    versions::write(text, api.broker());
-    accounts::total(text, api.broker());
-    damage::write(text, api.broker());
-    dedup::write(text, api.broker());
-    slices::write(text, api.broker());
-    backends::write(text, api.broker());
-    delays::write(text, api.broker(), queues);
-    message_keys::write(text, api.broker(), queues);
-    federation::write(text, api.broker());
+    space::write(text, api);
+    versions::write(text, api);
+    accounts::total(text, api);
+    damage::write(text, api);
+    dedup::write(text, api);
+    slices::write(text, api);
+    backends::write(text, api);
+    delays::write(text, api, queues);
+    message_keys::write(text, api, queues);
+    federation::write(text, api);
     streams::errors(text, api);
 }
 
 fn memory(text: &mut Text, api: &Api) {
     let name = "leveret_memory_bytes";
     text.head(name, "gauge", "Resident memory of the process by use");
-    for (part, bytes) in api.broker().memory_breakdown() {
+    for (part, bytes) in api.node.memory_breakdown() {
         text.line(name, &labels(&[("use", part)]), bytes);
     }
 }
 
 /// Writes those of RabbitMQ's memory metrics that have a meaning here.
 fn memory_categories(text: &mut Text, api: &Api) {
-    for (category, bytes) in crate::memory_categories(api.broker().memory_breakdown()) {
+    for (category, bytes) in crate::memory_categories(api.node.memory_breakdown()) {
         let name = match category {
             "binary" => "binary_heap",
             "queue_procs" => "classic_queue_erlang_process",
@@ -184,16 +183,15 @@ fn memory_categories(text: &mut Text, api: &Api) {
 }
 
 fn identity(text: &mut Text, api: &Api, endpoint: &str) {
-    let broker = api.broker();
-    let cluster = broker.cluster_name();
+    let cluster = api.metadata.cluster_name();
     text.head(
         "build_info",
         "untyped",
         "RabbitMQ & Erlang/OTP version info",
     );
     let build = labels(&[
-        ("rabbitmq_version", broker.rabbitmq_version()),
-        ("prometheus_plugin_version", broker.rabbitmq_version()),
+        ("rabbitmq_version", api.settings.rabbitmq_version()),
+        ("prometheus_plugin_version", api.settings.rabbitmq_version()),
         ("prometheus_client_version", ""),
         ("erlang_version", ""),
         ("product_name", "Leveret"),
@@ -205,14 +203,15 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         "untyped",
         "RabbitMQ node & cluster identity info",
     );
-    let name = broker
+    let name = api
+        .metadata
         .topology()
         .global_parameter("internal_cluster_id")
         .cloned();
-    let name = name.or_else(|| broker.cluster_id().map(Value::from));
+    let name = name.or_else(|| api.metadata.cluster_id().map(Value::from));
     let id = name.as_ref().and_then(Value::as_str).unwrap_or(&cluster);
     let identity = labels(&[
-        ("rabbitmq_node", broker.node_name()),
+        ("rabbitmq_node", api.node.name()),
         ("rabbitmq_cluster", &cluster),
         ("rabbitmq_cluster_permanent_id", id),
         ("rabbitmq_endpoint", endpoint),
@@ -258,8 +257,8 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         match *family {
             "queue_coarse_metrics" => each(text, COARSE, &queues),
             "queue_consumer_count" => each(text, CONSUMERS, &queues),
-            "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
-            "queue_message_age" => ages::write(text, api.broker(), &queues, true),
+            "queue_message_account" => accounts::queues(text, api, &vhosts),
+            "queue_message_age" => ages::write(text, api, &queues, true),
             "queue_wait" => activity::waits(text, api, &vhosts),
             "queue_publishers" => activity::publishers(text, api, &vhosts),
             "stream_consumer_metrics" => streams::lags(text, api, &vhosts),
@@ -281,17 +280,17 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "channel_metrics" => channels(text, &of_channels),
             "channel_exchange_metrics" => publishes(text, &of_channels),
             "channel_queue_metrics" => deliveries(text, &of_channels),
-            "connection_churn_metrics" => node::churn(text, &api.broker().node()),
-            "node_coarse_metrics" => node::resources(text, &api.broker().node()),
-            "node_metrics" => node::limits(text, api, &api.broker().node()),
-            "node_persister_metrics" => logs::persister(text, &api.broker().node()),
-            "ra_metrics" => logs::raft(text, api, &api.broker().node()),
+            "connection_churn_metrics" => node::churn(text, &api.node.report()),
+            "node_coarse_metrics" => node::resources(text, &api.node.report()),
+            "node_metrics" => node::limits(text, api, &api.node.report()),
+            "node_persister_metrics" => logs::persister(text, &api.node.report()),
+            "ra_metrics" => logs::raft(text, api, &api.node.report()),
             "auth_attempt_metrics" => node::logins(text, api),
             "vhost_status" => {
                 text.prefix = "rabbitmq_cluster_";
                 text.head("vhost_status", "gauge", "Whether a given vhost is running");
-                let status = u8::from(crate::checks::virtual_hosts_run(&api.broker().node()));
-                for vhost in api.broker().topology().vhosts() {
+                let status = u8::from(crate::checks::virtual_hosts_run(&api.node.report()));
+                for vhost in api.metadata.topology().vhosts() {
                     text.line("vhost_status", &labels(&[("vhost", vhost.name())]), status);
                 }
                 text.prefix = "rabbitmq_detailed_";
@@ -322,7 +321,7 @@ fn exchanges(
 ) {
     text.prefix = "rabbitmq_cluster_";
     text.head(name, "gauge", help);
-    let topology = api.broker().topology();
+    let topology = api.metadata.topology();
     for vhost in topology.vhosts() {
         let exchanges = vhost.exchanges().into_iter();
         for exchange in exchanges.filter(|exchange| !exchange.is_default()) {

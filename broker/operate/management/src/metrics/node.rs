@@ -7,16 +7,16 @@ use leveret_stats::{LoginReport, NodeReport};
 use super::queues::Named;
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::broker::Reach;
+use crate::subjects::Reach;
 
 /// Writes the node-wide metrics.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
-    let condition = crate::checks::condition(api.broker().conditions(), node);
+    let condition = crate::checks::condition(api.cluster.conditions(), node);
     let alarms = [
         (
             "alarms_file_descriptor_limit",
             "is 1 if file descriptor limit alarm is in effect",
-            api.broker().lacks_descriptors(),
+            api.node.lacks_descriptors(),
         ),
         (
             "alarms_free_disk_space_watermark",
@@ -61,7 +61,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     resources(text, node);
     limits(text, api, node);
     // Computed once, because alerts take any change for a restart.
-    let started_s = || api.broker().wall_ms().saturating_sub(node.uptime_ms) / 1000;
+    let started_s = || api.node.wall_ms().saturating_sub(node.uptime_ms) / 1000;
     let help = "Start time of the node in seconds since 1970";
     text.gauge(
         "process_start_time_seconds",
@@ -90,12 +90,12 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     if !node.alarms.minority {
         text.gauge("queues", "Queues available", queues.len());
     }
-    super::groups::write(text, api.broker());
+    super::groups::write(text, api);
     let help = "Dead letters that a queue did not get because they would form a cycle";
     text.counter(
         "leveret_dead_letter_cycles_total",
         help,
-        api.broker().dead_letter_cycles(),
+        api.messages.dead_letter_cycles(),
     );
     logins(text, api);
     links(text, api);
@@ -104,14 +104,14 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
 /// Writes the state of the connection to each other member, under the name and with the values
 /// that the Cluster Operator's alert on missing links uses.
 fn links(text: &mut Text, api: &Api) {
-    let broker = api.broker();
-    let topology = broker.topology();
-    let peers = topology
-        .nodes()
-        .filter(|peer| peer.name != broker.node_name());
+    let topology = api.metadata.topology();
+    let peers = topology.nodes().filter(|peer| peer.name != api.node.name());
     let peers: Vec<_> = peers.map(|peer| (peer.id, peer.name.clone())).collect();
     drop(topology);
-    let unreachable = peers.iter().filter(|peer| !broker.is_heard(peer.0)).count();
+    let unreachable = peers
+        .iter()
+        .filter(|peer| !api.cluster.is_reachable(peer.0))
+        .count();
     let help = "Members that this node does not reach";
     text.gauge("unreachable_cluster_peers_count", help, unreachable);
     let name = "erlang_vm_dist_node_state";
@@ -122,7 +122,7 @@ fn links(text: &mut Text, api: &Api) {
         "State of the link to a member: 3 is up, 1 is pending",
     );
     for (id, peer) in peers {
-        let state = if broker.is_heard(id) { 3 } else { 1 };
+        let state = if api.cluster.is_reachable(id) { 3 } else { 1 };
         text.line(name, &labels(&[("peer", &peer)]), state);
     }
     text.prefix = prefix;
@@ -202,7 +202,7 @@ fn uptime_s(node: &NodeReport) -> f64 {
 
 /// Writes resource limits: RabbitMQ's family `node_metrics`.
 pub(super) fn limits(text: &mut Text, api: &Api, node: &NodeReport) {
-    for details in api.broker().node_details(Reach::Here, true).values() {
+    for details in api.cluster.node_details(Reach::Here, true).values() {
         let help = "Threads that run or wait for a processor";
         text.gauge("erlang_scheduler_run_queue", help, details.run_queue);
         let (help, seconds) = (
@@ -240,7 +240,7 @@ pub(super) fn limits(text: &mut Text, api: &Api, node: &NodeReport) {
 
 /// Writes RabbitMQ's family `auth_attempt_metrics`.
 pub(super) fn logins(text: &mut Text, api: &Api) {
-    let logins = api.broker().logins().report(false);
+    let logins = api.security.logins().report(false);
     for (name, help, value) in [
         (
             "auth_attempts_total",
@@ -267,7 +267,7 @@ pub(super) fn logins(text: &mut Text, api: &Api) {
 
 /// Writes RabbitMQ's family `auth_attempt_detailed_metrics`.
 pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
-    let logins = api.broker().logins().report(true);
+    let logins = api.security.logins().report(true);
     let heads = [
         ("auth_attempts_detailed_total", "Login attempts by source"),
         ("auth_attempts_detailed_succeeded_total", "Logins by source"),
@@ -302,7 +302,7 @@ pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
 
 /// Writes the number of this node's shovels in each state.
 pub(super) fn shovels(text: &mut Text, api: &Api) {
-    let all = api.broker().own_shovels();
+    let all = api.links.own_shovels();
     for (name, is_static) in [("shovel_dynamic", false), ("shovel_static", true)] {
         text.head(name, "gauge", "Number of shovels by status");
         // A static shovel has no virtual host.

@@ -7,7 +7,7 @@ use leveret_stats::{ChannelReport, Channels, Numbers};
 
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::broker::Reach;
+use crate::subjects::Reach;
 
 /// A family of series: name, kind, help, value.
 pub(super) type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
@@ -90,7 +90,7 @@ pub(super) const PACKETS: &[Family<ConnectionStatus>] = &[
 
 /// The connections of this node.
 pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionStatus> {
-    let mut all = api.connections(Reach::Here, None);
+    let mut all = api.connections.list(Reach::Here, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
     all
 }
@@ -204,7 +204,7 @@ fn counted<'a>(
 
 /// The channels of this node.
 pub(super) fn own_channels(api: &Api, vhosts: &[&str]) -> Vec<ChannelReport> {
-    let mut all = api.broker().channels(Reach::Here, Channels::All, None);
+    let mut all = api.connections.channels(Reach::Here, Channels::All, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
     all
 }

@@ -28,7 +28,7 @@ pub(crate) fn apply(api: &Api, query: &[(String, String)], pieces: Pieces) -> Re
     };
     let pattern = pattern.map_err(Failure::bad_request)?;
     let mut names = Vec::from_iter(
-        api.broker()
+        api.metadata
             .topology()
             .queues()
             .map(|queue| queue.name.clone()),

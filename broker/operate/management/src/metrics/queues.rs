@@ -7,7 +7,7 @@ use leveret_stats::{MessageStats, QueueDetails, QueueReport};
 use super::objects::{Family, heads};
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::broker::Reach;
+use crate::subjects::Reach;
 
 /// A queue with the names that its series have.
 pub(super) struct Named {
@@ -259,13 +259,12 @@ pub(super) fn each_deliveries(text: &mut Text, queues: &[Named]) {
 
 /// The queues that this node leads, so that a cluster reports each queue once.
 pub(super) fn own_queues(api: &Api, wanted: &[&str], with_details: bool) -> Vec<Named> {
-    let broker = api.broker();
-    let mut reports = broker.queues(Reach::Here);
+    let mut reports = api.queues.reports(Reach::Here);
     let mut details = match with_details {
-        true => broker.queue_details(Reach::Here, None),
+        true => api.queues.details(Reach::Here, None),
         false => Default::default(),
     };
-    let topology = broker.topology();
+    let topology = api.metadata.topology();
     let queues: Vec<_> = topology.queues().cloned().collect();
     drop(topology);
     let mut named = Vec::new();
@@ -293,13 +292,12 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str], with_details: bool) -> Vec<
 
 /// Writes `queue_info` for each queue of which this node has a replica.
 pub(super) fn queue_info(text: &mut Text, api: &Api, vhosts: &[&str]) {
-    let broker = api.broker();
-    let mut queues: Vec<_> = broker.topology().queues().cloned().collect();
+    let mut queues: Vec<_> = api.metadata.topology().queues().cloned().collect();
     queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str()));
     let mut roles = BTreeMap::new();
     let rows = queues.iter().filter_map(|queue| {
         let role = roles.entry(queue.group).or_insert_with(|| {
-            let (place, own) = (broker.place(queue), broker.node_name());
+            let (place, own) = (api.queues.place(queue), api.node.name());
             match place.leader.as_deref() == Some(own) {
                 true => Some("leader"),
                 false => place

@@ -44,7 +44,7 @@ pub(super) const ROUTED: &[Family<u64>] = &[(
 
 /// The exchanges to which clients of this node have published.
 pub(super) fn own_exchanges(api: &Api, vhosts: &[&str]) -> Vec<(ExchangeReport, MessageStats)> {
-    let mut all = api.broker().own_exchanges();
+    let mut all = api.traffic.own_exchanges();
     all.retain(|(exchange, _)| vhosts.is_empty() || vhosts.contains(&exchange.vhost.as_str()));
     all
 }
@@ -96,7 +96,7 @@ fn pairs<'a>(
 ) -> Vec<(String, &'a u64)> {
     let mut series = Vec::new();
     for (exchange, _) in all {
-        let topology = api.broker().topology();
+        let topology = api.metadata.topology();
         series.extend(exchange.queues.iter().filter_map(|(id, counted)| {
             let queue = topology.queue_by_id(QueueId(*id))?;
             Some((

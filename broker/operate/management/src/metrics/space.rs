@@ -1,10 +1,10 @@
 //! Metrics of the journal's disk space.
 
 use super::text::Text;
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let space = broker.journal_space();
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let space = api.node.journal_space();
     let help = "Bytes of the journal segments that hold records";
     text.gauge("leveret_journal_disk_bytes", help, space.disk_bytes);
     let help = "Bytes of live messages in the segments that the last checkpoint round covered";

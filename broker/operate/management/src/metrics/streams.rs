@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::internal::{StreamConsumerReport, StreamEndpoint};
+use leveret_stats::internal::StreamEndpoint;
 
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::broker::Reach;
+use crate::subjects::Reach;
 
 const MAX_LAG: (&str, &str, &str) = (
     "stream_consumer_max_offset_lag",
@@ -35,31 +35,22 @@ const ERRORS: [&str; 17] = [
     "publisher_does_not_exist",
 ];
 
-fn own_consumers(api: &Api) -> Vec<StreamConsumerReport> {
-    let source = api.stream_source.get();
-    source.map_or_else(Vec::new, |source| source.consumers(Reach::Here))
-}
-
 /// Writes the counters of error responses.
 pub(super) fn errors(text: &mut Text, api: &Api) {
-    let Some(source) = api.stream_source.get() else {
-        return;
-    };
     for (code, error) in (2..).zip(ERRORS) {
+        let Some(count) = api.streams.errors(code) else {
+            return;
+        };
         let name = format!("global_stream_error_{error}_total");
         let help = format!("Responses of the stream protocol with the code {code}");
         text.head(&name, "counter", &help);
-        text.line(
-            &name,
-            &labels(&[("protocol", "stream")]),
-            source.errors(code),
-        );
+        text.line(&name, &labels(&[("protocol", "stream")]), count);
     }
 }
 
 /// Writes the highest known lag. Without consumers it is 0, as in RabbitMQ.
 pub(super) fn highest_lag(text: &mut Text, api: &Api) {
-    let consumers = own_consumers(api);
+    let consumers = api.streams.consumers(Reach::Here);
     let highest = consumers.iter().map(|consumer| consumer.lag).max();
     if let Some(lag) = highest.unwrap_or(Some(0)) {
         text.gauge(MAX_LAG.0, MAX_LAG.2, lag);
@@ -69,7 +60,7 @@ pub(super) fn highest_lag(text: &mut Text, api: &Api) {
 /// Writes the highest lag of each stream, and of each consumer name on a stream.
 pub(super) fn lags(text: &mut Text, api: &Api, vhosts: &[&str]) {
     let (mut by_stream, mut by_name) = (BTreeMap::new(), BTreeMap::new());
-    for consumer in own_consumers(api) {
+    for consumer in api.streams.consumers(Reach::Here) {
         let StreamEndpoint { vhost, stream, .. } = &consumer.endpoint;
         let is_wanted = vhosts.is_empty() || vhosts.contains(&vhost.as_str());
         let Some(lag) = consumer.lag.filter(|_| is_wanted) else {

@@ -49,7 +49,7 @@ pub(super) fn write(
     own_queues: &[Named],
     channels: &ChannelTotals,
 ) {
-    let totals = api.activity.get().map(|source| source.totals());
+    let totals = api.traffic.totals();
     // Without a majority the totals are unknown, and 0 would look like data loss.
     if !node.alarms.minority {
         for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {

@@ -1,10 +1,10 @@
 //! Metrics of the build and the cluster version.
 
 use super::text::{Text, labels};
-use crate::broker::Broker;
+use crate::api::Api;
 
-pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
-    let versions = broker.versions();
+pub(super) fn write(text: &mut Text, api: &Api) {
+    let versions = api.cluster.versions();
     let help = "The version whose features the cluster may use";
     text.gauge("leveret_cluster_version", help, versions.cluster_version);
     let help = "1 if all nodes run a newer build and finalize_upgrade has not been run";

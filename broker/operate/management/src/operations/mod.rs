@@ -18,8 +18,7 @@ use leveret_topology::{HashingAlgorithm, Name, Topology};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value, json};
 
-use crate::api::CommandSink;
-use crate::broker::Broker;
+use crate::subjects::Metadata;
 pub use error::OperationError;
 
 type Result<T = ()> = std::result::Result<T, OperationError>;
@@ -40,31 +39,21 @@ pub trait Backend: Copy {
 }
 
 /// The backend of the HTTP API.
-#[derive(Clone, Copy)]
-pub(crate) struct ApiBackend<'a> {
-    pub broker: &'a dyn Broker,
-    /// `None` if commands go through the released trait, as with a program's own broker.
-    pub sink: Option<&'a CommandSink>,
-}
-
-impl Backend for ApiBackend<'_> {
+impl Backend for &dyn Metadata {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.broker.topology()
+        Metadata::topology(*self)
     }
 
     fn commit(&self, command: Command) -> Result {
-        Ok(match self.sink {
-            Some(sink) => sink(&command),
-            None => self.broker.propose(command.released()),
-        }?)
+        Ok(Metadata::commit(*self, &command)?)
     }
 
     fn check_password(&self, password: &str) -> std::result::Result<(), String> {
-        self.broker.check_password(password)
+        Metadata::check_password(*self, password)
     }
 
     fn password_hashing(&self) -> HashingAlgorithm {
-        self.broker.password_hashing()
+        Metadata::password_hashing(*self)
     }
 }
 

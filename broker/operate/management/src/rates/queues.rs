@@ -7,7 +7,7 @@ use leveret_stats::{DAY_SAMPLES_MAX, Series};
 use rustc_hash::FxHashMap;
 
 use super::{Messages, QUEUE_SAMPLES_MAX, QueueSample, with_depths};
-use crate::queue_source::{Cursors, GroupChanges, SampledFigures};
+use crate::queue_figures::{Cursors, GroupChanges, SampledFigures};
 
 /// The histories that one sampling thins although their queues may not have changed. They would
 /// otherwise keep their part of [`QUEUE_SAMPLES_MAX`] for good.

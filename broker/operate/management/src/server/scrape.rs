@@ -25,7 +25,7 @@ pub(super) async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Res
 /// Starts again if the user's backend must first be asked about a virtual host.
 async fn render_metrics(api: &Arc<Api>, scope: Scope, request: &Parts) -> Result<Body, Failure> {
     let mut caller = None;
-    if api.broker().restrictions().metrics_need_login {
+    if api.settings.restrictions().metrics_need_login {
         caller = Some(admit(api, request, Access::Monitor, Ok(())).await?);
     }
     loop {

@@ -29,8 +29,8 @@ use tokio::sync::Notify;
 
 use crate::amqp::{Channel, Closed, Content, Login};
 use crate::api::Api;
-use crate::broker::Broker;
-use crate::operations::{ApiBackend, Operations};
+use crate::operations::Operations;
+use crate::subjects::{LocalNode, Metadata};
 use crate::text::timestamp;
 use crate::trace_request::{TraceRequest, TraceSpec};
 
@@ -77,32 +77,33 @@ impl Trace {
 }
 
 /// The path of a trace file; `None` if the name is hidden or not a plain file name.
-fn path(broker: &dyn Broker, file: &str) -> Option<PathBuf> {
+fn path(api: &Api, file: &str) -> Option<PathBuf> {
     let is_plain = !file.starts_with('.') && !file.contains(|c: char| c == '/' || c.is_control());
-    is_plain.then(|| broker.trace_folder().join(file))
+    is_plain.then(|| api.settings.trace_folder().join(file))
 }
 
 /// Opens the file of the trace with this name for appending.
-fn open(broker: &dyn Broker, name: &str) -> io::Result<File> {
-    let path = path(broker, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
+fn open(api: &Api, name: &str) -> io::Result<File> {
+    let path = path(api, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
     let path = path.ok_or_else(|| io::Error::other("the trace's name is not a valid file name"))?;
     // The files contain message bodies, so other users may not read them.
     let mut folder = DirBuilder::new();
     folder.recursive(true).mode(0o750);
-    folder.create(broker.trace_folder())?;
+    folder.create(api.settings.trace_folder())?;
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o640).open(path)
 }
 
 /// Binds an exclusive queue to the firehose and consumes from it. Returns the channel and the
 /// queue's name.
-async fn consume(broker: &dyn Broker, spec: &TraceSpec) -> Result<(Channel, String), Closed> {
+async fn consume(api: &Api, spec: &TraceSpec) -> Result<(Channel, String), Closed> {
     let short = |text: &str| ShortStr::try_from(text).map_err(|_| Closed::Lost);
     let login = match &spec.login {
         None => Login::Broker,
         Some((user, password)) => Login::User(user, password),
     };
-    let mut channel = Channel::open(broker, None, login, &spec.vhost).await?;
+    let dial = |trusted| api.connections.dial(None, trusted);
+    let mut channel = Channel::connect(&dial, login, &spec.vhost).await?;
     let declare = QueueDeclare {
         exclusive: true,
         ..Default::default()
@@ -128,7 +129,7 @@ async fn consume(broker: &dyn Broker, spec: &TraceSpec) -> Result<(Channel, Stri
 }
 
 /// Writes deliveries to the file until it is full, the connection ends or a write fails.
-async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut file: File) {
+async fn write(node: &dyn LocalNode, channel: &mut Channel, spec: &TraceSpec, mut file: File) {
     let mut left = match file.metadata() {
         Ok(metadata) => FILE_BYTES_MAX.saturating_sub(metadata.len()),
         Err(_) => 0,
@@ -158,7 +159,7 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
         let body = body
             .get(..spec.payload_bytes_max.unwrap_or(body.len()))
             .unwrap_or(&body);
-        let now = timestamp(broker.now_ms());
+        let now = timestamp(node.now_ms());
         let record = spec
             .format
             .record(&now, &key, &headers.unwrap_or_default(), body);
@@ -184,9 +185,9 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
 
 /// Turns the firehose of a virtual host on, or turns it off unless something besides `queue` is
 /// bound to it.
-fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Result<(), String> {
+fn set_firehose(metadata: &dyn Metadata, vhost: &str, queue: &str, on: bool) -> Result<(), String> {
     {
-        let topology = broker.topology();
+        let topology = metadata.topology();
         let Some(vhost) = topology.vhost(vhost) else {
             return Ok(());
         };
@@ -196,7 +197,7 @@ fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Resu
             return Ok(());
         }
     }
-    let found = Operations(ApiBackend { broker, sink: None }).vhost(vhost);
+    let found = Operations(metadata).vhost(vhost);
     let changed = found.and_then(|vhost| vhost.set_tracing(on));
     changed.map_err(|error| error.to_string())
 }
@@ -211,32 +212,29 @@ impl Traces {
         api: &Api,
         request: TraceRequest,
     ) -> Result<Value, String> {
-        let broker = api.broker();
         Ok(match request {
             TraceRequest::List(vhost) => {
                 let running = self.running.lock();
                 let is_of = |own: &str| vhost.as_deref().is_none_or(|vhost| vhost == own);
                 let of = running.iter().filter(|((own, _), _)| is_of(own));
-                of.map(|(_, trace)| trace.value(broker.node_name()))
-                    .collect()
+                of.map(|(_, trace)| trace.value(api.node.name())).collect()
             }
             TraceRequest::Start(spec) => {
                 self.start(api, &Handle::current(), spec)?;
                 Value::Null
             }
             TraceRequest::Stop(vhost, name) => json!(self.stop(&vhost, &name)),
-            TraceRequest::Files => files(broker)
+            TraceRequest::Files => files(api)
                 .into_iter()
-                .map(|(name, size)| json!({"name": name, "size": size, "node": broker.node_name()}))
+                .map(|(name, size)| json!({"name": name, "size": size, "node": api.node.name()}))
                 .collect(),
-            TraceRequest::Read(file, from) => json!(read(broker, &file, from)),
-            TraceRequest::Delete(file) => json!(delete(broker, &file)),
+            TraceRequest::Read(file, from) => json!(read(api, &file, from)),
+            TraceRequest::Delete(file) => json!(delete(api, &file)),
         })
     }
 
     /// Starts a trace. Every message that the firehose publishes after this returns is recorded.
     fn start(self: &Arc<Self>, api: &Api, runtime: &Handle, spec: TraceSpec) -> Result<(), String> {
-        let broker = &api.broker;
         let blocked = api.blocked.clone();
         // A stopping node waits until the trace has turned the firehose off.
         let mut in_flight = api.clients.begin();
@@ -245,14 +243,16 @@ impl Traces {
         if running.contains_key(&key) {
             return Err("a trace of this name runs already".to_owned());
         }
-        let file = open(&**broker, &spec.name).map_err(|error| error.to_string())?;
-        let consumer = blocked.block_on(runtime, consume(&**broker, &spec));
+        let file = open(api, &spec.name).map_err(|error| error.to_string())?;
+        let consumer = blocked.block_on(runtime, consume(api, &spec));
         let consumer = consumer.ok_or("the node is stopping")?;
         let (mut channel, queue) = consumer.map_err(|closed| closed.explanation().to_owned())?;
-        set_firehose(&**broker, &spec.vhost, &queue, true)?;
+        set_firehose(&*api.metadata, &spec.vhost, &queue, true)?;
         let stop = Arc::new(Notify::new());
         let work = {
-            let (traces, broker) = (Arc::clone(self), Arc::clone(broker));
+            let traces = Arc::clone(self);
+            let node = Arc::clone(&api.node);
+            let metadata = Arc::clone(&api.metadata);
             let (runtime, key) = (runtime.clone(), key.clone());
             let (spec, queue, stop) = (spec.clone(), queue.clone(), Arc::clone(&stop));
             move || {
@@ -261,13 +261,13 @@ impl Traces {
                     tokio::select! {
                         () = stop.notified() => {}
                         () = in_flight.cancelled() => {}
-                        () = write(&*broker, &mut channel, &spec, file) => {}
+                        () = write(&*node, &mut channel, &spec, file) => {}
                     }
                 };
                 // The records come from clients' messages, so a panic stops only the trace, not the
                 // node.
                 let _ = catch_unwind(AssertUnwindSafe(|| blocked.block_on(&runtime, written)));
-                if let Err(error) = set_firehose(&*broker, &spec.vhost, &queue, false) {
+                if let Err(error) = set_firehose(&*metadata, &spec.vhost, &queue, false) {
                     tracing::warn!(
                         vhost = spec.vhost,
                         error,
@@ -312,8 +312,8 @@ impl Traces {
 }
 
 /// The names and sizes of the trace files.
-fn files(broker: &dyn Broker) -> Vec<(String, u64)> {
-    let entries = std::fs::read_dir(broker.trace_folder());
+fn files(api: &Api) -> Vec<(String, u64)> {
+    let entries = std::fs::read_dir(api.settings.trace_folder());
     let one = |entry: io::Result<std::fs::DirEntry>| {
         let entry = entry.ok()?;
         let metadata = entry
@@ -329,8 +329,8 @@ fn files(broker: &dyn Broker) -> Vec<(String, u64)> {
 }
 
 /// Reads a piece of a trace file, in base64; `None` if the file cannot be read.
-fn read(broker: &dyn Broker, file: &str, from: u64) -> Option<String> {
-    let mut file = File::open(path(broker, file)?).ok()?;
+fn read(api: &Api, file: &str, from: u64) -> Option<String> {
+    let mut file = File::open(path(api, file)?).ok()?;
     file.seek(SeekFrom::Start(from)).ok()?;
     let mut piece = Vec::new();
     file.take(PIECE_BYTES_MAX).read_to_end(&mut piece).ok()?;
@@ -343,6 +343,6 @@ pub fn piece(answer: &Value) -> Option<Vec<u8>> {
 }
 
 /// Deletes a trace file. Returns whether it existed.
-fn delete(broker: &dyn Broker, file: &str) -> bool {
-    path(broker, file).is_some_and(|path| std::fs::remove_file(path).is_ok())
+fn delete(api: &Api, file: &str) -> bool {
+    path(api, file).is_some_and(|path| std::fs::remove_file(path).is_ok())
 }

@@ -1,5 +1,8 @@
-//! Keeps the 0.1.0 paths of items that are defined in other crates.
+//! Keeps the released trait `Broker`, and the 0.1.0 paths of items that are defined in other crates.
 
+pub(crate) mod broker;
+
+pub(crate) use broker::adapters::Released;
 pub use leveret_stats::{
     AlarmReport, Attempts, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport,
     Counted, ExchangeReport, Exchanges, Flow, GroupReport, Guesses, Histogram, ListenerReport,

@@ -1,4 +1,5 @@
-//! Queries on some of the queues, whose cost does not grow with the number of the others.
+//! The replies to queries on some of the queues, whose cost does not grow with the number of the
+//! others.
 
 use std::collections::BTreeMap;
 
@@ -42,14 +43,4 @@ pub struct QueueRow {
     pub details: QueueDetails,
     /// The age of its oldest message.
     pub age_ms: Option<u64>,
-}
-
-/// Asks the leaders of the queues. The methods block, and return `None` while a node may not
-/// understand the query.
-pub trait QueueSource: Send + Sync {
-    /// The changes of each group whose leader answers.
-    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>>;
-
-    /// The rows of those of these queues whose leaders answer.
-    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>>;
 }

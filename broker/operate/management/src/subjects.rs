@@ -1,0 +1,351 @@
+//! The interfaces through which the API reaches the broker, one for each subject.
+//!
+//! The binary's crate implements them for a node, and `compat` for a program's own broker. A method
+//! may block unless it says otherwise, so the API calls it on a blocking thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use leveret_calls::internal::{Metrics, Summary};
+use leveret_config::Restrictions;
+use leveret_stats::internal::{
+    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamExtent,
+    StreamPublisherReport, StreamTrackingReport, WaitReport,
+};
+use leveret_stats::{
+    AccountReport, ChannelReport, ChannelTotals, Channels, Counted, DamageReport, DedupReport,
+    DedupTotals, DetailedChannel, ExchangeReport, Exchanges, GroupCondition, Histogram,
+    JournalSpace, KeyTotals, LinkReport, LoginReport, Logins, MessageStats, NodeCondition,
+    NodeDetails, NodeReport, Place, QueueDetails, QueueReport, RetryReport, Samples, ShovelReport,
+    SoleConsumer, StuckReport, VersionReport, VhostReport, Window,
+};
+use leveret_topology::internal::Command;
+use leveret_topology::{
+    DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+};
+use parking_lot::RwLockReadGuard;
+use rustc_hash::FxHashMap;
+use serde_json::Value;
+use tokio::io::DuplexStream;
+
+use crate::queue_figures::{Cursors, GroupChanges, QueueRow};
+use crate::trace_request::TraceRequest;
+use crate::waiting::Peek;
+
+/// The nodes that a query covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// This node only.
+    Here,
+    /// All nodes of the cluster that respond.
+    Everywhere,
+}
+
+/// A user's request to the message tools.
+#[non_exhaustive]
+pub struct MessageRequest<'a> {
+    /// The user's name.
+    pub user: &'a str,
+    /// The user's tags.
+    pub tags: &'a [String],
+    /// The user's login, if the node has external backends.
+    pub identity: Option<&'a Arc<leveret_auth::Identity>>,
+    /// The virtual host and the name of the queue.
+    pub queue: (&'a str, &'a str),
+    /// The name of the operation.
+    pub operation: &'a str,
+    /// Its arguments in JSON.
+    pub body: &'a [u8],
+}
+
+/// The metadata, and the rules for changing it.
+pub trait Metadata: Send + Sync {
+    /// The metadata.
+    fn topology(&self) -> RwLockReadGuard<'_, Topology>;
+    /// Applies a command, and waits until it is durable.
+    fn commit(&self, command: &Command) -> Result<(), Refusal>;
+    /// Imports definitions, whole or into one virtual host. `user` gets all permissions in new
+    /// virtual hosts. On an error, the objects before the refused one are imported.
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;
+    /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
+    /// access to the virtual hosts that it names.
+    fn check_parameter(
+        &self,
+        command: &leveret_topology::Command,
+        user: &str,
+    ) -> Result<(), Refusal>;
+    /// Fails with the configured rule that a new password breaks.
+    fn check_password(&self, password: &str) -> Result<(), String>;
+    /// The hash function of new passwords.
+    fn password_hashing(&self) -> HashingAlgorithm;
+    /// An unpredictable password salt.
+    fn salt(&self) -> [u8; 4];
+    /// The cluster's name.
+    fn cluster_name(&self) -> String;
+    /// The id that tells this cluster from all others.
+    fn cluster_id(&self) -> Option<String>;
+}
+
+/// The configuration of this node.
+pub trait Settings: Send + Sync {
+    /// The RabbitMQ version that tools see.
+    fn rabbitmq_version(&self) -> &'static str;
+    /// Whether `default_queue_type` is `quorum`.
+    fn defaults_to_quorum(&self) -> bool;
+    /// The consumer ack timeout in milliseconds; 0 disables it.
+    fn consumer_timeout_ms(&self) -> u64;
+    /// The configured restrictions. Does not block.
+    fn restrictions(&self) -> &Restrictions;
+    /// The enabled plugins, by RabbitMQ's names. Only `compat` calls this, for programs.
+    fn enabled_plugins(&self) -> Vec<&'static str>;
+    /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
+    fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
+    /// The directory of trace files.
+    fn trace_folder(&self) -> PathBuf;
+    /// The configured `cluster_formation.target_cluster_size_hint`.
+    fn target_cluster_size(&self) -> Option<usize>;
+    /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
+    /// unreadable).
+    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
+}
+
+/// Logins and the audit trail.
+pub trait Security: Send + Sync {
+    /// The authentication backends, or `None` if only stored users log in. Does not block.
+    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
+    /// Users that may only come from a loopback address.
+    fn loopback_users(&self) -> &[String];
+    /// This node's login attempts.
+    fn logins(&self) -> &Logins;
+    /// A node's login counters, in total or by address and user; `None` if it does not respond.
+    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>>;
+    /// Resets a node's login counters. Returns false if it does not respond.
+    fn forget_logins(&self, node: &str) -> bool;
+    /// This node's audit trail, if it keeps one. Does not block.
+    fn audit(&self) -> Option<&leveret_audit::Trail>;
+    /// The matching entries of the cluster's audit trail, oldest first.
+    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry>;
+}
+
+/// The commands of the CLI.
+pub trait Commands: Send + Sync {
+    /// Whether a CLI command is read-only and open to monitoring users.
+    fn only_shows(&self, verb: &str) -> bool;
+    /// Whether a CLI command's output is scoped to one virtual host.
+    fn is_of_vhost(&self, verb: &str) -> bool;
+    /// Runs a CLI command and returns once it is durable. Request and reply use the control
+    /// socket's format. Returns `None` for a malformed request.
+    fn run(&self, request: &[u8]) -> Option<Value>;
+    /// Like [`Self::run`], with the reply's JSON in pieces, which takes far less memory.
+    fn stream(&self, request: &[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>>;
+}
+
+/// The identity, clock and resources of this node.
+pub trait LocalNode: Send + Sync {
+    /// This node's name.
+    fn name(&self) -> &str;
+    /// Milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+    /// Like [`Self::now_ms`], but it follows steps of the host's clock.
+    fn wall_ms(&self) -> u64;
+    /// This node's report. Asks no other node.
+    fn report(&self) -> NodeReport;
+    /// This node's memory by use, in bytes.
+    fn memory_breakdown(&self) -> Vec<(&'static str, u64)>;
+    /// The disk space of this node's journal.
+    fn journal_space(&self) -> JournalSpace;
+    /// Samples of how long ready work waited for a worker thread, in seconds.
+    fn scheduling_delays(&self) -> Histogram;
+    /// The number of this node's slices of work that took over 100 ms, by operation.
+    fn long_slices(&self) -> Vec<(&'static str, u64)>;
+    /// The limit at which this node refuses new clients now, in words that need no login.
+    fn reached_limit(&self) -> Option<&'static str>;
+    /// Whether this node refuses new clients for lack of file descriptors.
+    fn lacks_descriptors(&self) -> bool;
+    /// Why this node cannot stop, and the groups that need it, where `None` stands for all. It may
+    /// wait for the peers.
+    fn stop_obstacle(&self) -> Option<(String, Option<BTreeSet<u32>>)>;
+}
+
+/// The nodes and Raft groups of the cluster.
+pub trait Cluster: Send + Sync {
+    /// The names of all nodes of the cluster, this one among them.
+    fn member_names(&self) -> Vec<String>;
+    /// Whether the node with this id is currently reachable.
+    fn is_reachable(&self, node: u64) -> bool;
+    /// Reports of all nodes. The report of an unresponsive node has only its name.
+    fn nodes(&self) -> Vec<NodeReport>;
+    /// The details of the nodes that answer, by name. Without `is_full` they have only counters.
+    fn node_details(&self, reach: Reach, is_full: bool) -> BTreeMap<String, NodeDetails>;
+    /// How alarms and slowness affect the reachable nodes.
+    fn conditions(&self) -> Vec<NodeCondition>;
+    /// All Raft groups of the cluster. Asks no other node.
+    fn groups(&self) -> Vec<GroupCondition>;
+    /// The damage that nodes have found, repaired and set aside.
+    fn damage(&self, reach: Reach) -> Vec<DamageReport>;
+    /// The cluster version and each node's build. Asks no other node.
+    fn versions(&self) -> VersionReport;
+    /// Raises the cluster version to the newest that all nodes support. The error names the nodes
+    /// that are down or run an older build.
+    fn finalize_upgrade(&self) -> Result<(), String>;
+    /// Sends a trace request to another node; `None` if it does not respond.
+    fn traces_of(&self, node: &str, question: TraceRequest) -> Option<Result<Value, String>>;
+    /// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
+    fn needed_nodes(&self) -> BTreeMap<String, String>;
+}
+
+/// The state of queues.
+pub trait Queues: Send + Sync {
+    /// Queue statistics by id, from each queue's leader. Omits queues whose leader does not
+    /// respond.
+    fn reports(&self, reach: Reach) -> FxHashMap<u64, QueueReport>;
+    /// One queue's statistics, from its leader; `None` if it has no leader that responds.
+    fn report(&self, queue: &QueueInfo) -> Option<QueueReport>;
+    /// The details of each queue, or of `only` one, by id.
+    fn details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails>;
+    /// The exclusive or single active consumer of each of these queues that has one.
+    fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer>;
+    /// A queue's leader and replicas.
+    fn place(&self, queue: &QueueInfo) -> Place;
+    /// The age in milliseconds of the oldest message of each queue, or of `only` one, by queue id.
+    fn oldest_ages(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, u64>;
+    /// The messages that wait for a delayed retry, in each queue that has any.
+    fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, RetryReport>;
+    /// The stuck dead letters or due messages of each queue that has any.
+    fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, StuckReport>;
+    /// The totals of each queue with a `message-key` that this node leads.
+    fn key_totals(&self) -> FxHashMap<u64, KeyTotals>;
+    /// The changes of each group whose leader responds. `None` if not all nodes understand the
+    /// query; [`Self::reports`] then has the figures.
+    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>>;
+    /// The rows of those of these queues whose leaders respond. `None` as for [`Self::changes`].
+    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>>;
+    /// A queue's waits and publishers on all nodes; `None` if the broker does not measure them.
+    fn activity(&self, id: u64) -> Option<QueueActivity>;
+}
+
+/// The messages in queues, and what became of the others.
+pub trait Messages: Send + Sync {
+    /// Reads ready messages in the API's format without changing the queue. Returns `None` if no
+    /// leader responds or the read fails.
+    fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<Value>>;
+    /// Runs one of the message tools.
+    fn run_tool(&self, request: &MessageRequest<'_>) -> Result<Value, Refusal>;
+    /// The message account of a queue, or else the total, over all nodes. `None` if it is unknown.
+    fn account(&self, queue: Option<&QueueInfo>) -> Option<AccountReport>;
+    /// The total of this node's message accounts.
+    fn own_account(&self) -> AccountReport;
+    /// This node's message accounts by queue id.
+    fn own_queue_accounts(&self) -> FxHashMap<u64, AccountReport>;
+    /// The deduplication keys of a virtual host's queues.
+    fn dedup_reports(&self, vhost: &str) -> Vec<DedupReport>;
+    /// The deduplication totals of this node.
+    fn dedup_totals(&self) -> DedupTotals;
+    /// The messages that this node's queues have dead-lettered or dropped, with the reason, the
+    /// queue type and the dead-letter strategy. The counts of one reason follow each other.
+    fn discards(&self) -> Vec<([&'static str; 3], u64)>;
+    /// The number of dead letters that this node did not route because of a cycle.
+    fn dead_letter_cycles(&self) -> u64;
+    /// The body bytes in the queues of a virtual host that has the limit `max-bytes`.
+    fn vhost_bytes(&self, vhost: &str) -> Option<u64>;
+    /// Why the limit `max-bytes` blocks the publishers of a virtual host, if it does.
+    fn vhost_blocked_reason(&self, vhost: &str) -> Option<String>;
+}
+
+/// Client connections and their channels.
+pub trait Connections: Send + Sync {
+    /// Open connections, with traffic samples for those that `samples` selects.
+    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionStatus>;
+    /// Open channels, with their consumers and their message samples for `window`.
+    fn channels(&self, reach: Reach, which: Channels, window: Option<Window>)
+    -> Vec<ChannelReport>;
+    /// Like [`Self::channels`] for all nodes, with the details of each channel.
+    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel>;
+    /// Sums over this node's channels.
+    fn channel_totals(&self) -> ChannelTotals;
+    /// Closes a connection on any node with 320 CONNECTION_FORCED and `reason`.
+    fn close(&self, id: OwnerId, reason: &str);
+    /// Opens an in-process AMQP connection from `caller`, or from the broker itself if `None`. Does
+    /// not block. If `trusted`, [`leveret_topology::INTERNAL_USER`] needs no password.
+    fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream;
+}
+
+/// The counters from which rates and metrics are computed.
+pub trait Traffic: Send + Sync {
+    /// Samples the counters for connection rates. Called every five seconds.
+    fn sample(&self);
+    /// Resets the rate samples of one node, or of all nodes that respond.
+    fn forget_samples(&self, node: Option<&str>);
+    /// The number of sample resets requested of this node.
+    fn samples_forgotten(&self) -> u64;
+    /// Message counters of exchanges, one report for each node on which an exchange was used.
+    fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport>;
+    /// This node's counters of each exchange: those of its queues, and the outcomes of its
+    /// publishes.
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)>;
+    /// Traffic of the virtual hosts that have had a connection, per responding node. Bytes and
+    /// messages are sampled over separate windows.
+    fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport>;
+    /// The message counters of each virtual host in the order of [`MessageStats::NAMES`], once for
+    /// each node on which it has had a connection.
+    fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)>;
+    /// This node's message counters and publishers, by the label of their protocol. Without any,
+    /// all count for AMQP 0-9-1.
+    fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)>;
+    /// This node's deliveries and acknowledgements, with their protocol's label and queue type.
+    fn deliveries_by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)>;
+    /// This node's counters since its start; `None` if the broker does not keep them.
+    fn totals(&self) -> Option<NodeTotals>;
+    /// The waits of the queues that this node leads and that have delivered a message.
+    fn own_waits(&self) -> Vec<(u64, WaitReport)>;
+    /// The queue, the name and the messages of each queue's busiest users on this node.
+    fn own_users(&self) -> Vec<(u64, Name, u64)>;
+}
+
+/// Shovels and federation links.
+pub trait Links: Send + Sync {
+    /// The shovels of the cluster.
+    fn shovels(&self) -> Vec<ShovelReport>;
+    /// The shovels that run on this node.
+    fn own_shovels(&self) -> Vec<ShovelReport>;
+    /// Restarts a shovel. Returns false if no responding node runs it.
+    fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
+    /// The federation links.
+    fn federation_links(&self, reach: Reach) -> Vec<LinkReport>;
+    /// The number of unroutable messages that each federation link has dropped, by its id.
+    fn federation_drops(&self) -> BTreeMap<String, u64>;
+    /// Makes a federation link reconnect. Returns false if no node that answers runs it.
+    fn restart_federation_link(&self, vhost: &str, id: &str) -> bool;
+}
+
+/// The view of RPC calls.
+pub trait Calls: Send + Sync {
+    /// Whether the broker has a view that can be switched on.
+    fn has_view(&self) -> bool;
+    /// The calls of a virtual host on all nodes, or `None` if the broker has no view. `id` is a
+    /// message id or a request id.
+    fn summary(&self, vhost: &str, id: Option<&str>) -> Option<Summary>;
+    /// This node's metrics, by virtual host.
+    fn metrics(&self) -> Vec<(Name, Metrics)>;
+}
+
+/// Streams, and the clients of the stream protocol.
+pub trait Streams: Send + Sync {
+    /// The publishers on the nodes within `reach`.
+    fn publishers(&self, reach: Reach) -> Vec<StreamPublisherReport>;
+    /// The consumers on the nodes within `reach`, with their lag.
+    fn consumers(&self, reach: Reach) -> Vec<StreamConsumerReport>;
+    /// A stream's stored offsets and publisher sequences, or `None` if it has no leader.
+    fn tracking(&self, stream: &QueueInfo) -> Option<StreamTrackingReport>;
+    /// The offsets that a stream has, or `None` if it has no leader.
+    fn extent(&self, stream: &QueueInfo) -> Option<StreamExtent>;
+    /// The number of errors with this response code that this node has sent; `None` if the broker
+    /// lacks the stream protocol.
+    fn errors(&self, code: u16) -> Option<u64>;
+    /// The value of `stream.max_super_stream_partitions`; `None` if the broker lacks super streams.
+    fn partitions_max(&self) -> Option<usize>;
+    /// Chooses the queue group of a new partition.
+    fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue);
+}

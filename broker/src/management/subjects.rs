@@ -1,0 +1,600 @@
+//! The node's implementation of the HTTP API's interfaces, one for each subject.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_calls::internal::{Metrics, Summary};
+use leveret_config::Restrictions;
+use leveret_ctl::salt;
+use leveret_management::internal::{
+    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, Messages,
+    Metadata, QueueRow, Queues, Security, Settings, Streams, Traffic,
+};
+use leveret_management::{
+    ChannelReport, Channels, ExchangeReport, Exchanges, LoginReport, Logins, Look, NodeReport,
+    Peek, Place, QueueReport, Reach, Samples, ShovelReport, TraceQuestion, VhostReport, Window,
+};
+use leveret_node::Node;
+use leveret_node::admin::StopRisk;
+use leveret_node::messages::Caller;
+use leveret_protocol::ReplyCode;
+use leveret_stats::internal::{
+    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamExtent,
+    StreamPublisherReport, StreamTrackingReport, WaitReport,
+};
+use leveret_stats::{
+    ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
+};
+use leveret_storage::Location;
+use leveret_topology::{
+    Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+};
+use parking_lot::{Mutex, RwLockReadGuard};
+use rustc_hash::FxHashMap;
+use tokio::io::DuplexStream;
+use tokio::runtime::Handle;
+
+use crate::admin::node_details;
+use crate::status::{activity, certificates, details, queries, report, selected, streams};
+
+/// Gives the HTTP API access to a node.
+pub struct NodeSubjects {
+    node: Arc<Node>,
+    /// The runtime that serves AMQP connections.
+    amqp: Handle,
+    /// The previous sample of channel and exchange traffic, and the count of sample resets at that
+    /// time.
+    look: Mutex<(Look, u64)>,
+}
+
+impl NodeSubjects {
+    /// Wraps a node. `amqp` is the runtime that serves AMQP connections.
+    pub fn new(node: Arc<Node>, amqp: Handle) -> NodeSubjects {
+        NodeSubjects {
+            node,
+            amqp,
+            look: Mutex::default(),
+        }
+    }
+
+    /// Waits until a change is durable.
+    fn wait(&self, at: Option<Location>) -> Result<(), Refusal> {
+        let durable = self.node.admin().await_durable(at);
+        durable.map_err(|error| Refusal::new(ReplyCode::InternalError, error.to_string()))
+    }
+}
+
+impl Metadata for NodeSubjects {
+    fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        self.node.topology()
+    }
+
+    fn commit(&self, command: &leveret_topology::internal::Command) -> Result<(), Refusal> {
+        let (_, durable) = self.node.metadata().submit_and_wait(command)?;
+        self.wait(durable)
+    }
+
+    fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String> {
+        let imported = self.node.definitions().import(file, vhost, Some(user))?;
+        self.wait(imported.durable).map_err(|refusal| refusal.text)
+    }
+
+    fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal> {
+        crate::shovels::check(&self.node, command, Some(user))
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), String> {
+        self.node
+            .rules()
+            .check_password(password)
+            .map_err(|e| e.to_string())
+    }
+
+    fn password_hashing(&self) -> HashingAlgorithm {
+        self.node.rules().password_hashing()
+    }
+
+    fn salt(&self) -> [u8; 4] {
+        salt()
+    }
+
+    fn cluster_name(&self) -> String {
+        self.node.base().cluster_name()
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        Some(self.node.admin().overview().cluster_id())
+    }
+}
+
+impl Settings for NodeSubjects {
+    fn rabbitmq_version(&self) -> &'static str {
+        self.node.base().rabbitmq_version()
+    }
+
+    fn defaults_to_quorum(&self) -> bool {
+        self.node.base().behaviour().defaults_to_quorum
+    }
+
+    fn consumer_timeout_ms(&self) -> u64 {
+        let queues = &self.node.configuration().queues;
+        queues.consumer_timeout_ms.unwrap_or_default()
+    }
+
+    fn restrictions(&self) -> &Restrictions {
+        self.node.rules().restrictions()
+    }
+
+    fn enabled_plugins(&self) -> Vec<&'static str> {
+        crate::admin::enabled_plugins(&self.node)
+    }
+
+    fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
+        crate::admin::fixed_flags(&self.node)
+    }
+
+    fn trace_folder(&self) -> PathBuf {
+        self.node.configuration().node.data_dir.join("traces")
+    }
+
+    fn target_cluster_size(&self) -> Option<usize> {
+        crate::status::target_cluster_size(&self.node)
+    }
+
+    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {
+        certificates::certificate_ends(&self.node)
+    }
+}
+
+impl Security for NodeSubjects {
+    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
+        self.node.rules().auth()
+    }
+
+    fn loopback_users(&self) -> &[String] {
+        &self.node.configuration().access.loopback_users
+    }
+
+    fn logins(&self) -> &Logins {
+        self.node.logins()
+    }
+
+    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>> {
+        queries::logins_of(&self.node, node, by_source)
+    }
+
+    fn forget_logins(&self, node: &str) -> bool {
+        queries::forget_logins(&self.node, node)
+    }
+
+    fn audit(&self) -> Option<&leveret_audit::Trail> {
+        Some(self.node.audit())
+    }
+
+    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
+        self.node.admin().audit().list(query)
+    }
+}
+
+impl Commands for NodeSubjects {
+    fn only_shows(&self, verb: &str) -> bool {
+        crate::admin::only_shows(verb)
+    }
+
+    fn is_of_vhost(&self, verb: &str) -> bool {
+        crate::admin::is_of_vhost(verb)
+    }
+
+    fn run(&self, request: &[u8]) -> Option<serde_json::Value> {
+        let request = serde_json::from_slice(request).ok()?;
+        serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
+    }
+
+    fn stream(&self, request: &[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>> {
+        crate::admin::stream_remote(&self.node, request)
+    }
+}
+
+impl LocalNode for NodeSubjects {
+    fn name(&self) -> &str {
+        self.node.name()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.now_ms()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        leveret_node::wall_ms()
+    }
+
+    fn report(&self) -> NodeReport {
+        report::own(&self.node)
+    }
+
+    fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
+        self.node.storage().memory_breakdown()
+    }
+
+    fn journal_space(&self) -> leveret_stats::JournalSpace {
+        self.node.monitor().journal_space()
+    }
+
+    fn scheduling_delays(&self) -> leveret_stats::Histogram {
+        report::histogram(&self.node.base().scheduler().delays_us(), 1e-6)
+    }
+
+    fn long_slices(&self) -> Vec<(&'static str, u64)> {
+        leveret_replication::slices::long_slices()
+    }
+
+    fn reached_limit(&self) -> Option<&'static str> {
+        crate::listeners::admission::reached_limit(&self.node)
+    }
+
+    fn lacks_descriptors(&self) -> bool {
+        crate::listeners::admission::lacks_descriptors(&self.node)
+    }
+
+    fn stop_obstacle(&self) -> Option<(String, Option<std::collections::BTreeSet<u32>>)> {
+        match self.node.admin().overview().stop_risk() {
+            StopRisk::LosesQuorum { reason, groups } => Some((reason, groups)),
+            StopRisk::OnlyNode | StopRisk::Safe => None,
+        }
+    }
+}
+
+impl Cluster for NodeSubjects {
+    fn member_names(&self) -> Vec<String> {
+        let topology = self.node.topology();
+        let names: Vec<String> = topology.nodes().map(|node| node.name.to_string()).collect();
+        match names.is_empty() {
+            true => vec![self.node.name().to_owned()],
+            false => names,
+        }
+    }
+
+    fn is_reachable(&self, node: u64) -> bool {
+        self.node.admin().overview().is_reachable(node)
+    }
+
+    fn nodes(&self) -> Vec<NodeReport> {
+        queries::nodes(&self.node)
+    }
+
+    fn node_details(&self, reach: Reach, is_full: bool) -> BTreeMap<String, NodeDetails> {
+        match reach {
+            Reach::Here => [(
+                self.node.name().to_owned(),
+                node_details::own(&self.node, is_full),
+            )]
+            .into(),
+            Reach::Everywhere => node_details::nodes(&self.node, is_full),
+        }
+    }
+
+    fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
+        self.node.admin().overview().conditions()
+    }
+
+    fn groups(&self) -> Vec<leveret_stats::GroupCondition> {
+        self.node.admin().overview().group_conditions()
+    }
+
+    fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {
+        match reach {
+            Reach::Here => vec![self.node.damage().damage_report()],
+            Reach::Everywhere => self.node.scrubber().damage_reports(),
+        }
+    }
+
+    fn versions(&self) -> leveret_stats::VersionReport {
+        self.node.upgrade().version_report()
+    }
+
+    fn finalize_upgrade(&self) -> Result<(), String> {
+        Ok(self.node.upgrade().finalize_upgrade().map(drop)?)
+    }
+
+    fn traces_of(
+        &self,
+        node: &str,
+        question: TraceQuestion,
+    ) -> Option<Result<serde_json::Value, String>> {
+        queries::traces_of(&self.node, node, question)
+    }
+
+    fn needed_nodes(&self) -> BTreeMap<String, String> {
+        self.node.admin().needed_nodes()
+    }
+}
+
+impl Queues for NodeSubjects {
+    fn reports(&self, reach: Reach) -> FxHashMap<u64, QueueReport> {
+        queries::queues(&self.node, reach)
+    }
+
+    fn report(&self, queue: &QueueInfo) -> Option<QueueReport> {
+        let view = self.node.queue_reports().view_everywhere(queue)?;
+        Some(report::queue(&view))
+    }
+
+    fn details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
+        details::queues(&self.node, reach, only)
+    }
+
+    fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer> {
+        details::sole_consumers(&self.node, of)
+    }
+
+    fn place(&self, queue: &QueueInfo) -> Place {
+        self.node.admin().overview().place(queue.group)
+    }
+
+    fn oldest_ages(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, u64> {
+        match reach {
+            Reach::Here => self.node.queue_reports().oldest_ages(only),
+            Reach::Everywhere => self.node.queue_reports().oldest_ages_everywhere(only),
+        }
+    }
+
+    fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
+        match reach {
+            Reach::Here => self.node.queue_reports().retry_reports(),
+            Reach::Everywhere => self.node.queue_reports().retry_reports_everywhere(),
+        }
+    }
+
+    fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
+        FxHashMap::from_iter(match reach {
+            Reach::Here => self.node.queue_reports().stuck_reports(),
+            Reach::Everywhere => self.node.queue_reports().stuck_reports_everywhere(),
+        })
+    }
+
+    fn key_totals(&self) -> FxHashMap<u64, leveret_stats::KeyTotals> {
+        FxHashMap::from_iter(self.node.queue_reports().key_totals())
+    }
+
+    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
+        selected::changes(&self.node, cursors)
+    }
+
+    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>> {
+        selected::rows(&self.node, ids)
+    }
+
+    fn activity(&self, id: u64) -> Option<QueueActivity> {
+        Some(activity::of_queue(&self.node, id))
+    }
+}
+
+impl Messages for NodeSubjects {
+    fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
+        queries::peek(&self.node, queue, peek)
+    }
+
+    fn run_tool(
+        &self,
+        request: &leveret_management::MessageRequest<'_>,
+    ) -> Result<serde_json::Value, Refusal> {
+        let caller = Caller::user(request.user, request.tags, request.identity.cloned());
+        self.node
+            .messages()
+            .run(&caller, request.queue, request.operation, request.body)
+    }
+
+    fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
+        match queue {
+            Some(queue) => self.node.admin().accounts().cluster_queue(queue),
+            None => self.node.admin().accounts().cluster_total(),
+        }
+    }
+
+    fn own_account(&self) -> leveret_stats::AccountReport {
+        self.node.admin().accounts().node_total()
+    }
+
+    fn own_queue_accounts(&self) -> FxHashMap<u64, leveret_stats::AccountReport> {
+        self.node.admin().accounts().node_queues()
+    }
+
+    fn dedup_reports(&self, vhost: &str) -> Vec<leveret_stats::DedupReport> {
+        self.node.queue_reports().dedup_reports(vhost)
+    }
+
+    fn dedup_totals(&self) -> leveret_stats::DedupTotals {
+        self.node.queue_reports().dedup_totals()
+    }
+
+    fn discards(&self) -> Vec<([&'static str; 3], u64)> {
+        self.node.bodies().discards().list()
+    }
+
+    fn dead_letter_cycles(&self) -> u64 {
+        self.node.queue_reports().dead_letter_cycles()
+    }
+
+    fn vhost_bytes(&self, vhost: &str) -> Option<u64> {
+        self.node.vhost_bytes().used(vhost)
+    }
+
+    fn vhost_blocked_reason(&self, vhost: &str) -> Option<String> {
+        self.node.vhost_bytes().blocked_reason(vhost)
+    }
+}
+
+impl Connections for NodeSubjects {
+    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionStatus> {
+        queries::connections(&self.node, reach, samples)
+    }
+
+    fn channels(
+        &self,
+        reach: Reach,
+        which: Channels,
+        window: Option<Window>,
+    ) -> Vec<ChannelReport> {
+        let all = queries::channels(&self.node, reach, which, window).into_iter();
+        all.map(|channel| channel.report).collect()
+    }
+
+    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
+        queries::channels(&self.node, Reach::Everywhere, which, window)
+    }
+
+    fn channel_totals(&self) -> ChannelTotals {
+        details::channel_totals(&self.node)
+    }
+
+    fn close(&self, id: OwnerId, reason: &str) {
+        queries::close(&self.node, id, reason);
+    }
+
+    fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
+        leveret_transport::dial(&self.node, &self.amqp, caller, trusted)
+    }
+}
+
+impl Traffic for NodeSubjects {
+    fn sample(&self) {
+        let (now_ms, times) = (self.node.now_ms(), self.samples_forgotten());
+        let mut last = self.look.lock();
+        let (look, forgotten) = &mut *last;
+        look.begin(now_ms, std::mem::replace(forgotten, times) != times);
+        for connection in self.node.connections().list() {
+            connection.traffic.sample(look);
+            for flow in connection.flows.lock().values() {
+                flow.sample(look);
+            }
+        }
+        let topology = self.node.topology();
+        self.node.exchange_flows().sample(look, &topology);
+        self.node.connections().sample_vhosts(look, &topology);
+        drop(topology);
+        activity::own(&self.node).sample();
+        crate::doctor::sample_disk(&self.node);
+    }
+
+    fn forget_samples(&self, node: Option<&str>) {
+        queries::forget_samples(&self.node, node);
+    }
+
+    fn samples_forgotten(&self) -> u64 {
+        self.node.admin().sample_resets().load(Ordering::Relaxed)
+    }
+
+    fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
+        queries::exchanges(&self.node, Reach::Everywhere, which, window)
+    }
+
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)> {
+        self.node.exchange_flows().details()
+    }
+
+    fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
+        queries::vhosts(&self.node, Reach::Everywhere, bytes, messages)
+    }
+
+    fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
+        details::vhost_messages(&self.node, window)
+    }
+
+    fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)> {
+        report::by_protocol(&self.node)
+    }
+
+    fn deliveries_by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)> {
+        self.node.counters().by_queue_type()
+    }
+
+    fn totals(&self) -> Option<NodeTotals> {
+        Some(activity::own(&self.node).totals())
+    }
+
+    fn own_waits(&self) -> Vec<(u64, WaitReport)> {
+        activity::own(&self.node).waits()
+    }
+
+    fn own_users(&self) -> Vec<(u64, Name, u64)> {
+        activity::own(&self.node).users()
+    }
+}
+
+impl Links for NodeSubjects {
+    fn shovels(&self) -> Vec<ShovelReport> {
+        queries::shovels(&self.node)
+    }
+
+    fn own_shovels(&self) -> Vec<ShovelReport> {
+        crate::shovels::reports(&self.node)
+    }
+
+    fn restart_shovel(&self, vhost: &str, name: &str) -> bool {
+        queries::restart_shovel(&self.node, vhost, name)
+    }
+
+    fn federation_links(&self, reach: Reach) -> Vec<leveret_stats::LinkReport> {
+        match reach {
+            Reach::Here => leveret_federation::local_links(&self.node),
+            Reach::Everywhere => leveret_federation::all_links(&self.node),
+        }
+    }
+
+    fn federation_drops(&self) -> BTreeMap<String, u64> {
+        leveret_federation::all_drops(&self.node)
+    }
+
+    fn restart_federation_link(&self, vhost: &str, id: &str) -> bool {
+        leveret_federation::restart_link(&self.node, id, Some(vhost))
+    }
+}
+
+impl Calls for NodeSubjects {
+    fn has_view(&self) -> bool {
+        true
+    }
+
+    fn summary(&self, vhost: &str, id: Option<&str>) -> Option<Summary> {
+        Some(self.node.calls().summary(vhost, id))
+    }
+
+    fn metrics(&self) -> Vec<(Name, Metrics)> {
+        self.node.calls().metrics()
+    }
+}
+
+impl Streams for NodeSubjects {
+    fn publishers(&self, reach: Reach) -> Vec<StreamPublisherReport> {
+        streams::publishers(&self.node, reach)
+    }
+
+    fn consumers(&self, reach: Reach) -> Vec<StreamConsumerReport> {
+        streams::with_lag(&self.node, streams::consumers(&self.node, reach))
+    }
+
+    fn tracking(&self, stream: &QueueInfo) -> Option<StreamTrackingReport> {
+        streams::tracking(&self.node, stream)
+    }
+
+    fn extent(&self, stream: &QueueInfo) -> Option<StreamExtent> {
+        streams::extent_of(&self.node, stream)
+    }
+
+    fn errors(&self, code: u16) -> Option<u64> {
+        Some(streams::own(&self.node).errors(code))
+    }
+
+    fn partitions_max(&self) -> Option<usize> {
+        Some(streams::partitions_max(&self.node))
+    }
+
+    fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
+        self.node
+            .queues()
+            .place_partition(super_stream, order, declare);
+    }
+}
