@@ -230,8 +230,12 @@ fn partitions(call: &Call, node: &NodeReport, details: &NodeDetails) -> Vec<Stri
 
 /// The release that `node` runs. It differs between the nodes during an upgrade.
 fn release(call: &Call, node: &NodeReport) -> String {
-    let mut members = call.api.cluster.versions().nodes.into_iter();
-    let member = members.find(|member| member.name == node.name);
+    let members = call.api.cluster.versions().nodes;
+    // A program's own broker need not report any builds.
+    if members.is_empty() {
+        return env!("CARGO_PKG_VERSION").to_owned();
+    }
+    let member = members.into_iter().find(|member| member.name == node.name);
     let build = member.and_then(|member| member.build);
     let release = build.as_deref().and_then(|build| build.split('+').next());
     release.unwrap_or("unknown").to_owned()

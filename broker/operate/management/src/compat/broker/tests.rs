@@ -46,7 +46,7 @@ impl Broker for Program {
         forget_samples(Option<&str>);
         samples_forgotten() -> u64 = 0;
         node() -> NodeReport = NodeReport::default();
-        nodes() -> Vec<NodeReport> = vec![NodeReport::default()];
+        nodes() -> Vec<NodeReport> = vec![NodeReport { running: true, ..NodeReport::default() }];
         queue(&QueueInfo) -> Option<QueueReport> = None;
         place(&QueueInfo) -> Place = Place::default();
         sample();
@@ -128,7 +128,9 @@ async fn send(http: &Http, request: &str, body: &str) -> (u16, String) {
 async fn api_is_served_from_a_programs_broker() {
     let api = Api::new(program());
     let http = Http::api(&api, "");
+    let version = concat!(r#""version":""#, env!("CARGO_PKG_VERSION"));
     for (request, body, status, part) in [
+        ("GET /api/nodes", "", 200, version),
         ("GET /api/cluster-name", "", 200, r#"{"name":"programs"}"#),
         ("PUT /api/vhosts/new", "", 201, ""),
         ("GET /api/vhosts/new", "", 200, r#""name":"new""#),
