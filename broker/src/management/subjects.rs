@@ -215,6 +215,10 @@ impl LocalNode for NodeSubjects {
         report::own(&self.node)
     }
 
+    fn is_in_minority(&self) -> bool {
+        self.node.alarms().minority()
+    }
+
     fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
         self.node.storage().memory_breakdown()
     }

@@ -152,6 +152,9 @@ pub trait LocalNode: Send + Sync {
     fn wall_ms(&self) -> u64;
     /// This node's report. Asks no other node.
     fn report(&self) -> NodeReport;
+    /// Whether this node reaches no majority. [`Self::report`] has this too, but it visits every
+    /// connection and file descriptor.
+    fn is_in_minority(&self) -> bool;
     /// This node's memory by use, in bytes.
     fn memory_breakdown(&self) -> Vec<(&'static str, u64)>;
     /// The disk space of this node's journal.

@@ -52,7 +52,7 @@ impl Totals {
         }
         // With a majority a queue lacks a report only while it is created or changes its leader.
         // Programs rely on the fields, so they stay during that moment.
-        let is_shown = is_known || !call.api.node.report().alarms.minority;
+        let is_shown = is_known || !call.api.node.is_in_minority();
         Totals {
             depths: is_shown.then_some((ready, unacked)),
             unavailable: missing.len(),

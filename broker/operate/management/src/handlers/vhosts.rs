@@ -23,7 +23,7 @@ pub fn vhost_state(is_in_minority: bool) -> &'static str {
 /// The state of the virtual hosts on each node that is up and reachable. The caller must not hold
 /// the metadata lock, because a second read lock would deadlock with a waiting writer.
 fn states(call: &Call) -> Map<String, Value> {
-    let state = vhost_state(call.api.node.report().alarms.minority);
+    let state = vhost_state(call.api.node.is_in_minority());
     let topology = call.topology();
     let is_up = |node: &&NodeInfo| node.up && call.api.cluster.is_reachable(node.id);
     let up = topology.nodes().filter(is_up);

@@ -289,7 +289,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "vhost_status" => {
                 text.prefix = "rabbitmq_cluster_";
                 text.head("vhost_status", "gauge", "Whether a given vhost is running");
-                let status = u8::from(crate::checks::virtual_hosts_run(&api.node.report()));
+                let status = u8::from(!api.node.is_in_minority());
                 for vhost in api.metadata.topology().vhosts() {
                     text.line("vhost_status", &labels(&[("vhost", vhost.name())]), status);
                 }

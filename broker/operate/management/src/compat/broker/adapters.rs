@@ -100,6 +100,10 @@ impl Commands for FromBroker {
 
 impl LocalNode for FromBroker {
     forwarded!(LocalNode);
+
+    fn is_in_minority(&self) -> bool {
+        self.0.node().alarms.minority
+    }
 }
 
 impl Cluster for FromBroker {
