@@ -69,8 +69,8 @@ fn extent(stats: StreamStats) -> StreamExtent {
     }
 }
 
-/// The offset of a stream's last committed message, or -1 if it has none. Returns `None` for another
-/// type of queue, and if the leader does not answer.
+/// The offset of a stream's last committed message, or -1 if it has none. Returns `None` for
+/// another type of queue, and if the leader does not answer.
 pub(crate) fn last_offset(node: &Node, queue: Arc<QueueInfo>) -> Option<i64> {
     if queue.kind != leveret_topology::QueueType::Stream {
         return None;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::{QueueId, Store};
 
-/// A node's budgets and tenants. A store offers them through [`UnderWay::with_budgets`].
+/// A node's budgets and tenants. A store offers them through [`crate::UnderWay::with_budgets`].
 pub trait Budgets: Send + Sync {
     /// The account of a queue's virtual host. A queue without one has no share of a full budget.
     fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>>;

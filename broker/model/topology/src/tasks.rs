@@ -53,7 +53,7 @@ impl Topology {
 
     /// The task with this name.
     #[doc(hidden)]
-    pub fn task<'t>(&'t self, name: &str) -> Option<Task<'t>> {
+    pub fn task(&self, name: &str) -> Option<Task<'_>> {
         self.tasks().find(|task| task.name == name)
     }
 }

@@ -144,7 +144,8 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
     let Output::Rows { rows: members, .. } = output else {
         return Ok(output.into());
     };
-    // The indexes are newer than the offset, so a log that reaches this index has that message.
+    // The indexes were read after the offset, so a log that reaches the highest commit index has
+    // the message at that offset.
     let commit_indexes = members.iter().filter_map(|row| row.get(3)?.as_u64());
     let commit_index = commit_indexes.max();
     let of_member = |row: Vec<Value>| {

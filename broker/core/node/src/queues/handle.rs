@@ -146,7 +146,7 @@ impl GroupHandle<'_> {
         }
     }
 
-    /// See [`Machine::set_late`].
+    /// See [`leveret_queue::Machine::set_late`].
     pub(crate) fn set_late(
         self,
         queue: QueueId,

@@ -71,7 +71,7 @@ impl Default for UnderWay {
 }
 
 impl UnderWay {
-    /// Adds a node's tenants and budgets to the limits that its [`Store::under_way`] returns.
+    /// Adds a node's tenants and budgets to these limits, for its [`Store::under_way`].
     #[doc(hidden)]
     pub fn with_budgets(self, budgets: Arc<dyn Budgets>) -> Arc<UnderWay> {
         let budgets = AssertUnwindSafe(Some(budgets));

@@ -281,7 +281,7 @@ impl Topology {
 
     /// The stored position of a shovel.
     #[doc(hidden)]
-    pub fn shovel_position<'t>(&'t self, shovel: &ShovelId) -> Option<&'t Value> {
+    pub fn shovel_position(&self, shovel: &ShovelId) -> Option<&Value> {
         self.global_parameters.get(&shovel.parameter)
     }
 

@@ -29,7 +29,8 @@ const EARLIER_POLICIES_MAX: usize = 1000;
 const INDEXED_POLICIES_MIN: usize = 64;
 
 impl Topology {
-    /// Checks that a vhost can take the policy of `set` at a cluster `version`, after `pending` others.
+    /// Checks that a vhost can take the policy of `set` at a cluster `version`, after `pending`
+    /// others.
     ///
     /// # Errors
     /// 406 at the limit.

@@ -36,8 +36,8 @@ macro_rules! forward {
     };
 }
 
-/// Defines a trait whose methods are grouped by subject, and the macro `forwarded`, which expands to
-/// the methods that an adapter only passes on. `Subject in field` starts a group, `as` gives a
+/// Defines a trait whose methods are grouped by subject, and the macro `forwarded`, which expands
+/// to the methods that an adapter only passes on. `Subject in field` starts a group, `as` gives a
 /// method's name in the subject, and `=` gives its default body.
 macro_rules! released_trait {
     (

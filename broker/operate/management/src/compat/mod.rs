@@ -1,4 +1,4 @@
-//! Keeps the released trait `Broker`, and the 0.1.0 paths of items that are defined in other crates.
+//! Keeps the released trait `Broker`, and the 0.1.0 paths of items that other crates define.
 
 pub(crate) mod broker;
 
