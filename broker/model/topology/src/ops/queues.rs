@@ -7,10 +7,10 @@ use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::codec::arguments::take_queue_choices;
-use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
+use crate::command::{CloseConnection, DeclareQueue, DeleteQueue, NewQueue};
 use crate::delay::check_not_of_exchange;
 use crate::model::{
-    Arguments, EffectiveQueueSettings, OwnerId, QueueId, QueueInfo, QueueType, Resource,
+    Arguments, EffectiveQueueSettings, Marks, OwnerId, QueueId, QueueInfo, QueueType, Resource,
 };
 use crate::ops::arguments::{
     check_equivalent_arguments, check_queue_arguments, inequivalent, queue_type,
@@ -186,12 +186,18 @@ impl Topology {
 }
 
 impl VHost {
-    /// The settings that a new queue would get from its arguments and the vhost's policies.
+    /// The settings that a restored queue would get from its arguments and the vhost's policies.
     #[doc(hidden)]
-    pub fn declared_settings(&self, declare: &DeclareQueue) -> EffectiveQueueSettings {
-        let kind = self.declared_type(declare);
-        let policies = self.queue_policies(&declare.name, kind, &declare.arguments);
-        policies.queue_settings(kind, &declare.arguments)
+    pub fn declared_settings(&self, new: &NewQueue) -> EffectiveQueueSettings {
+        let kind = self.declared_type(new);
+        let given = new.choices.given.as_ref();
+        let arguments = new.arguments.clone().with_marks(Marks {
+            has_strict_policies: new.choices.strict_policies
+                || given.is_some_and(|given| given.strict_policies),
+            ..Marks::default()
+        });
+        let policies = self.queue_policies(&new.name, kind, &arguments);
+        policies.queue_settings(kind, &arguments)
     }
 
     /// The declared queue type, or else the vhost's default. An unknown type counts as classic

@@ -69,8 +69,9 @@ impl Topology {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::{Command, NewQueue};
     use crate::placement::Given;
-    use crate::testing::State;
+    use crate::testing::{State, policy, queue};
 
     #[test]
     fn restored_queue_keeps_its_rule_for_policies() {
@@ -86,6 +87,31 @@ mod tests {
             declare.choose_strict_policies();
             let queue = State::new().apply(declare).queue.unwrap();
             assert_eq!(queue.arguments.marks().has_strict_policies, expected);
+        }
+    }
+
+    #[test]
+    fn restore_predicts_whether_a_policy_overrides_the_overflow() {
+        use crate::Overflow::{DropHead, RejectPublish};
+
+        for (strict_policies, expected) in [(false, RejectPublish), (true, DropHead)] {
+            let mut state = State::new();
+            let definition = serde_json::json!({ "overflow": "drop-head" });
+            state.apply(policy("limit", ".*", definition));
+            let declare = queue("q").durable().arg("x-queue-type", "quorum");
+            let mut new = NewQueue::from(declare.arg("x-overflow", "reject-publish"));
+            new.keep_existing = true;
+            let given = serde_json::json!({ "strict_policies": strict_policies });
+            new.choices.given = serde_json::from_value(given).unwrap();
+
+            let predicted = state
+                .topology
+                .vhost("/")
+                .unwrap()
+                .declared_settings(&new)
+                .overflow;
+            let queue = state.apply(Command::DeclareQueue(new)).queue.unwrap();
+            assert_eq!((predicted, queue.settings.overflow), (expected, expected));
         }
     }
 }
