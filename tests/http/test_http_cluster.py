@@ -429,6 +429,21 @@ def test_a_node_that_hangs_holds_up_no_command(three, name):
     assert three.apis[2].delete(f"/queues/%2F/{name}").status == 204
 
 
+def test_hung_members_are_partitions(three):
+    """Without a majority the node cannot mark them down, and their processes may still run."""
+    three.whole()
+    own, *others = members(three)
+    for node in three.nodes[1:]:
+        node.signal(signal.SIGSTOP)
+    try:
+        three.apis[0].eventually(f"/nodes/{q(own)}", lambda node: node["partitions"] == others)
+    finally:
+        for node in three.nodes[1:]:
+            node.signal(signal.SIGCONT)
+    three.whole()
+    three.apis[0].eventually("/nodes", lambda all: [node.get("partitions") for node in all] == [[], [], []])
+
+
 def test_a_minority_says_so(three):
     """One node of three that runs answers, and says what it cannot do."""
     three.whole()
@@ -444,7 +459,7 @@ def test_a_minority_says_so(three):
     nodes = api.eventually("/nodes", lambda all: sum(node["running"] for node in all) == 1)
     (own,) = [node for node in nodes if node["running"]]
     assert own["being_in_minority"] is True
-    assert own["partitions"] == rows(three.nodes[0], "cluster_status")["partitions"][own["name"]]
+    api.eventually(f"/nodes/{q(own['name'])}", lambda node: node["partitions"] == [])
     assert api.get("/vhosts/%2F").json["cluster_state"] == {own["name"]: "stopped"}
     assert rows(three.nodes[0], "list_vhosts", "cluster_state")[0]["cluster_state"] == [f"{own['name']}: stopped"]
     assert b'vhost_status{vhost="/"} 0' in three.metrics[0].send("GET", "/metrics/detailed?family=vhost_status").body
@@ -464,4 +479,3 @@ def test_a_minority_says_so(three):
     three.whole()
     api.eventually("/health/checks/ready-to-serve-clients", lambda check: check["status"] == "ok")
     ctl(three.nodes[0], "node_health_check")
-    api.eventually("/nodes", lambda all: [node.get("partitions") for node in all] == [[], [], []])

@@ -255,9 +255,10 @@ impl Cluster for NodeSubjects {
     fn member_names(&self) -> Vec<String> {
         let topology = self.node.topology();
         let names: Vec<String> = topology.nodes().map(|node| node.name.to_string()).collect();
-        match names.is_empty() {
-            true => vec![self.node.name().to_owned()],
-            false => names,
+        if names.is_empty() {
+            vec![self.node.name().to_owned()]
+        } else {
+            names
         }
     }
 

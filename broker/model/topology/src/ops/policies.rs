@@ -41,9 +41,12 @@ impl Topology {
         pending: usize,
         version: u16,
     ) -> Result<(), Refusal> {
-        let policies = self.vhost(&set.vhost).map(|vhost| match set.operator {
-            true => &vhost.operator_policies,
-            false => &vhost.policies,
+        let policies = self.vhost(&set.vhost).map(|vhost| {
+            if set.operator {
+                &vhost.operator_policies
+            } else {
+                &vhost.policies
+            }
         });
         let growing = policies.filter(|policies| !policies.contains_key(&set.name));
         let feature = ClusterFeature::ManyPolicies;

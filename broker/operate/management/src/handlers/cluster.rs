@@ -219,12 +219,16 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
     node.critical.clone()
 }
 
-/// The members that the metadata mark as up, and that `node` does not reach.
-fn partitions(call: &Call, node: &NodeReport, details: &NodeDetails) -> Vec<String> {
+/// The members that the metadata mark as up, and that `node` does not reach. A member whose process
+/// has exited is down, not partitioned.
+fn partitions(call: &Call, nodes: &[NodeReport], node: &str, details: &NodeDetails) -> Vec<String> {
     let topology = call.topology();
-    let up = topology.nodes().filter(|member| member.up);
-    up.map(|member| member.name.to_string())
-        .filter(|name| *name != node.name && details.links.iter().all(|link| link.0 != *name))
+    let is_marked_up = |name: &str| topology.nodes().any(|info| info.up && *info.name == *name);
+    let is_reached = |name: &str| name == node || details.links.iter().any(|link| link.0 == name);
+    let alive = nodes.iter().filter(|other| other.running || other.silent);
+    alive
+        .filter(|other| is_marked_up(&other.name) && !is_reached(&other.name))
+        .map(|other| other.name.clone())
         .collect()
 }
 
@@ -279,7 +283,7 @@ fn node_value(
     set("unsafe_because", json!(unsafe_because));
     let lost = details
         .get(&node.name)
-        .map(|details| partitions(call, node, details));
+        .map(|details| partitions(call, nodes, &node.name, details));
     set("partitions", json!(lost.unwrap_or_default()));
     set("os_pid", json!(node.os_pid.to_string()));
     set("uptime", json!(node.uptime_ms));
