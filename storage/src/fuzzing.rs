@@ -11,7 +11,7 @@ use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
 use crate::index_file::IndexFile;
 use crate::journal::segment::{Identity, SEGMENT_HEADER_BYTES, encode_header, segment_path};
-use crate::record::{self, ALIGN_BYTES, HEADER_BYTES};
+use crate::record::{self, ALIGN_BYTES, FLAG_CONTINUES, FLAG_MORE, HEADER_BYTES};
 use crate::{Journal, JournalConfig, JournalError, Location, Record, RecordKind, checkpoint};
 
 const UUID: [u8; 16] = *b"fuzzed journal!!";
@@ -70,7 +70,7 @@ pub fn recovery(data: &[u8]) {
         Err(other) => panic!("{other}"),
     };
     let walked: Vec<Record> = journal.walk(Location::ZERO).map_while(Result::ok).collect();
-    assert_eq!(walked, found);
+    assert_eq!(without_interrupted_units(walked), found);
     let payload = Bytes::from_static(b"appended");
     let appended = journal.append(RecordKind::Entry, 4, 2, 3, 4, payload, true);
     let appended = appended
@@ -92,6 +92,20 @@ pub fn recovery(data: &[u8]) {
         }
         Err(error) => panic!("an opened journal opens again: {error}"),
     }
+}
+
+/// Removes the units that lack their last record. A walk returns their records, but replay must not.
+fn without_interrupted_units(mut records: Vec<Record>) -> Vec<Record> {
+    let mut has_rest = false;
+    records.reverse();
+    records.retain(|record| {
+        let flags = record.header.flags;
+        let is_complete = flags & FLAG_MORE == 0 || has_rest;
+        has_rest = is_complete && flags & FLAG_CONTINUES != 0;
+        is_complete
+    });
+    records.reverse();
+    records
 }
 
 /// Decodes `data` as a checkpoint. Decoding must not panic, and an accepted checkpoint must encode
