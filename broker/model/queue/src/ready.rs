@@ -334,9 +334,11 @@ impl Ready {
         if runs.is_empty() {
             return;
         }
-        self.messages += runs.len();
         let level = self.level_mut(u8::try_from(level).unwrap_or(u8::MAX));
+        let before = level.tail.len();
         level.tail.merge(runs);
+        let added = level.tail.len() - before;
+        self.messages += added;
     }
 
     pub fn set_bytes(&mut self, bytes: u64) {

@@ -442,14 +442,18 @@ impl RunSet {
         }
     }
 
-    /// Merges a disjoint set into this one.
+    /// Merges a set into this one. A message that is in both is kept once.
     pub fn merge(&mut self, mut other: RunSet) {
         let mut own = std::mem::take(self);
         while let (Some(first), Some(others)) = (own.first_seq(), other.first_seq()) {
+            if first == others {
+                other.take_front(own.first().map_or(1, |run| run.count));
+                continue;
+            }
             if first > others {
                 std::mem::swap(&mut own, &mut other);
             }
-            own.move_front(first.max(others).saturating_add(1), self);
+            own.move_front(first.max(others), self);
         }
         self.append(own);
         self.append(other);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use leveret_queue::entry::{EntryReader, SETTLED_ACKED, batch};
 use leveret_queue::{
     BatchBuilder, Effects, EntryBuf, EntryBuilder, EntryError, Location, Machine, NewMessage,
-    Outcome, Overflow, Part, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
-    fuzzing,
+    Outcome, Overflow, Part, PartOutcome, QueueId, QueueState, Replica, RunSet, Seq, SessionId,
+    Settings, Store, fuzzing,
 };
 
 use crate::common::barriers::Barriers;
@@ -297,6 +297,24 @@ fn the_bytes_of_a_replica_are_frozen_and_damaged_ones_are_errors() {
             fuzzing::replica(&bad);
         }
     }
+}
+
+#[test]
+fn message_that_a_checkpoint_lists_in_two_levels_is_restored_once() {
+    let level = |first| {
+        let mut runs = RunSet::default();
+        (first..first + 10).for_each(|seq| runs.insert(seq, Location(8)));
+        runs
+    };
+    let state = QueueState {
+        next_seq: 16,
+        levels: vec![level(1), level(6)],
+        ..QueueState::default()
+    };
+    let mut replica = Replica::new();
+    replica.adopt(Q, 0, state);
+    let machine = Machine::lead(0, &replica, [(Q, Settings::default())], Location(9), 0);
+    assert_eq!(machine.queue(Q).expect("created").depth().ready, 15);
 }
 
 #[test]

@@ -348,7 +348,6 @@ impl Machine {
 impl Queue {
     /// Takes over restored state.
     pub(super) fn adopt(&mut self, state: QueueState, notes: Notes, now_ms: u64) {
-        self.tally.inherit(state.messages());
         if is_observed() {
             let stored = state.levels.iter().flat_map(|runs| runs.ranges());
             stored.for_each(|seqs| report(self.id, || Event::Restored(seqs)));
@@ -369,9 +368,11 @@ impl Queue {
             .collect();
         self.restore_marks(state.bytes);
         self.restore_retries(&state.returns);
+        let before = self.ready.messages();
         for (level, runs) in state.levels.into_iter().enumerate() {
             self.ready.restore(level, runs);
         }
+        self.tally.inherit(self.ready.messages() - before);
         self.ready.set_bytes(state.bytes);
         self.restore_ttls(state.ttls);
         self.journaled_messages = self.count_journaled();
