@@ -293,7 +293,16 @@ impl LogIndex {
                 let last = Some(header.index).filter(|_| !all);
                 self.truncate_after(last, record.location);
             }
-            RecordKind::Purge => self.purge(id),
+            RecordKind::Purge => {
+                self.purge(id);
+                if let Some(next) = self.id_of(self.first)
+                    && Some(next) < self.purged
+                {
+                    return Err(
+                        format!("entry {next} has a lower term than the purged {id}").into(),
+                    );
+                }
+            }
             RecordKind::Commit => self.committed = self.committed.max(Some(id)),
             RecordKind::GroupCreated => {
                 self.member = Some(Reader::new(&record.payload).u64("member")?);
@@ -398,6 +407,25 @@ mod tests {
         index.push(log_id(7, 101), at(9), 1);
         assert_eq!(index.id_of(101), Some(log_id(7, 101)));
         assert_eq!(bytes(&index), 1);
+    }
+
+    #[test]
+    fn replay_refuses_a_purge_of_a_later_term_than_the_next_entry() {
+        let purge = |term| Record {
+            header: leveret_storage::RecordHeader {
+                kind: RecordKind::Purge,
+                flags: 0,
+                group: 256,
+                index: 2,
+                term,
+                len: 0,
+                durable: Location::ZERO,
+            },
+            location: at(6),
+            payload: Bytes::new(),
+        };
+        assert!(filled().replay(&purge(2)).is_ok());
+        assert!(filled().replay(&purge(3)).is_err());
     }
 
     #[test]
