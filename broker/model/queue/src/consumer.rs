@@ -356,6 +356,13 @@ impl Consumer {
         if self.unacked.is_empty() && self.unacked.capacity() > 1024 {
             self.unacked = VecDeque::new();
         }
+        debug_assert!(
+            (self.unacked_len == 0) == (self.unacked.is_empty() && self.stragglers.is_empty()),
+            "a consumer counts {} unacked messages, but has {} recent slots and {} stragglers",
+            self.unacked_len,
+            self.unacked.len(),
+            self.stragglers.len()
+        );
     }
 
     /// Frees the capacity that earlier deliveries left behind.
@@ -536,6 +543,12 @@ impl Consumers {
 
     pub fn remove(&mut self, index: u32) -> Option<Box<Consumer>> {
         let consumer = self.slots.get_mut(index as usize)?.take()?;
+        debug_assert!(
+            consumer.state == State::Holding && consumer.unacked_len == 0,
+            "a consumer is removed in state {:?} with {} unacked messages",
+            consumer.state,
+            consumer.unacked_len
+        );
         self.promised -= u64::from(consumer.promised);
         let free = self.free.get_or_insert_default();
         free.insert(index);
@@ -763,6 +776,7 @@ mod tests {
             level: 0,
         });
         queue.unacked = 1;
+        queue.unacked_bytes = 10;
         let ctx = &mut Ctx {
             group: 1,
             is_armed: false,

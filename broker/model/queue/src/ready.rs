@@ -162,6 +162,11 @@ impl Ready {
 
     /// Requeues messages, which must be sorted by sequence number.
     pub fn put_all_back(&mut self, mut back: Vec<Hot>) {
+        debug_assert!(
+            back.is_sorted_by(|a, b| a.seq < b.seq),
+            "requeued messages repeat or are out of order: {:?}",
+            Vec::from_iter(back.iter().map(|hot| hot.seq))
+        );
         for (at, level) in self.levels.iter_mut().enumerate() {
             let is_here = |hot: &Hot| usize::from(hot.level) == at;
             let here: Vec<Hot> = match back.iter().all(is_here) {

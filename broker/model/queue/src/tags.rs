@@ -65,6 +65,11 @@ impl<T> Tags<T> {
             }
             self.base = self.given;
         }
+        debug_assert_eq!(
+            self.base + self.entries.len() as u64,
+            self.given,
+            "a delivery is stored under another tag than the one that it gets"
+        );
         self.unacked_len += usize::from(entry.is_some());
         self.entries.push_back(entry);
         self.given
@@ -140,6 +145,11 @@ impl<T> Tags<T> {
     /// Puts removed deliveries back under their tags, for a transaction rollback.
     pub fn restore(&mut self, taken: impl Iterator<Item = (u64, T)>) {
         for (tag, unacked) in taken {
+            debug_assert!(
+                tag <= self.given && !self.contains(tag),
+                "tag {tag} is restored, but is unacked or above the last tag {}",
+                self.given
+            );
             let entry = self.index_of(tag).and_then(|at| self.entries.get_mut(at));
             match entry {
                 Some(entry) => {

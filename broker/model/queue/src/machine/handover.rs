@@ -95,6 +95,7 @@ impl Machine {
     /// need [`Machine::hand_over`]. The caller must pass no further request to the machine.
     #[doc(hidden)]
     pub fn stop_serving(&mut self, now_ms: u64, effects: &mut Effects) -> Vec<QueueId> {
+        debug_assert_eq!(self.check(), Ok(()), "group {} at a handover", self.group);
         if std::mem::replace(&mut self.lead, Lead::Armed) == Lead::Armed {
             // The queues may have consumers that have not reattached.
             self.queues

@@ -197,8 +197,7 @@ impl Queue {
         held.sort_unstable_by_key(|hot| hot.seq);
         // Filter in place: a consumer without a prefetch limit may have held a million messages.
         let dead = held.extract_if(.., |hot| {
-            self.unacked = self.unacked.saturating_sub(1);
-            self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
+            self.uncount_unacked(hot);
             hot.redelivered = true;
             report(self.id, || Event::Returned(hot.seq));
             if !counts {

@@ -295,6 +295,24 @@ impl Queue {
 
     #[inline(always)]
     pub(super) fn hand_over(&mut self, index: u32, mut hot: Hot, ctx: &mut Ctx<'_>) {
+        debug_assert!(
+            !ctx.is_armed,
+            "queue {} delivers message {} before its leader has resumed",
+            self.id, hot.seq
+        );
+        debug_assert!(
+            self.ahead.covers(hot.seq),
+            "queue {} delivers message {} before the log allows it: {:?}",
+            self.id,
+            hot.seq,
+            self.ahead
+        );
+        debug_assert!(
+            self.consumers.single.is_none_or(|single| single == index),
+            "queue {} delivers to consumer {index}, but the single active one is {:?}",
+            self.id,
+            self.consumers.single
+        );
         let counts = self.settings.count_deliveries;
         self.turn += 1;
         let turn = self.turn;
@@ -310,6 +328,18 @@ impl Queue {
             self.ready.put_back(hot);
             return;
         };
+        debug_assert!(
+            consumer.state != State::Holding,
+            "queue {} delivers to a cancelled or passive consumer: {:?}",
+            self.id,
+            consumer.spec
+        );
+        debug_assert!(
+            consumer.spec.no_ack || consumer.window_left() > 0,
+            "queue {} delivers beyond a consumer's prefetch count: {:?}",
+            self.id,
+            consumer.spec
+        );
         let no_ack = consumer.spec.no_ack;
         report(self.id, || Event::Delivered(hot.seq));
         // In a replicated group, the session settles a no-ack delivery once it has arrived.

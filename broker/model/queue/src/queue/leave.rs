@@ -39,6 +39,12 @@ impl Queue {
             keys.release_one(hot.seq);
         }
         if hot.location.is_journaled() {
+            debug_assert!(
+                self.journaled_messages > 0,
+                "queue {} removes the journaled message {}, but counts none",
+                self.id,
+                hot.seq
+            );
             self.journaled_messages = self.journaled_messages.saturating_sub(1);
             self.journaled_bytes = self.journaled_bytes.saturating_sub(u64::from(hot.size));
             ctx.effects

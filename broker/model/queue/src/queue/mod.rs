@@ -525,8 +525,7 @@ impl Queue {
                     {
                         index.prefetch_settled(&taken[at..]);
                     }
-                    self.unacked = self.unacked.saturating_sub(1);
-                    self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
+                    self.uncount_unacked(hot);
                     self.counters.acked += 1;
                     self.leave(hot, ack_reason, ctx);
                 }
@@ -535,13 +534,28 @@ impl Queue {
                 for mut hot in taken {
                     // The log has counted this delivery, so a checkpoint of the dead letter does too.
                     hot.returns = self.returns_if_lost(&hot);
-                    self.unacked = self.unacked.saturating_sub(1);
-                    self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
+                    self.uncount_unacked(&hot);
                     self.discard(hot, DeadReason::Rejected, ctx);
                 }
             }
             Settle::Requeue => self.come_back(taken, false, ctx),
         }
+    }
+
+    /// Takes a message out of the counts of unacked messages.
+    #[inline(always)]
+    fn uncount_unacked(&mut self, hot: &Hot) {
+        debug_assert!(
+            self.unacked > 0 && self.unacked_bytes >= u64::from(hot.size),
+            "queue {} settles message {} of {} bytes, but counts {} unacked ones of {} bytes",
+            self.id,
+            hot.seq,
+            hot.size,
+            self.unacked,
+            self.unacked_bytes
+        );
+        self.unacked = self.unacked.saturating_sub(1);
+        self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
     }
 
     /// Removes expired messages and reads the first other one. Returns `false` if more have expired

@@ -520,8 +520,7 @@ impl Queue {
     /// Releases unacked deliveries, whether they were acked or rejected.
     pub(super) fn let_go(&mut self, held: &[Hot]) {
         for hot in held {
-            self.unacked = self.unacked.saturating_sub(1);
-            self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
+            self.uncount_unacked(hot);
         }
     }
 

@@ -150,6 +150,13 @@ impl Level {
     }
 
     pub fn put_back(&mut self, hot: Hot) {
+        debug_assert!(
+            self.head
+                .binary_search_by_key(&hot.seq, |ready| ready.seq)
+                .is_err(),
+            "message {} is requeued, but is ready already",
+            hot.seq
+        );
         if hot.seq >= self.head_end() {
             self.beside.insert(hot.seq, hot);
             return;
