@@ -34,7 +34,14 @@ pub(super) struct BackgroundSync {
 impl BackgroundSync {
     /// Starts a sync of `file`. The result of the previous one must have been taken.
     pub(super) fn start(&self, file: Arc<dyn DiskFile>) {
-        self.state.lock().request = Some(file);
+        let mut state = self.state.lock();
+        debug_assert!(
+            state.result.is_none(),
+            "a sync starts before the result {:?} of the previous one is taken",
+            state.result
+        );
+        state.request = Some(file);
+        drop(state);
         self.changed.notify_all();
     }
 

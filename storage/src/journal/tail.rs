@@ -270,10 +270,20 @@ impl Tail {
             return None;
         }
         self.write_wanted = self.end;
+        Some(self.take_pending())
+    }
+
+    /// Makes the pending records the in-flight batch.
+    fn take_pending(&mut self) -> Arc<Vec<Pending>> {
+        debug_assert!(
+            self.inflight.as_ref().is_none_or(|batch| batch.is_empty()),
+            "the writer takes the records up to {} before it has written the previous batch",
+            self.end
+        );
         let recycled = std::mem::take(&mut self.recycled);
         let batch = Arc::new(std::mem::replace(&mut self.pending, recycled));
         self.inflight = Some(Arc::clone(&batch));
-        Some(batch)
+        batch
     }
 
     pub(crate) fn close(&mut self) -> bool {
@@ -335,13 +345,8 @@ impl Tail {
         if write || (unsynced && (waited || due)) || self.closing {
             self.writer = WriterState::Running;
             let sync_below = if due { self.end } else { self.sync_wanted };
-            let batch = Arc::new(std::mem::replace(
-                &mut self.pending,
-                std::mem::take(&mut self.recycled),
-            ));
-            self.inflight = Some(Arc::clone(&batch));
             return Work::Cycle {
-                batch,
+                batch: self.take_pending(),
                 sync_below,
                 closing: self.closing,
             };

@@ -338,6 +338,11 @@ impl Writer {
     }
 
     fn set_durable(&mut self, end: Location, units_end: Location) -> Result<(), Failed> {
+        debug_assert!(
+            self.durable_units_end <= units_end && units_end <= end,
+            "the watermark file goes from {} to {units_end}, with the journal durable up to {end}",
+            self.durable_units_end
+        );
         self.durable_units_end = units_end;
         if let Some(watermark) = &mut self.watermark {
             let updated = watermark.update(units_end);
@@ -379,6 +384,14 @@ impl Writer {
 
     /// Encodes a record for the next write.
     fn encode(&mut self, record: &Pending, number: usize) {
+        debug_assert_eq!(
+            record.location,
+            Location::new(
+                self.segment.id,
+                self.written.offset() + self.pieces_bytes as u32
+            ),
+            "a record is written to another location than its append returned"
+        );
         let header = RawHeader {
             kind: record.kind,
             flags: record.flags,
@@ -469,10 +482,18 @@ impl Writer {
         } else {
             self.durable = self.written;
         }
+        debug_assert!(
+            self.durable == self.written && self.syncing.is_none(),
+            "a segment is sealed at {}, but is durable up to {}, with the sync {:?} in flight",
+            self.written,
+            self.durable,
+            self.syncing
+        );
         self.segment.seal(self.written.offset());
         shared.publish(self.written, self.durable);
 
         let id = first.location.segment();
+        debug_assert_eq!(id, self.segment.id + 1, "the journal skips a segment");
         let needed = SEGMENT_HEADER_BYTES as usize + first.stored() + HEADER_BYTES;
         let needed = needed.next_multiple_of(4096) as u64;
         let (ready, waited) = shared
@@ -522,6 +543,11 @@ impl Shared {
             written <= tail.end,
             "the journal is written up to {written}, beyond its end at {}",
             tail.end
+        );
+        debug_assert!(
+            tail.bytes >= bytes as u64,
+            "the journal has written {bytes} bytes of a tail that counts {}",
+            tail.bytes
         );
         tail.forget_inflight();
         tail.bytes = tail.bytes.saturating_sub(bytes as u64);
