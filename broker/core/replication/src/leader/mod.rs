@@ -282,6 +282,12 @@ impl ReplicatedGroup {
             // Nothing may follow a fence in the log.
             self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
         } else if let Some(leading) = guard.leading.as_mut() {
+            debug_assert!(
+                leading.machine.is_armed() || leading.leadership_proven && !leading.is_frozen,
+                "group {} delivers before the first entry of {:?} is applied, or after a handover",
+                self.id,
+                leading.epoch
+            );
             // A caller that does not know the time leaves the deliveries to the timer.
             if now_ms > 0 {
                 leading.resume_pooled(&self.store, now_ms);

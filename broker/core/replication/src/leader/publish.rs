@@ -171,6 +171,19 @@ impl ReplicatedGroup {
             mut builder,
             conditional,
         } = publishes;
+        debug_assert!(
+            !leading.is_frozen,
+            "group {} admits batch {number} of {session:?} after its handover",
+            self.id
+        );
+        debug_assert!(
+            leading
+                .unadmitted
+                .iter()
+                .all(|waiting| waiting.session != session),
+            "group {} admits batch {number} of {session:?} before an earlier one",
+            self.id
+        );
         leading
             .throttle
             .published(session.node, &builder, &leading.machine, now_ms);

@@ -237,6 +237,11 @@ impl LeaderState {
 
     /// Finishes `batch` and returns the action that proposes it.
     pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Action {
+        debug_assert!(
+            self.fence.is_none(),
+            "a batch is proposed behind the fence of move {:?}",
+            self.fence
+        );
         self.proposals += 1;
         self.window.proposed(self.batch.len());
         self.due_ms = u64::MAX;

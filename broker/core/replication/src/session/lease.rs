@@ -34,6 +34,13 @@ pub(super) struct Validity {
     is_verified: AtomicBool,
 }
 
+impl Validity {
+    #[inline]
+    pub(super) fn is_verified(&self) -> bool {
+        self.is_verified.load(Ordering::Acquire)
+    }
+}
+
 /// Whether the current leader has answered a probe in the period that began at `since_ms`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Probe {
@@ -70,7 +77,7 @@ impl Session {
     #[doc(hidden)]
     #[inline]
     pub fn has_lease(&self, now_ms: u64) -> bool {
-        !self.has_lease_expired(now_ms) && self.validity.is_verified.load(Ordering::Acquire)
+        !self.has_lease_expired(now_ms) && self.validity.is_verified()
     }
 
     /// Whether other consumers may have got the messages of this session's consumers by now.
@@ -125,6 +132,12 @@ impl Session {
 
     /// Limits the suspended lease to that of `source`, before its consumers move to this session.
     pub(super) fn inherit_lease(&self, inner: &SessionState, source: &Session) {
+        debug_assert!(
+            !self.validity.is_verified() && !source.validity.is_verified(),
+            "consumers move from group {} to {} while a delivery lease is not suspended",
+            source.group,
+            self.group
+        );
         let until_ms = source.validity.until_ms.load(Ordering::Acquire);
         match inner.has_consumers() {
             true => _ = self.validity.until_ms.fetch_min(until_ms, Ordering::AcqRel),

@@ -149,6 +149,11 @@ impl Session {
 
     /// Unlocks and sends the queued messages in order. Only one thread sends at a time.
     fn pump<'a>(&'a self, mut inner: MutexGuard<'a, SessionState>) {
+        debug_assert!(
+            inner.leader.is_some() || !self.validity.is_verified(),
+            "the session of group {} has a delivery lease without a leader",
+            self.group
+        );
         let to_wake = std::mem::take(&mut inner.to_wake);
         let is_pumping = std::mem::replace(&mut inner.pumping, true);
         // Waiting consumers get freed slots before the settle can make its own queue ask for them.

@@ -176,6 +176,16 @@ impl Session {
             .front()
             .map_or(inner.last + 1, |b| b.number);
         let last = inner.last;
+        debug_assert!(
+            inner
+                .uncommitted
+                .iter()
+                .map(|batch| batch.number)
+                .eq(next..=last),
+            "the session of group {} resends {} batches as the numbers {next} to {last}",
+            self.group,
+            inner.uncommitted.len()
+        );
         let asked = u32::try_from(late.len() + inner.requests.len()).unwrap_or(u32::MAX);
         inner.send(ToLeader::Reattach {
             next,

@@ -219,6 +219,15 @@ impl Session {
         let known = number.min(inner.last);
         self.committed
             .fetch_max(inner.watermark.advance(known, &wake), Ordering::AcqRel);
+        debug_assert!(
+            inner
+                .uncommitted
+                .front()
+                .is_none_or(|batch| batch.number > self.committed()),
+            "the session of group {} reports batch {} as committed, but still waits for it",
+            self.group,
+            self.committed()
+        );
         if let Some(window) = inner.timer.committed(known, self.window()) {
             self.window.store(window, Ordering::Relaxed);
         }

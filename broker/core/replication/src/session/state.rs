@@ -18,6 +18,7 @@ use super::early_acks::LARGE_BYTES;
 use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::forwarding::{Split, Watermark};
 use super::{Leader, Refused};
+use crate::leader::moves::switches_of;
 use crate::protocol::{BatchContent, ConsumerKey, Item, SettleMode, Settlement, ToLeader};
 
 /// A batch that is not known to be committed.
@@ -218,7 +219,7 @@ pub(super) fn same_target(a: &Arc<dyn Notify>, b: &Arc<dyn Notify>) -> bool {
 
 impl SessionState {
     #[inline]
-    fn cell_of(&self, key: ConsumerKey) -> Option<usize> {
+    pub(super) fn cell_of(&self, key: ConsumerKey) -> Option<usize> {
         let index = (key >> 32) as usize;
         match self.consumers.get(index) {
             Some(Some(consumer)) if consumer.key == key => Some(index),
@@ -234,10 +235,16 @@ impl SessionState {
     /// Reserves an empty cell in `consumers`.
     pub(super) fn free_cell(&mut self) -> usize {
         self.had_consumer = true;
-        self.free_cells.pop().unwrap_or_else(|| {
+        let index = self.free_cells.pop().unwrap_or_else(|| {
             self.consumers.push(None);
             self.consumers.len() - 1
-        })
+        });
+        debug_assert!(
+            self.consumers[index].is_none(),
+            "the free cell {index} has a consumer: {:?}",
+            self.consumers[index]
+        );
+        index
     }
 
     /// Takes a consumer out of the session. It keeps its slots in a shared prefetch window.
@@ -335,6 +342,11 @@ impl SessionState {
 
     fn enqueue(&mut self, msg: ToLeader, may_delay: bool) {
         if let Some(leader) = self.leader {
+            debug_assert_eq!(
+                switches_of(leader.era),
+                self.switches,
+                "a session sends to {leader:?}, which has applied another number of switches"
+            );
             self.send_queue.push_back((leader, msg, may_delay));
         }
     }

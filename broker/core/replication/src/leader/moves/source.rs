@@ -13,7 +13,8 @@ use leveret_queue::capture::{CaptureReader, QueueCapture};
 use leveret_queue::entry::{EntryReader, Op, Part};
 use leveret_queue::internal::{CopyEntry, MoveMark, WholeQueue};
 use leveret_queue::{
-    Applied, EntryBuilder, PartOutcome, QueueId, QueueState, RunSet, Seq, SessionId, StoreError,
+    Applied, EntryBuilder, PartOutcome, QueueId, QueueState, Replica, RunSet, Seq, SessionId,
+    StoreError,
 };
 
 use super::Step;
@@ -52,6 +53,26 @@ impl Watch {
             {
                 self.note_settles(&reader);
             }
+        }
+    }
+
+    /// Asserts that the rounds so far have every message and every removal of the queues.
+    fn assert_copied(&self, replica: &Replica) {
+        for (id, cursor) in &self.0 {
+            debug_assert!(
+                cursor.settled.is_empty(),
+                "the copy of queue {id} lacks the removals {:?}",
+                cursor.settled
+            );
+            debug_assert!(
+                replica
+                    .queue(*id)
+                    .into_iter()
+                    .flat_map(|queue| &queue.levels)
+                    .all(|level| level.last().is_none_or(|run| run.end() <= cursor.end)),
+                "the copy of queue {id} lacks the messages from {} on",
+                cursor.end
+            );
         }
     }
 
@@ -319,7 +340,22 @@ impl Outgoing {
     /// makes `step` empty the copies of deleted queues.
     pub fn state_entries(&self, step: &mut Step) -> Option<Vec<Bytes>> {
         let state = self.group.state.lock_for("move");
-        let replica = state.moving.watch.as_ref().and(Some(&state.replica))?;
+        let watch = state.moving.watch.as_ref()?;
+        let replica = &state.replica;
+        debug_assert!(
+            MoveMark::Fence.get(replica) >= self.id,
+            "move {} completes its copy, but the source's last fence is that of move {}",
+            self.id,
+            MoveMark::Fence.get(replica)
+        );
+        // After an abort, a later era changes the queues again.
+        if state
+            .leading
+            .as_ref()
+            .is_some_and(|leading| leading.fence == Some(self.id))
+        {
+            watch.assert_copied(replica);
+        }
         let queues = BTreeMap::from_iter(
             self.queues
                 .iter()

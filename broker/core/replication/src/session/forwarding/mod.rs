@@ -6,7 +6,9 @@
 //!
 //! - `switch` hands consumers, requests and uncommitted batches to their new sessions.
 //! - `split` tracks a batch whose parts commit in several groups.
+//! - `invariants` asserts what a switch preserves and establishes.
 
+mod invariants;
 mod split;
 mod switch;
 

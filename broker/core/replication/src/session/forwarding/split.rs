@@ -50,6 +50,11 @@ impl Watermark {
             _ => self.reported,
         }
     }
+
+    /// Whether batch `number` is not reported yet, or an earlier one has an uncommitted part.
+    fn waits_up_to(&self, number: u64) -> bool {
+        self.reported < number || self.unfinished.range(..number).next().is_some()
+    }
 }
 
 #[derive(Default)]
@@ -72,11 +77,22 @@ pub(in crate::session) struct Split {
 }
 
 /// The queues that a session's entry names.
-pub(super) fn queues_of(entry: &Bytes) -> Vec<QueueId> {
+fn queues_of(entry: &Bytes) -> Vec<QueueId> {
     let entry = EntryBuf::shared(entry.clone());
     EntryReader::new(&entry).map_or(Vec::new(), |reader| {
         reader.queues().map(|(id, _)| id).collect()
     })
+}
+
+/// The queues that a batch publishes to, annotates or settles.
+pub(super) fn queues_of_batch(batch: &Batch) -> Vec<QueueId> {
+    let mut queues = match &batch.content {
+        BatchContent::Empty => Vec::new(),
+        BatchContent::Publishes(entry) => queues_of(entry),
+        BatchContent::Annotations(added) => vec![added.queue],
+    };
+    queues.extend(batch.settles.iter().map(|settle| settle.queue));
+    queues
 }
 
 impl Split {
@@ -88,6 +104,11 @@ impl Split {
         refused: Option<Refused>,
     ) -> Arc<Split> {
         leveret_host::reached("a batch follows its queue to another group");
+        debug_assert!(
+            number > watermark.reported,
+            "batch {number} of group {} is split after its commit",
+            home.group
+        );
         watermark.unfinished.insert(number);
         Arc::new(Split {
             forwarding: Arc::clone(&home.forwarding),
@@ -146,6 +167,13 @@ impl Split {
         let waiting = std::mem::take(&mut inner.watermark.waiting);
         home.committed
             .fetch_max(inner.watermark.advance(0, &waiting), Ordering::AcqRel);
+        debug_assert!(
+            home.committed() >= self.number || inner.watermark.waits_up_to(self.number),
+            "all parts of batch {} are committed, but the session of group {} stays at batch {}",
+            self.number,
+            self.home,
+            home.committed()
+        );
         drop(inner);
         waiting.iter().for_each(|submitter| submitter.notify());
     }

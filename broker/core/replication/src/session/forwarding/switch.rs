@@ -9,7 +9,8 @@ use leveret_cluster::GroupId;
 use leveret_queue::internal::select_queues;
 use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange};
 
-use super::split::{Split, queues_of};
+use super::invariants::Holdings;
+use super::split::{Split, queues_of_batch};
 use super::{Forwarding, Table};
 use crate::leader::uses_queue;
 use crate::protocol::{BatchContent, SettleMode, Settlement, ToLeader};
@@ -98,6 +99,8 @@ impl Forwarding {
         }
         drop(table);
         self.version.fetch_add(1, Ordering::AcqRel);
+        let before = cfg!(debug_assertions)
+            .then(|| Holdings::of(locked.values().map(|(_, inner)| &**inner)));
         for SwitchedSession {
             session: source,
             cut,
@@ -117,6 +120,24 @@ impl Forwarding {
                 target.take_over(inner, handed);
             }
         }
+        if let Some(before) = before {
+            before.assert_kept(&Holdings::of(locked.values().map(|(_, inner)| &**inner)));
+            for SwitchedSession { session, cut, .. } in sessions {
+                session.assert_only_own_queues(&locked[&session.group].1, *cut);
+            }
+        }
+    }
+}
+
+impl SessionState {
+    /// The queue whose group must answer a pending request.
+    pub(super) fn queue_of_request(&self, msg: &ToLeader) -> Option<QueueId> {
+        match msg {
+            ToLeader::Cancel { key, .. } => {
+                Some(self.consumers[self.cell_of(*key)?].as_ref()?.queue)
+            }
+            _ => uses_queue(msg),
+        }
     }
 }
 
@@ -134,10 +155,7 @@ impl Session {
         }
         inner.uncommitted = uncommitted;
         for (id, pending) in std::mem::take(&mut inner.requests) {
-            let queue = match pending.msg {
-                ToLeader::Cancel { key, .. } => inner.consumer(key).map(|consumer| consumer.queue),
-                _ => uses_queue(&pending.msg),
-            };
+            let queue = inner.queue_of_request(&pending.msg);
             match queue.and_then(departed) {
                 Some(group) => handed.entry(group).or_default().requests.push(pending),
                 None => _ = inner.requests.insert(id, pending),
@@ -166,13 +184,7 @@ impl Session {
         handed: &mut BTreeMap<GroupId, Handed>,
     ) {
         let group_of = |queue| self.forwarding.group_of(queue, self.group);
-        let mut queues = match &batch.content {
-            BatchContent::Empty => Vec::new(),
-            BatchContent::Publishes(entry) => queues_of(entry),
-            BatchContent::Annotations(added) => vec![added.queue],
-        };
-        queues.extend(batch.settles.iter().map(|settle| settle.queue));
-        let groups = BTreeSet::from_iter(queues.into_iter().map(group_of));
+        let groups = BTreeSet::from_iter(queues_of_batch(batch).into_iter().map(group_of));
         if groups.iter().all(|group| *group == self.group) {
             return;
         }
