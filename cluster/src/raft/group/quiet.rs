@@ -134,6 +134,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 
     fn set_quiet(&self, state: &mut State<R::Instant>, is_quiet: bool) {
+        debug_assert!(
+            !is_quiet || state.extended.is_some(),
+            "group {} stops its timers without an extended leader lease",
+            self.config.group
+        );
         if std::mem::replace(&mut state.is_quiet, is_quiet) != is_quiet {
             let switches = self.raft.runtime_config();
             switches.tick(!is_quiet);
@@ -260,6 +265,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let has_majority = voters.iter().filter(|id| has_accepted(id)).count() > voters.len() / 2;
         let has_all = membership.nodes().all(|(id, ())| has_accepted(id));
         if has_majority && state.extended.is_none_or(|(_, since)| since < sent) {
+            debug_assert!(
+                offer.vote.committed && offer.vote.leader_id.voted_for == own,
+                "member {own} extends its leader lease under the vote {}",
+                offer.vote
+            );
             state.extended = Some((offer.vote, sent));
         }
         let is_idle = self.flight.count.load(Ordering::Acquire) == 0;

@@ -286,6 +286,20 @@ impl ClientSession {
             if !pending.replies.is_empty() {
                 self.settle_replies(&mut pending);
             }
+            debug_assert!(
+                unsent.is_none_or(|(earlier, _, last)| earlier != channel || last < pending.first),
+                "channel {channel} confirms tag {} out of order, after {unsent:?}",
+                pending.first
+            );
+            debug_assert!(
+                pending
+                    .nacks
+                    .first()
+                    .is_none_or(|tag| *tag >= pending.first),
+                "channel {channel} nacks {:?}, but has answered all tags below {}",
+                pending.nacks,
+                pending.first
+            );
             confirmed += self.count_confirms(&pending);
             let mut first = match unsent.take() {
                 Some((c, first, _)) if c == channel => first,

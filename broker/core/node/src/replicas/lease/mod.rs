@@ -472,6 +472,10 @@ impl AppliedHistory {
         {
             index = at;
         }
+        debug_assert!(
+            index <= view.index().load(Ordering::Acquire),
+            "the unreachable nodes {nodes:?} count as having index {index}, which this node lacks"
+        );
         for node in &nodes {
             view.proposals().peer_applied(*node, index);
         }

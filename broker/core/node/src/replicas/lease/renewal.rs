@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leveret_bytes::internal::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::timeouts::LEADER_LEASE;
+use leveret_cluster::timeouts::{LEADER_LEASE, METADATA_LEASE};
 use leveret_replication::internal::LeasePeriod;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
@@ -190,6 +190,10 @@ impl Leases {
     }
 
     fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
+        debug_assert!(
+            asked_ms <= self.base.now_ms(),
+            "the delivery lease counts from {asked_ms} ms, which is in the future"
+        );
         // No other peer's answer is awaited, because each session waits for that of its own leader.
         let answering = (!self.others().is_empty()).then_some(peer);
         let peers = Peers {
@@ -229,6 +233,12 @@ impl Leases {
         };
         self.renew_delivery_lease(node, round.asked_ms);
         self.lease.record_response(&**self, round, node, response);
+        debug_assert!(
+            !self
+                .lease
+                .is_valid(self.base.now_ms() + METADATA_LEASE.as_millis() as u64),
+            "the answer of node {node} to {round:?} extends the metadata lease beyond its length"
+        );
     }
 }
 

@@ -79,6 +79,12 @@ impl SessionChannel {
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()
         } else {
+            debug_assert!(
+                delivery.number > 0,
+                "message {} of queue {} gets a delivery tag, but no consumer holds it",
+                delivery.seq,
+                queue.id.0
+            );
             self.tags.add(Unacked {
                 queue: queue.id.0,
                 slot: *slot,

@@ -229,7 +229,14 @@ impl Batch {
             .rev()
             .find(|c| c.channel == channel)
         {
-            Some(confirmed) => confirmed.tag = tag,
+            Some(confirmed) => {
+                debug_assert_eq!(
+                    tag,
+                    confirmed.tag + 1,
+                    "the confirm tags of channel {channel} are not consecutive"
+                );
+                confirmed.tag = tag;
+            }
             None => self.confirms.push(Confirmed {
                 channel,
                 first: tag,
