@@ -7,7 +7,7 @@ import uuid
 from typing import NamedTuple
 
 import pytest
-from harness import accounts, plan
+from harness import accounts, panics, plan
 from harness.options import PASSED, kind
 from harness.servers import Launcher, default_binary, have
 from harness.switches import missing_tool
@@ -72,10 +72,10 @@ def pytest_runtest_makereport(item, call):
 
 
 @pytest.fixture(autouse=True)
-def balanced_accounts():
-    """Every test ends with the balance check of its nodes."""
+def sound_nodes():
+    """Every test ends with the balance check of its nodes, and fails if one has panicked."""
     yield
-    if failures := accounts.finish():
+    if failures := accounts.finish() + panics.finish():
         pytest.fail("\n".join(failures), pytrace=False)
 
 

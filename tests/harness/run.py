@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from harness import accounts, benchmark, plan
+from harness import accounts, benchmark, panics, plan
 from harness.background import Background, wait_measured
 from harness.cluster import Cluster, balance_leaders
 from harness.paths import ROOT, TARGET, TESTS
@@ -373,13 +373,13 @@ class Run:
         return self.server.url()
 
     def look_at_shared(self, part, count):
-        """After a part: a shared broker that ended or miscounts is a failure, and a failure shows the end of the shared broker's log."""
+        """After a part: a shared broker that ended, panicked or miscounts is a failure, and a failure shows the end of the shared broker's log."""
         if self.server is None or self.server.process is None:
             return
         ended = self.server.look() is not None
         if ended:
             count.add(Count(failed=1, names=[f"{part}: the shared broker ended by itself"]))
-        for failure in accounts.finish():
+        for failure in accounts.finish() + panics.finish():
             count.add(Count(failed=1, names=[f"{part}: {failure}"]))
         if count.failed:
             print(f"== the broker that parts share: {self.server.report(50)}", flush=True)

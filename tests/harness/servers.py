@@ -16,7 +16,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from . import accounts
+from . import accounts, panics
 
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 START_DEADLINE_S = 60
@@ -155,7 +155,7 @@ class Server:
         self.data_dir.mkdir(parents=True, exist_ok=True)
 
     def watch(self):
-        """Registers the new process for the balance check, if this kind of broker has one."""
+        """Registers the new process for the checks of its accounts and its log, if this kind of broker has them."""
 
     # The life of a process.
 
@@ -233,6 +233,7 @@ class Server:
         """Waits for the end of the process; returns its exit code, negative for a signal."""
         code = self.process.wait(timeout)
         accounts.running.pop(self.process.pid, None)
+        panics.forget(self.log_path)
         self.look()
         self.process = None
         return code
@@ -313,6 +314,7 @@ class Leveret(Server):
 
     def watch(self):
         accounts.running[self.process.pid] = self.data_dir
+        panics.offsets[self.log_path] = self.log_start
 
     def environment(self):
         told = {} if self.boot_id is None else {"LEVERET_BOOT_ID": self.boot_id}
