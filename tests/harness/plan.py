@@ -82,7 +82,7 @@ FULL_PROGRAMS = {
 # The programs of single test files. Every run builds them with the profile `dev`.
 DEV_TARGETS = {"test_course.py": "--example=course", "test_budgets.py": "--bin=simulate"}
 
-# The gate simulates the seeds from 1 to this number. The other runs add seeds in release.
+# The gate simulates the seeds from 1 to this number. The other runs add seeds of the optimised simulation.
 GATE_SEEDS = 16
 FULL_SEEDS = 300
 LONG_SEEDS = 10_000
@@ -130,10 +130,10 @@ def part_of(test: str) -> str:
 
 
 def simulation_command(long: bool) -> list[str]:
-    """The simulation in release. A long run takes new seeds, and must reach every feature, fault and branch."""
+    """The optimised simulation. A long run takes new seeds, and must reach every feature, fault and branch."""
     if long:
         return [".ci/seeds", str(LONG_SEEDS)]
-    return ["cargo", "run", "--release", "--locked", "-p", "leveret-simulation", "--", f"1..{FULL_SEEDS}"]
+    return ["cargo", "run", "--profile", "simulation", "--locked", "-p", "leveret-simulation", "--", f"1..{FULL_SEEDS}"]
 
 
 def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:

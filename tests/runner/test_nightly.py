@@ -60,7 +60,7 @@ def test_rust_job_has_every_test_target_the_doctests_and_the_ignored_tests(tmp_p
 
 
 @pytest.mark.parametrize(("arguments", "in_background", "in_foreground"), [([], 0, 0), (["--full"], 1, 0), (["--timing"], 0, 1)])
-def test_seeds_in_release_run_once_outside_the_gate(arguments, in_background, in_foreground, tmp_path):
+def test_optimised_seeds_run_once_outside_the_gate(arguments, in_background, in_foreground, tmp_path):
     options, seeds = run.parse(arguments), plan.simulation_command(long=False)
     (dry_run := DryRun(options, tmp_path)).cargo()
     background = [command for commands in dry_run.background_checks(plan.PARTS).values() for command in commands]

@@ -40,7 +40,10 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
             trace::print(Backtrace::force_capture());
         }
         let place = panic.location().map(ToString::to_string);
-        trace::fail(&format!("panic at {}", place.unwrap_or_default()), panic);
+        let report = panic.to_string();
+        // The first line repeats the location.
+        let message = report.split_once('\n').map_or(&*report, |(_, rest)| rest);
+        trace::fail(&format!("panic at {}", place.unwrap_or_default()), message);
     }));
     std::thread::spawn(watch_progress);
     // The certificate watcher is a real thread. Its polls would compete with a node for locks.

@@ -68,6 +68,12 @@ impl Summary {
 }
 
 pub(crate) fn run(options: &Options) -> ExitCode {
+    if !cfg!(debug_assertions) {
+        eprintln!(
+            "warning: this build has no debug assertions, so a seed checks few invariants of the \
+             nodes. Build it with `--profile simulation`"
+        );
+    }
     let seeds = Mutex::new(options.seeds.clone());
     let summary = Mutex::new(Summary::default());
     let work = || {

@@ -9,8 +9,10 @@ use tracing::level_filters::LevelFilter;
 use crate::faults::Kind;
 use crate::workload::features::Feature;
 
+/// Set by `build.rs`.
+const IS_OPTIMISED: bool = option_env!("IS_OPTIMISED").is_some();
 /// The default limit on a seed's processor time. Optimised seeds take about 2 s, and rarely 40 s.
-const SEED_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 3600 } else { 600 };
+const SEED_CPU_SECONDS: u64 = if IS_OPTIMISED { 600 } else { 3600 };
 
 pub(crate) struct Options {
     pub(crate) seeds: RangeInclusive<u64>,
@@ -87,9 +89,11 @@ impl Options {
 
     /// The command that runs `seed` again and prints what happens.
     pub(crate) fn replay_command(&self, seed: u64) -> String {
-        // Debug assertions can change a run, so the command keeps the profile.
-        let profile = if cfg!(debug_assertions) {
+        // Another profile can change a run.
+        let profile = if !IS_OPTIMISED {
             "dev"
+        } else if cfg!(debug_assertions) {
+            "simulation"
         } else {
             "release"
         };
