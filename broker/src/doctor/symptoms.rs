@@ -46,7 +46,9 @@ pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
             node,
             &StatusQuery::QueueSymptoms { window_s },
         );
-        later.symptoms.extend(answers.into_values().flatten());
+        for (_, symptoms) in answers {
+            later.symptoms.extend(symptoms);
+        }
     } else {
         later.lacks_peer_symptoms = facts.nodes.len() > 1;
     }

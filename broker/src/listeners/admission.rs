@@ -1,16 +1,15 @@
 //! Why this node refuses new clients, for the readiness checks and for `doctor`.
 
-use std::collections::BTreeMap;
-
 use leveret_config::internal::{Ignored, Service};
 use leveret_doctor::service::Barrier;
 use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
 use leveret_node::Node;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 /// The gate of each enabled protocol, or why its listeners did not open.
 #[derive(Default)]
-struct Gates(Mutex<BTreeMap<Service, Result<Gate, String>>>);
+struct Gates(Mutex<LiteMap<Service, Result<Gate, String>>>);
 
 /// Records an attempt to open the listeners of a protocol.
 pub(crate) fn record(node: &Node, protocol: Service, bound: Result<&Listeners, &ListenError>) {

@@ -4,7 +4,6 @@
 //! A listener that the configuration asks for stops the start if it cannot open. Any other failure
 //! is logged and reported by `doctor`, because only a running node can undo an `enable`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_config::internal::Service;
@@ -14,6 +13,7 @@ use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
 use leveret_node::internal::service_of;
+use litemap::LiteMap;
 use tokio::runtime::Handle;
 
 use super::{admission, plugin_list};
@@ -24,7 +24,7 @@ struct OptionalListeners {
     server: OnceLock<(Weak<Node>, Handle)>,
     sockets: tokio::sync::Mutex<Sockets>,
     /// The bound addresses. They remain while the node accepts no clients.
-    addresses: parking_lot::Mutex<BTreeMap<Service, Vec<LocalAddr>>>,
+    addresses: parking_lot::Mutex<LiteMap<Service, Vec<LocalAddr>>>,
 }
 
 #[derive(Default)]
@@ -32,11 +32,11 @@ struct Sockets {
     /// The node's limit on connections, while it accepts clients.
     limit: Option<ConnectionLimit>,
     /// The settings of the sockets in the following maps.
-    settings: BTreeMap<Service, NetConfig>,
+    settings: LiteMap<Service, NetConfig>,
     /// The sockets that the start has bound, until they accept.
-    bound: BTreeMap<Service, Listeners>,
-    open: BTreeMap<Service, Serving>,
-    stopped: BTreeMap<Service, Stopped>,
+    bound: LiteMap<Service, Listeners>,
+    open: LiteMap<Service, Serving>,
+    stopped: LiteMap<Service, Stopped>,
 }
 
 /// The addresses of the optional listeners.
@@ -80,7 +80,9 @@ pub(crate) async fn close(node: &Node) {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
     sockets.limit = None;
     sockets.bound.clear();
-    while let Some((protocol, open)) = sockets.open.pop_first() {
+    while let Some((&protocol, _)) = sockets.open.first()
+        && let Some(open) = sockets.open.remove(&protocol)
+    {
         let stopped = open.stop().await;
         sockets.stopped.insert(protocol, stopped);
     }

@@ -18,6 +18,7 @@ use leveret_queue::GetResult;
 use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
 use leveret_stats::{DetailedChannel, ExchangeReport, ProtocolName, QueueReport, VhostReport};
 use leveret_topology::{OwnerId, QueueInfo};
+use litemap::LiteMap;
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 
@@ -26,8 +27,8 @@ use super::report;
 pub(crate) use super::report::{channels as own_channels, connections as own_connections};
 
 /// Sends a query to all peers and returns their answers by node id.
-pub(crate) fn ask_all<T: DeserializeOwned>(node: &Node, query: &StatusQuery) -> BTreeMap<u64, T> {
-    node.admin().peers().ask_all(query)
+pub(crate) fn ask_all<T: DeserializeOwned>(node: &Node, query: &StatusQuery) -> LiteMap<u64, T> {
+    node.admin().peers().query_all(query)
 }
 
 /// Sends a query to the named peer. Returns `None` if the peer is unknown or does not answer.
@@ -43,7 +44,9 @@ pub(super) fn gather<T: DeserializeOwned>(
     mut own: Vec<T>,
 ) -> Vec<T> {
     if reach == Reach::Everywhere {
-        own.extend(ask_all::<Vec<T>>(node, query).into_values().flatten());
+        for (_, list) in ask_all::<Vec<T>>(node, query) {
+            own.extend(list);
+        }
     }
     own
 }
@@ -141,9 +144,9 @@ pub(crate) fn vhosts(
 
 /// A report for each node, sorted by name. A node that does not answer has no statistics.
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
-    let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &StatusQuery::Node);
+    let mut others = ask_all::<NodeReport>(node, &StatusQuery::Node);
     // A node of release 0.1.0 reports an unknown lag as the length of the log.
-    for group in others.values_mut().flat_map(|other| &mut other.groups) {
+    for group in others.iter_mut().flat_map(|(_, other)| &mut other.groups) {
         group.drop_unknown_lags();
     }
     let own = report::own(node);
@@ -176,8 +179,7 @@ pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
 /// Closes a connection on whichever node has it.
 pub fn close(node: &Node, id: OwnerId, reason: &str) {
     if !close_local(node, id, reason) {
-        let _: BTreeMap<u64, bool> =
-            ask_all(node, &StatusQuery::CloseConnection(id, reason.to_owned()));
+        ask_all::<bool>(node, &StatusQuery::CloseConnection(id, reason.to_owned()));
     }
 }
 
@@ -187,8 +189,7 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
         return true;
     }
     let question = StatusQuery::RestartShovel(vhost.to_owned(), name.to_owned());
-    let answers: BTreeMap<u64, bool> = ask_all(node, &question);
-    answers.into_values().any(|found| found)
+    ask_all(node, &question).values().any(|found| *found)
 }
 
 /// Peeks at the ready messages of a queue that this node leads. A failed read gives `Some(None)`.

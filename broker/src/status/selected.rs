@@ -24,7 +24,7 @@ pub(crate) fn changes(node: &Node, cursors: Cursors) -> Option<BTreeMap<u32, Gro
         let mut groups = own_changes(node, &cursors);
         let answers =
             ask_all::<BTreeMap<u32, GroupChanges>>(node, &StatusQuery::QueueChanges(cursors));
-        groups.extend(answers.into_values().flatten());
+        groups.extend(answers.into_iter().flat_map(|(_, groups)| groups));
         groups
     })
 }

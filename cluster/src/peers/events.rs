@@ -1,9 +1,9 @@
 //! Peer states and change notifications.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
@@ -117,7 +117,7 @@ struct Known {
 
 /// The states of all peers, and the events of their changes.
 pub(super) struct Board {
-    known: Mutex<BTreeMap<NodeId, Known>>,
+    known: Mutex<LiteMap<NodeId, Known>>,
     events: broadcast::Sender<PeerEvent>,
 }
 

@@ -15,7 +15,7 @@
 //! Until it is a member, a node has only [`Purpose::Founding`] connections, through [`Peers::ask`]
 //! and that purpose's handler.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_host::net::TcpListener;
+use litemap::LiteMap;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
@@ -101,11 +102,11 @@ struct Inner {
     timing: Timing,
     bounds: LaneBounds,
     handlers: Handlers,
-    entries: RwLock<BTreeMap<NodeId, Arc<Entry>>>,
+    entries: RwLock<LiteMap<NodeId, Arc<Entry>>>,
     /// Members that were removed for good.
     forgotten: RwLock<BTreeSet<NodeId>>,
     /// The last working IP address of each host.
-    hosts: Mutex<BTreeMap<String, IpAddr>>,
+    hosts: Mutex<LiteMap<String, IpAddr>>,
     board: Arc<Board>,
     status: RwLock<Bytes>,
     status_changed: Notify,
@@ -257,7 +258,7 @@ impl Peers {
     /// does not. A new port is tried when the current one fails.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = Peer>) {
         let me = self.0.me.read().node;
-        let wanted: BTreeMap<NodeId, Peer> = peers
+        let wanted: LiteMap<NodeId, Peer> = peers
             .into_iter()
             .filter(|peer| peer.node != me)
             .map(|peer| (peer.node, peer))

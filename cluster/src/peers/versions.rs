@@ -3,9 +3,9 @@
 //! The handshake gives a peer's range. A `RELEASE` frame on `raft` connections adds its build, and
 //! announces a raised data version: `min u16, max u16`, then the build as text.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use super::{Entry, Inner, Link, Peers, kind};
@@ -36,7 +36,7 @@ pub(super) struct Versions {
     data_version: AtomicU16,
     build: Mutex<String>,
     /// The cluster and the range of each node that [`Peers::ask`] has reached.
-    asked: Mutex<BTreeMap<NodeName, (ClusterId, VersionRange)>>,
+    asked: Mutex<LiteMap<NodeName, (ClusterId, VersionRange)>>,
 }
 
 impl Default for Versions {

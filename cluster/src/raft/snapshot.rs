@@ -20,12 +20,12 @@
 //! entirely in memory.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 /// Maximum size of a chunk, unless one message is larger.
@@ -117,7 +117,7 @@ pub struct Outgoing {
 
 /// The indexes of outgoing snapshots. The log is not purged past the lowest.
 #[derive(Debug, Default)]
-pub struct Sending(Mutex<BTreeMap<u64, usize>>);
+pub struct Sending(Mutex<LiteMap<u64, usize>>);
 
 impl Sending {
     /// Retains the log after `index` until the guard is dropped.

@@ -437,7 +437,7 @@ fn recovery_needs_all_other_voters_or_a_majority_with_the_leader() {
 fn floor_ignores_the_uncommitted_entries_of_a_learner() {
     let floor = |voters, leader| {
         let peer = |last| vec![report(voters, (2, leader), last)];
-        let reports = [(2, peer(11)), (3, peer(12))].into();
+        let reports = [(2, peer(11)), (3, peer(12))].into_iter().collect();
         demand(1, &report(voters, (1, 1), 5), &reports, &[])?.1
     };
     assert_eq!(floor(2, 1), Some(log_id(2, 11)), "node 3 is a learner");

@@ -40,8 +40,8 @@ fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
     if !ClusterFeature::Federation.is_on(node.base()) {
         return Vec::new();
     }
-    let answers = node.admin().peers().ask_all(request);
-    answers.into_values().collect()
+    let answers = node.admin().peers().query_all(request);
+    answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
 /// The links that run on this node.

@@ -16,7 +16,8 @@ use crate::status::query::StatusQuery;
 pub(crate) fn nodes(node: &Node, is_full: bool) -> BTreeMap<String, NodeDetails> {
     let own = std::iter::once((node.name().to_owned(), own(node, is_full)));
     let others = ask_all::<(String, NodeDetails)>(node, &StatusQuery::NodeDetails { is_full });
-    own.chain(others.into_values()).collect()
+    own.chain(others.into_iter().map(|(_, named)| named))
+        .collect()
 }
 
 /// This node's details. Without `is_full` they have only the counters.

@@ -52,14 +52,15 @@ pub fn poll(node: &Node, request: &Request) -> Result {
         .map_err(|_| Failure::new(exit::DATA_ERROR, "--after: not a JSON object of numbers"))?;
     let look = TracePoll { asked, after };
     let own = look.execute(node);
-    let others: BTreeMap<u64, NodeEvents> = ask_all(node, &StatusQuery::Trace(look));
+    let others = ask_all::<NodeEvents>(node, &StatusQuery::Trace(look));
     let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !others.contains_key(&info.id);
     let silent: Vec<String> = {
         let topology = node.topology();
         let silent = topology.nodes().filter(is_silent);
         silent.map(|info| info.name.to_string()).collect()
     };
-    let seen: Vec<_> = std::iter::once(own).chain(others.into_values()).collect();
+    let others = others.into_iter().map(|(_, events)| events);
+    let seen: Vec<_> = std::iter::once(own).chain(others).collect();
     let mut ids = BTreeSet::new();
     for event in seen.iter().flat_map(|seen| &seen.page.events) {
         ids.extend(event.what.place().map(|(queue, _)| queue));

@@ -3,7 +3,7 @@
 //! To Raft this is a network that loses the member's appends, so no safety rule changes. The member
 //! keeps its log and its vote, and the leader purges its own log as it does when a member is down.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
+use litemap::LiteMap;
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -42,7 +43,7 @@ pub(super) struct Pauses {
     /// `members` is not empty. Replication reads this for each reply.
     any: AtomicBool,
     /// Each paused member, and the size limit of one snapshot that it may be sent all the same.
-    members: Mutex<BTreeMap<MemberId, Option<u64>>>,
+    members: Mutex<LiteMap<MemberId, Option<u64>>>,
 }
 
 impl Pauses {

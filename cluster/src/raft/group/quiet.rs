@@ -12,10 +12,10 @@
 //!   exited or transfers its leadership.
 //! - A member extends no lease once it has passed a vote request of a later term to openraft.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use openraft::rt::{AsyncRuntime, Instant, WatchReceiver};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -64,7 +64,7 @@ struct State<I> {
     /// On the leader: its offer, and the beats for which that has not changed.
     offer: Option<(LeaseOffer, u32)>,
     /// On the leader: when it sent the latest copy of `offer` that each member accepted.
-    accepted: BTreeMap<MemberId, I>,
+    accepted: LiteMap<MemberId, I>,
     /// On the leader: it has been quiet since its last proposal.
     was_quiet: bool,
 }
@@ -85,7 +85,7 @@ impl<I: Instant> Quiet<I> {
             contested: 0,
             expected: None,
             offer: None,
-            accepted: BTreeMap::new(),
+            accepted: LiteMap::new(),
             was_quiet: false,
         });
         let woken = Notify::new();

@@ -22,13 +22,13 @@ mod quorum;
 mod service;
 mod window;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leveret_host::spawn_blocking;
+use litemap::LiteMap;
 use openraft::errors::RPCError;
 use openraft::network::RaftNetworkFactory;
 use openraft::rt::{AsyncRuntime, Select2, WatchReceiver};
@@ -97,7 +97,7 @@ struct Shared {
     window_budget: window::Budget,
     driver: Arc<Driver>,
     /// The groups that may go quiet.
-    leased: Mutex<BTreeMap<u16, Weak<dyn leases::Leased>>>,
+    leased: Mutex<LiteMap<u16, Weak<dyn leases::Leased>>>,
 }
 
 /// Creates the networks of this node's groups, which share the snapshot rate limit.

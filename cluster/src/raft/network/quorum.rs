@@ -20,10 +20,11 @@
 //! To save a wakeup, its notification is deferred until a follower has an entry that Raft does not
 //! know to be flushed locally.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -65,7 +66,7 @@ struct State {
     /// The voters, including this member. Empty during a membership change.
     voters: BTreeSet<MemberId>,
     /// The open append streams, by target.
-    streams: BTreeMap<MemberId, Streamed>,
+    streams: LiteMap<MemberId, Streamed>,
     /// The highest log id that a follower has acknowledged.
     answered: Option<LogId>,
     /// The highest local flush reported to Raft.

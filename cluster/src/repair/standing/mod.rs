@@ -22,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, Location};
+use litemap::LiteMap;
 use openraft::rt::AsyncRuntime;
 use parking_lot::RwLock;
 
@@ -60,7 +61,7 @@ pub enum Hold {
 struct State {
     /// A peer remembers more of this node than its disk has.
     is_older_copy: bool,
-    holds: BTreeMap<Key, Hold>,
+    holds: LiteMap<Key, Hold>,
     progress: Progress,
     /// The content of the file, once this process has written it.
     saved: Option<Progress>,
@@ -71,11 +72,11 @@ struct State {
     /// The peers that have said what they remember of this node.
     status_received: BTreeSet<NodeId>,
     /// Without `awaits_peers`: whether each peer kept marks when it sent its first request.
-    kept_marks: BTreeMap<NodeId, bool>,
+    kept_marks: LiteMap<NodeId, bool>,
     /// The last mark that each peer has received.
     sent_marks: BTreeMap<NodeId, Mark>,
-    reports: BTreeMap<NodeId, Vec<Report>>,
-    floors: BTreeMap<Key, Floor>,
+    reports: LiteMap<NodeId, Vec<Report>>,
+    floors: LiteMap<Key, Floor>,
     /// The end of the journal when all groups had reached their floors.
     caught_up_at: Option<Location>,
     lineage: Lineage,
@@ -180,7 +181,7 @@ pub(super) fn vote_rank(vote: &Vote) -> (u64, bool) {
 pub(super) fn demand(
     node: NodeId,
     own: &Report,
-    reports: &BTreeMap<NodeId, Vec<Report>>,
+    reports: &LiteMap<NodeId, Vec<Report>>,
     peers: &[NodeId],
 ) -> Option<(Vote, Option<LogId>)> {
     let mut answered = BTreeSet::new();

@@ -108,7 +108,7 @@ impl Accounts {
             return None;
         }
         let mut sum = own();
-        for account in self.peers.ask_all(query).values() {
+        for account in self.peers.query_all(query).values() {
             sum.add(account);
         }
         Some(sum)

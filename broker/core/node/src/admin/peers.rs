@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use litemap::LiteMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -84,8 +85,14 @@ impl Peers {
 
     /// Asks all reachable peers for a report in JSON. Returns the decodable answers by node id.
     pub fn ask_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> BTreeMap<u64, T> {
+        self.query_all(query).into_iter().collect()
+    }
+
+    /// Like [`Peers::ask_all`], without a B-tree for each type of answer.
+    #[doc(hidden)]
+    pub fn query_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> LiteMap<u64, T> {
         self.rpc()
-            .map_or_else(BTreeMap::new, |rpc| rpc.query_all(query))
+            .map_or_else(LiteMap::new, |rpc| rpc.query_all(query))
     }
 
     /// Sends a request and does not wait for its answer.

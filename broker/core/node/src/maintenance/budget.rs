@@ -5,7 +5,6 @@
 //! memory to disk. Each has its own thread, because eviction waits for group locks and the disk,
 //! and the memory alarm must not.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
@@ -13,6 +12,7 @@ use leveret_host::Age;
 use leveret_host::machine::anonymous_bytes;
 use leveret_queue::internal::Cursor;
 use leveret_queue::{Shed, Store};
+use litemap::LiteMap;
 
 use crate::base::resources::allocator;
 use crate::base::resources::incoming::IncomingBodies;
@@ -98,16 +98,16 @@ impl Sampler {
 pub(super) struct Evictor {
     shrunk: Instant,
     /// The changes of each group that the passes have seen: those that shrink, and those that evict.
-    shrunk_to: BTreeMap<GroupId, Cursor>,
-    evicted_to: BTreeMap<GroupId, Cursor>,
+    shrunk_to: LiteMap<GroupId, Cursor>,
+    evicted_to: LiteMap<GroupId, Cursor>,
 }
 
 impl Evictor {
     pub(super) fn new() -> Evictor {
         Evictor {
             shrunk: leveret_host::now(),
-            shrunk_to: BTreeMap::new(),
-            evicted_to: BTreeMap::new(),
+            shrunk_to: LiteMap::new(),
+            evicted_to: LiteMap::new(),
         }
     }
 
@@ -137,7 +137,7 @@ impl Evictor {
 fn shed(
     storage: &Storage,
     how: Shed,
-    cursors: &mut BTreeMap<GroupId, Cursor>,
+    cursors: &mut LiteMap<GroupId, Cursor>,
     is_stopped: &dyn Fn() -> bool,
 ) -> usize {
     let (store, pager) = (&*storage.base.bodies, storage.base.store.pager());

@@ -1,11 +1,11 @@
 //! Chooses the group of a new queue.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher};
 
 use leveret_cluster::GroupId;
 use leveret_config::LeaderLocator;
 use leveret_topology::DeclareQueue;
+use litemap::LiteMap;
 use rustc_hash::{FxBuildHasher, FxHasher};
 
 use crate::Queues;
@@ -32,7 +32,7 @@ impl Queues {
             let groups = topology.groups_of(&class, declare.durable);
             groups.map(|(id, _)| (id, topology.queues_in(id))).collect()
         };
-        let mut led: BTreeMap<u64, Vec<(u64, u32)>> = BTreeMap::new();
+        let mut led: LiteMap<u64, Vec<(u64, u32)>> = LiteMap::new();
         for (group, queues) in groups {
             if let Some(leader) = cluster
                 .groups

@@ -3,7 +3,6 @@
 //! A frame with references is also a request. Unless the peer responds that it has found their
 //! messages, this node sends them on the same connection.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use leveret_cluster::wire::sender::BARRIER_GROUP;
 use leveret_queue::Message;
 use leveret_replication::internal::FromLeader;
 use leveret_replication::message::packed::{Packer, Packing, encode_bodies};
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::replicas::ids::RequestId;
@@ -30,14 +30,14 @@ const REQUESTS_MAX: usize = 4096;
 
 /// The senders to all peers.
 #[derive(Default)]
-pub(crate) struct PackedSenders(Mutex<BTreeMap<NodeId, Arc<Peer>>>);
+pub(crate) struct PackedSenders(Mutex<LiteMap<NodeId, Arc<Peer>>>);
 
 #[derive(Default)]
 struct Peer {
     /// Held while a frame is queued, so that a revocation follows all uses of its tokens.
     connection: Mutex<Connection>,
     /// The end and the length of the backoff of each group whose last references were missed.
-    backoffs: Mutex<BTreeMap<GroupId, (Instant, Duration)>>,
+    backoffs: Mutex<LiteMap<GroupId, (Instant, Duration)>>,
 }
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Spreads the partitions of a super stream over the nodes, and over each node's groups.
 
-use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 
 use leveret_cluster::GroupId;
 use leveret_topology::internal::{Command, PARTITION_ORDER};
 use leveret_topology::{DeclareQueue, Destination, Name};
+use litemap::LiteMap;
 use rustc_hash::FxBuildHasher;
 
 use crate::Queues;
@@ -65,7 +65,7 @@ fn rotate(
     leader_of: impl Fn(GroupId) -> Option<u64>,
     position: usize,
 ) -> Option<GroupId> {
-    let mut led: BTreeMap<Option<u64>, Vec<GroupId>> = BTreeMap::new();
+    let mut led: LiteMap<Option<u64>, Vec<GroupId>> = LiteMap::new();
     for group in groups {
         led.entry(leader_of(group)).or_default().push(group);
     }

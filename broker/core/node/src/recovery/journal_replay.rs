@@ -1,6 +1,6 @@
 //! Rebuilds the metadata and the local queue machines from checkpoints and the journal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
 use leveret_storage::disk::Disk;
 use leveret_storage::{Record, ReplayError};
 use leveret_topology::Outcome;
+use litemap::LiteMap;
 
 use crate::base::topology::log::Replayed;
 use crate::base::topology::settings;
@@ -24,7 +25,7 @@ const GROUPS_MAX: u32 = 1024;
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) metadata: Replayed,
-    pub(crate) machines: BTreeMap<GroupId, Machine>,
+    pub(crate) machines: LiteMap<GroupId, Machine>,
     /// The groups that have queues in the metadata's checkpoint, and no checkpoint of their own. A
     /// round writes the metadata's last, so their files were lost.
     pub(crate) missing: BTreeSet<GroupId>,

@@ -16,6 +16,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
 use leveret_topology::NodeState;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -101,7 +102,7 @@ impl GroupCheck {
 
     /// Compares the members' digests.
     pub fn verdict(&self) -> Verdict {
-        let mut at: BTreeMap<u64, &str> = BTreeMap::new();
+        let mut at: LiteMap<u64, &str> = LiteMap::new();
         for seen in self.seen() {
             if *at.entry(seen.index).or_insert(&seen.digest) != seen.digest {
                 return Verdict::Different;
@@ -188,7 +189,7 @@ impl MirrorCheck {
     fn run_check(&self, request: &CheckRequest) -> CheckResponse {
         let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
         let until = leveret_host::now() + within;
-        let mut proposed: BTreeMap<GroupId, Leader> = BTreeMap::new();
+        let mut proposed: LiteMap<GroupId, Leader> = LiteMap::new();
         let mut answer = CheckResponse::new();
         let mut groups = request.groups.clone();
         {

@@ -8,13 +8,14 @@
 //!
 //! The same responses carry the peers' queue times, from which this node takes the majority's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::SessionId;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -95,7 +96,7 @@ struct PeerClock {
 
 /// The peers' clocks. Each process has its own steady time.
 #[derive(Default)]
-struct Clocks(Mutex<BTreeMap<NodeId, PeerClock>>);
+struct Clocks(Mutex<LiteMap<NodeId, PeerClock>>);
 
 impl Clocks {
     /// Records the response of a node that was asked at `asked_ms`. Returns how far this host's

@@ -1,9 +1,9 @@
 //! Collects and submits messages that the node itself publishes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_queue::{EntryBuilder, QueueId};
+use litemap::LiteMap;
 
 use super::publisher::ENTRY_BYTES_MAX;
 use crate::{Base, CommitPoint, EntrySink, GroupId, Queues, Submission};
@@ -12,7 +12,7 @@ use crate::{Base, CommitPoint, EntrySink, GroupId, Queues, Submission};
 pub(crate) type Submitted = Vec<(CommitPoint, usize)>;
 
 #[derive(Default)]
-pub(crate) struct OwnEntries(BTreeMap<GroupId, Vec<EntryBuilder>>);
+pub(crate) struct OwnEntries(LiteMap<GroupId, Vec<EntryBuilder>>);
 
 impl EntrySink for OwnEntries {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {

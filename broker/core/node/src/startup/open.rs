@@ -148,7 +148,7 @@ pub(super) fn open(
             .with_ordered_dead_letters(),
         ));
     }
-    if let Some((id, _)) = machines.first_key_value() {
+    if let Some((id, _)) = machines.first() {
         return Err(StartError::Group(String::new(), *id));
     }
     let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leveret_calls::internal::{Cursor, Feed, Gap, Metrics, NodeReport, Stall, Summary};
 use leveret_topology::{Name, NodeInfo};
+use litemap::LiteMap;
 use serde::de::DeserializeOwned;
 use serde_json::to_vec;
 
@@ -87,7 +88,8 @@ impl Calls {
                 vhost: vhost.clone(),
                 window_s,
             });
-            let sums = Stall::by_queue(others.into_values().chain(own).flatten());
+            let others = others.into_iter().map(|(_, stalls)| stalls);
+            let sums = Stall::by_queue(others.chain(own).flatten());
             stalls.extend(sums.into_iter().map(|stall| (vhost.clone(), stall)));
         }
         stalls
@@ -178,9 +180,9 @@ impl Calls {
         self.mode.member()?.rpc.ask(peer, &request, POLL_TIMEOUT)
     }
 
-    fn ask_all<T: DeserializeOwned>(&self, query: CallQuery) -> BTreeMap<u64, T> {
+    fn ask_all<T: DeserializeOwned>(&self, query: CallQuery) -> LiteMap<u64, T> {
         let member = self.mode.member();
-        member.map_or_else(BTreeMap::new, |member| {
+        member.map_or_else(LiteMap::new, |member| {
             member.rpc.query_all(&NodeQuery::Calls(query))
         })
     }

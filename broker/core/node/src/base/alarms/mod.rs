@@ -8,10 +8,11 @@ mod blocker;
 mod groups;
 pub(crate) mod vhosts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::{Limit, ResourcesConfig};
+use litemap::LiteMap;
 use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::blocker::{AlarmPeers, Blocker};
@@ -57,7 +58,7 @@ pub struct Alarms {
     disk: AtomicBool,
     minority: AtomicBool,
     /// (memory, disk) alarms of other nodes by node id.
-    others: Mutex<BTreeMap<u64, (bool, bool)>>,
+    others: Mutex<LiteMap<u64, (bool, bool)>>,
     /// `others` is not empty.
     any_peer: AtomicBool,
     /// `None` where alarms are never contained: on a standalone node, before cluster version 3, and

@@ -3,11 +3,11 @@
 //! A connection counts in plain fields ([`Counts`]) and adds them to the node's atomics once per
 //! poll, so counting touches no shared memory on the hot path.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_stats::MessageStats;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 /// The types of queue that deliveries are counted by. Direct replies come from a `volatile` one.
@@ -29,7 +29,7 @@ macro_rules! counters {
             /// The [`MessageStats`] of consumers, in the order of [`QUEUE_TYPES`].
             by_type: [[AtomicU64; MessageStats::NAMES.len()]; QUEUE_TYPES.len()],
             /// The counters of the protocols other than AMQP 0-9-1, by label.
-            protocols: Mutex<BTreeMap<&'static str, Arc<Counters>>>,
+            protocols: Mutex<LiteMap<&'static str, Arc<Counters>>>,
         }
 
         impl Counters {

@@ -22,6 +22,7 @@ use leveret_topology::internal::{
     RestoreHold,
 };
 use leveret_topology::{QueueId, Topology};
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -54,9 +55,9 @@ pub(crate) struct QueueMover {
     base: Arc<Base>,
     groups: Arc<Groups>,
     rpc: Arc<PeerRpc>,
-    attempts: Mutex<BTreeMap<GroupId, Attempts>>,
+    attempts: Mutex<LiteMap<GroupId, Attempts>>,
     /// The groups that send no dead letters because of a move, by its id.
-    pauses: Mutex<BTreeMap<(u64, GroupId), DeadLetterPause>>,
+    pauses: Mutex<LiteMap<(u64, GroupId), DeadLetterPause>>,
     /// When the catch-up rate allows this node's next step.
     next_step: Mutex<Instant>,
 }
@@ -75,7 +76,7 @@ impl QueueMover {
 
     /// Runs until the groups stop.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stalled = BTreeMap::new();
+        let mut stalled = LiteMap::new();
         while !self.groups.is_stopping() {
             let changed = self.base.topology.changed.notified();
             let (open, has_wishes) = {
@@ -122,7 +123,7 @@ impl QueueMover {
     }
 
     /// Whether this node should abort a move. An abort is safe at any time.
-    fn is_abandoned(&self, open: &OpenMove, stalled: &mut BTreeMap<u64, Instant>) -> bool {
+    fn is_abandoned(&self, open: &OpenMove, stalled: &mut LiteMap<u64, Instant>) -> bool {
         if self.leads(open.source) {
             return self
                 .attempts

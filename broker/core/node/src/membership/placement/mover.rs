@@ -1,10 +1,10 @@
 //! Proposes what the planner decides. Every node keeps the timers, and the metadata leader acts.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_config::PlacementSettings;
 use leveret_topology::{PlacementChange, Topology};
+use litemap::LiteMap;
 
 use super::planner::{Conditions, Move, Reason, next_move};
 use crate::membership::placement::Placement;
@@ -19,9 +19,9 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Mover {
     settings: PlacementSettings,
     /// Since when this process has seen each node marked down.
-    down_since: BTreeMap<u64, Instant>,
+    down_since: LiteMap<u64, Instant>,
     /// When an alarm last ended a copy to each node.
-    overflowed_at: BTreeMap<u64, Instant>,
+    overflowed_at: LiteMap<u64, Instant>,
     /// The metadata index and the conditions of `planned`. An idle cluster is not planned again.
     inputs: Option<(u64, Conditions)>,
     planned: Option<Move>,
@@ -36,8 +36,8 @@ impl Mover {
     pub(super) fn new(settings: PlacementSettings) -> Mover {
         Mover {
             settings,
-            down_since: BTreeMap::new(),
-            overflowed_at: BTreeMap::new(),
+            down_since: LiteMap::new(),
+            overflowed_at: LiteMap::new(),
             inputs: None,
             planned: None,
             optional_since: None,

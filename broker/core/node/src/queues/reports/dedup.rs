@@ -68,7 +68,7 @@ impl QueueReports {
         if let Some(cluster) = self.queues.cluster() {
             let query = NodeQuery::Deduplication { vhost };
             let answers = cluster.rpc.query_all::<Vec<DedupReport>>(&query);
-            reports.extend(answers.into_values().flatten());
+            reports.extend(answers.into_iter().flat_map(|(_, reports)| reports));
         }
         reports.sort_unstable();
         // During a leader change, two nodes may report one queue.

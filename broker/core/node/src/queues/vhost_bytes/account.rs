@@ -1,11 +1,11 @@
 //! The bytes of one virtual host that has the limit, and the decision to block its publishers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::QueueId;
 use leveret_topology::Name;
+use litemap::LiteMap;
 
 use crate::base::alarms::Blocker;
 use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, Growth, VhostBlock};
@@ -51,7 +51,7 @@ pub(super) struct Account {
     vhost: Name,
     max_bytes: u64,
     /// The latest figure of each group in which the virtual host has a queue.
-    groups: BTreeMap<GroupId, Option<Figure>>,
+    groups: LiteMap<GroupId, Option<Figure>>,
     /// The size of its retained messages and wills.
     stored_bytes: u64,
     /// Until this time, a missing figure blocks the publishers.
@@ -67,7 +67,7 @@ impl Account {
         Account {
             vhost,
             max_bytes: u64::MAX,
-            groups: BTreeMap::new(),
+            groups: LiteMap::new(),
             stored_bytes: 0,
             await_until_ms,
             blocked: None,

@@ -7,6 +7,7 @@ use leveret_cluster::GroupId;
 use leveret_queue::internal::Cursor;
 use leveret_queue::{QueueId, QueueRef};
 use leveret_topology::{Name, QueueInfo, Topology};
+use litemap::LiteMap;
 use rustc_hash::FxHashMap;
 
 use super::account::{Figure, Figures};
@@ -89,9 +90,9 @@ impl Group {
 /// The bytes of each limited virtual host in each group.
 #[derive(Default)]
 pub(super) struct Meter {
-    groups: BTreeMap<GroupId, Group>,
+    groups: LiteMap<GroupId, Group>,
     /// The index of a virtual host's share in each group in which it has or had queues.
-    shares: BTreeMap<Name, BTreeMap<GroupId, usize>>,
+    shares: BTreeMap<Name, LiteMap<GroupId, usize>>,
 }
 
 impl Meter {
@@ -106,7 +107,7 @@ impl Meter {
         let Some(changes) = changes.filter(|_| self.shares.keys().eq(limited.clone())) else {
             *self = Meter::default();
             for vhost in limited.filter_map(|name| topology.vhost(name)) {
-                self.shares.insert(vhost.name().clone(), BTreeMap::new());
+                self.shares.insert(vhost.name().clone(), LiteMap::new());
                 vhost.unsorted_queues().for_each(|queue| self.add(queue));
             }
             return self.groups.values().map(|group| group.queues.len()).sum();

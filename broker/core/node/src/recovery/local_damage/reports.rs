@@ -37,7 +37,8 @@ impl Scrubber {
         let mut reports = vec![self.own_report(acknowledge)];
         if let Some(cluster) = self.mode.member() {
             let query = NodeQuery::Damage { acknowledge };
-            reports.extend(cluster.rpc.query_all::<DamageReport>(&query).into_values());
+            let answers = cluster.rpc.query_all::<DamageReport>(&query);
+            reports.extend(answers.into_iter().map(|(_, report)| report));
         }
         reports.sort_by(|a, b| a.node.cmp(&b.node));
         reports

@@ -1,6 +1,6 @@
 //! Exchanges statuses with the peers, saves what they say, and reviews the groups' restrictions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use leveret_cluster::ticks::beat_within;
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
 use leveret_host::Age;
+use litemap::LiteMap;
 use tokio::task::JoinHandle;
 
 use super::voters::VoterCheck;
@@ -80,7 +81,7 @@ impl Repair {
             return;
         };
         let standing = &state.standing;
-        let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
+        let mut asking: LiteMap<u64, Paced> = LiteMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
         let started = leveret_host::now();
         let (mut voters, mut refused) = (VoterCheck::default(), BTreeSet::new());

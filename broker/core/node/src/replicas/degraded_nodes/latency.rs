@@ -1,6 +1,5 @@
 //! Compares this node's disk and link with those of its peers, by the rules of [`super::slow`].
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,6 +9,7 @@ use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Peers;
 use leveret_host::Age;
 use leveret_storage::disk::{Disk, RealDisk, small};
+use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -42,7 +42,7 @@ struct Report {
 /// The latest figures of all nodes.
 #[derive(Default)]
 pub(crate) struct Latencies {
-    reports: Mutex<BTreeMap<u64, (Instant, Report)>>,
+    reports: Mutex<LiteMap<u64, (Instant, Report)>>,
 }
 
 impl Latencies {

@@ -14,7 +14,7 @@ mod pausing;
 pub mod policy;
 pub mod slow;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;
 use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
+use litemap::LiteMap;
 
 use crate::Base;
 use crate::base::alarms::Quorum;
@@ -64,7 +65,7 @@ struct Watch {
     /// Runs while this node has an alarm and for a while after it, because alarms tend to recur.
     alarm: Probation,
     /// When a transfer of each group was last started.
-    transferred_at: BTreeMap<GroupId, Instant>,
+    transferred_at: LiteMap<GroupId, Instant>,
 }
 
 /// Watches the alarms and latencies of the nodes.
@@ -180,7 +181,7 @@ impl DegradedNodes {
     }
 
     /// Starts to transfer each group that this node leads, and spreads them over the peers.
-    fn hand_over(&self, cause: Cause, transferred_at: &mut BTreeMap<GroupId, Instant>) {
+    fn hand_over(&self, cause: Cause, transferred_at: &mut LiteMap<GroupId, Instant>) {
         let is_due = |raft: &Arc<NodeGroup>| {
             let last = transferred_at.get(&raft.group());
             matches!(raft.role(), Role::Leading { .. })

@@ -13,6 +13,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_host::Age;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -46,7 +47,7 @@ struct ReplicaReport {
 
 /// The latest reports of the peers that have an alarm, by group and node.
 #[derive(Default)]
-pub(crate) struct ReplicaReports(Mutex<BTreeMap<(GroupId, u64), ReplicaReport>>);
+pub(crate) struct ReplicaReports(Mutex<LiteMap<(GroupId, u64), ReplicaReport>>);
 
 impl ReplicaReports {
     /// Records a `REPLICA` frame. Returns `None` if it is truncated.
@@ -86,11 +87,11 @@ struct PeerAlarm {
 /// The state of pausing between reviews.
 #[derive(Default)]
 pub(super) struct Pausing {
-    alarmed: BTreeMap<u64, PeerAlarm>,
+    alarmed: LiteMap<u64, PeerAlarm>,
     /// Some group has paused members.
     is_pausing: bool,
     /// Log compactions that must finish before a group resumes a member that still has its alarm.
-    compactions: BTreeMap<GroupId, JoinHandle<()>>,
+    compactions: LiteMap<GroupId, JoinHandle<()>>,
     upkeep: Option<JoinHandle<()>>,
 }
 
@@ -112,12 +113,13 @@ impl Pausing {
         for (id, ..) in &others {
             self.alarmed.entry(*id).or_insert_with(new).last_seen = last_seen;
         }
-        self.alarmed.retain(|id, alarm| {
+        for (id, alarm) in &mut self.alarmed {
             if !up.contains(id) && degraded.base.topology().node(*id).is_some() {
                 alarm.last_seen = last_seen;
             }
-            alarm.last_seen.age() < ALARM_LINGER
-        });
+        }
+        self.alarmed
+            .retain(|_, alarm| alarm.last_seen.age() < ALARM_LINGER);
         let mut reports = degraded.replicas.0.lock();
         reports.retain(|(_, id), _| self.alarmed.contains_key(id));
         drop(reports);

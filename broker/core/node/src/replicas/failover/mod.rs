@@ -12,6 +12,7 @@ use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
 use leveret_topology::internal::Command;
 use leveret_topology::{NodeDown, NodeUp};
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -38,9 +39,9 @@ const MARKED_DOWN_REASON: &str =
 /// What the periodic checks have done about the unreachable nodes.
 #[derive(Default)]
 pub(crate) struct LostNodes {
-    since: BTreeMap<u64, Instant>,
+    since: LiteMap<u64, Instant>,
     /// When `NodeDown` was last proposed for each node.
-    proposed_at: BTreeMap<u64, Instant>,
+    proposed_at: LiteMap<u64, Instant>,
     /// Nodes whose consumers and unacked messages were released.
     released: BTreeSet<u64>,
     /// Nodes whose consumers get no deliveries, but keep their messages until their leases expire.

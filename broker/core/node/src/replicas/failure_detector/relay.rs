@@ -4,10 +4,10 @@
 //! Relaying is transparent to the rest of the node, with one exception: no leadership is
 //! transferred to a node that needs a relay to reach a peer.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::Peers;
+use litemap::LiteMap;
 
 use crate::replicas::failure_detector::FailureDetector;
 
@@ -24,7 +24,7 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 5;
 /// Relay selection state for each unreachable node.
 #[derive(Default)]
 pub(crate) struct RelaySelector {
-    nodes: BTreeMap<u64, Unreachable>,
+    nodes: LiteMap<u64, Unreachable>,
     /// What a handshake takes on the measured links. It adds to the delay and to the timeout.
     handshake: Duration,
     /// The workers of some reachable node run late.

@@ -4,13 +4,14 @@
 //! Only the group's leader knows the lag. It broadcasts it, so that no node is drained whose vote a
 //! lagging member would have to replace. A node that recovers from a loss of data reports itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_host::Age;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::replicas::group_majorities::Majorities;
@@ -23,7 +24,7 @@ pub(super) type Member = (GroupId, MemberId);
 
 /// The keys that were recorded within [`REPORT_TTL`].
 #[derive(Default)]
-pub(super) struct Recent<K>(Mutex<BTreeMap<K, Instant>>);
+pub(super) struct Recent<K>(Mutex<LiteMap<K, Instant>>);
 
 impl<K: Ord> Recent<K> {
     pub(super) fn record(&self, key: K) {
@@ -44,7 +45,7 @@ pub(crate) struct LagWatch {
     lagging: BTreeSet<Member>,
     /// For each voter that was unreachable, the end of the log at its return. It lags until it has
     /// come that far, because even a few entries can be large.
-    missed: BTreeMap<Member, u64>,
+    missed: LiteMap<Member, u64>,
 }
 
 impl Majorities {

@@ -14,6 +14,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_topology::internal::Moves;
 use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::Majorities;
@@ -54,7 +55,7 @@ struct Answer {
 #[derive(Default)]
 pub(super) struct Survey {
     answers: BTreeMap<u64, Answer>,
-    marks: BTreeMap<GroupId, (u32, u64)>,
+    marks: LiteMap<GroupId, (u32, u64)>,
 }
 
 impl Survey {
@@ -219,7 +220,9 @@ impl Majorities {
             self.base.alarms().pausable_peers(),
         );
         let rafts = self.groups.rafts();
-        let mut own = BTreeMap::from_iter(rafts.map(|raft| (raft.group(), configs_of(&raft))));
+        let mut own: LiteMap<_, _> = rafts
+            .map(|raft| (raft.group(), configs_of(&raft)))
+            .collect();
         let ids = self.group_ids();
         let topology = self.base.topology();
         let view = |id: GroupId| {

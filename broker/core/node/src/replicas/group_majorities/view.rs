@@ -1,8 +1,9 @@
 //! Decides whether a node can stop, and whether a group has all its replicas. It is pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use leveret_cluster::GroupId;
+use litemap::LiteMap;
 
 /// Why a voter does not count towards a majority. An operator is told about the lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +28,7 @@ pub(crate) struct GroupView {
     pub(super) arriving: BTreeSet<u64>,
     /// The nodes that may lose their vote at any time.
     pub(super) departing: BTreeSet<u64>,
-    pub(super) obstacles: BTreeMap<u64, Obstacle>,
+    pub(super) obstacles: LiteMap<u64, Obstacle>,
     /// The reachable voters that lack committed entries.
     pub(super) behind: BTreeSet<u64>,
     /// The reachable voters that have lost their log in a power cut.

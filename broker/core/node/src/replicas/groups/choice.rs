@@ -1,9 +1,9 @@
 //! Chooses the base group of a new queue.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use litemap::LiteMap;
 
 use crate::replicas::groups::Groups;
 
@@ -39,7 +39,7 @@ impl Groups {
         let groups = self.groups_of_class(durable);
         let groups = groups.filter_map(|group| self.mirrored(group));
         let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
-        let mut led: BTreeMap<u64, usize> = BTreeMap::new();
+        let mut led: LiteMap<u64, usize> = LiteMap::new();
         for leader in others.iter().filter_map(|m| m.session.leader()) {
             *led.entry(leader.node).or_default() += 1;
         }

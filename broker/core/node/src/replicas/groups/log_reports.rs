@@ -7,6 +7,7 @@ use leveret_cluster::raft::types::{GENERATION_MAX, member_of};
 use leveret_cluster::timeouts::FailureTimeout;
 use leveret_cluster::{GroupId, is_placed};
 use leveret_topology::{FormGroup, NodeInfo, NodeState, PlacedGroup, ReplicaState, Topology};
+use litemap::LiteMap;
 
 use crate::replicas::groups::member_ids::generation;
 
@@ -39,7 +40,7 @@ pub struct LossReports {
     /// Per group, generation and node, the last report of a missing log.
     lacked: BTreeMap<(GroupId, u32, u64), Instant>,
     /// Per group, since when a majority has lacked its log.
-    since: BTreeMap<GroupId, Instant>,
+    since: LiteMap<GroupId, Instant>,
 }
 
 impl LossReports {

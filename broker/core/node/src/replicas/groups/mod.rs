@@ -38,6 +38,7 @@ use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::Session;
 use leveret_topology::internal::Command;
 use leveret_topology::{Outcome, Refusal, Topology};
+use litemap::LiteMap;
 use tokio::sync::oneshot;
 
 use crate::clients::pending_reply::Orphans;
@@ -75,7 +76,7 @@ pub struct Groups {
     pub(crate) moves_changed: tokio::sync::Notify,
     pub(crate) forwarding: Arc<Forwarding>,
     /// The number of each group's switches that its session has followed.
-    switches: parking_lot::Mutex<std::collections::BTreeMap<GroupId, u32>>,
+    switches: parking_lot::Mutex<LiteMap<GroupId, u32>>,
     /// Empty until the metadata group runs. It starts after the parts that its state machine calls.
     metadata: OnceLock<Arc<NodeGroup>>,
     proposals: Arc<Proposals>,

@@ -1,7 +1,7 @@
 //! Balances queue group leaderships across the nodes: one transfer a second in the background, or
 //! back to back on an operator's request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
+use litemap::LiteMap;
 
 use crate::replicas::leadership::placed_plan::{LedGroup, next_handover};
 use crate::replicas::leadership::{Leadership, POLL_INTERVAL, handover};
@@ -72,7 +73,7 @@ pub(crate) struct TransferHistory {
     /// The last transfer: group, target node and time.
     last_transfer: Option<(GroupId, u64, Instant)>,
     /// Per node that failed a transfer, the end and the length of its backoff.
-    backoffs: BTreeMap<u64, (Instant, Duration)>,
+    backoffs: LiteMap<u64, (Instant, Duration)>,
     /// A failed transfer that is not logged yet: group, target node and backoff.
     unreported: Option<(GroupId, u64, Duration)>,
 }
@@ -256,7 +257,7 @@ impl Leadership {
     /// Balances the durable base groups, then the transient ones, then the total.
     async fn balance_base_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
         // The groups that each eligible node leads, per durability class.
-        let none: BTreeMap<u64, Vec<Arc<NodeGroup>>> =
+        let none: LiteMap<u64, Vec<Arc<NodeGroup>>> =
             eligible.iter().map(|node| (*node, Vec::new())).collect();
         let mut led = [none.clone(), none];
         for mirrored in self.groups.base_groups() {
@@ -278,7 +279,7 @@ impl Leadership {
             }
         }
         let [durable, transient] = &led;
-        let of = |kind: &BTreeMap<u64, Vec<_>>, node: u64| kind.get(&node).map_or(0, Vec::len);
+        let of = |kind: &LiteMap<u64, Vec<_>>, node: u64| kind.get(&node).map_or(0, Vec::len);
         let total = |node: u64| of(durable, node) + of(transient, node);
         for (kind, all) in [
             (durable, false),

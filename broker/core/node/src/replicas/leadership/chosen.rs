@@ -3,11 +3,11 @@
 //! That node keeps the group, and balances by giving away others. The choice is only in its
 //! memory. It ends with the leadership, or when an operator rebalances.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_host::Age;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use super::Leadership;
@@ -18,7 +18,7 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The groups that this node was chosen to lead, each with the time of the choice.
 #[derive(Default)]
-pub(crate) struct ChosenGroups(Mutex<BTreeMap<GroupId, Instant>>);
+pub(crate) struct ChosenGroups(Mutex<LiteMap<GroupId, Instant>>);
 
 impl ChosenGroups {
     pub(crate) fn add(&self, group: GroupId) {

@@ -5,9 +5,10 @@
 //! counts differ by at least two, and returns the last link of the shortest chain. That link makes
 //! the chain shorter, so the handovers come to an end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use leveret_cluster::GroupId;
+use litemap::LiteMap;
 
 /// A group with a leader.
 pub(crate) struct LedGroup {
@@ -27,7 +28,7 @@ pub(crate) struct Handover {
 
 /// The next transfer, or `None` if no series of transfers evens out the leaders further.
 pub(crate) fn next_handover(groups: &[LedGroup]) -> Option<Handover> {
-    let mut led: BTreeMap<u64, Vec<&LedGroup>> = BTreeMap::new();
+    let mut led: LiteMap<u64, Vec<&LedGroup>> = LiteMap::new();
     for group in groups {
         led.entry(group.leader).or_default().push(group);
     }

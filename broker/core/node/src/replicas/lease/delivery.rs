@@ -6,11 +6,12 @@
 //! A leader also requeues the messages if only its own link to this node is broken. The lease for
 //! its groups therefore needs its answers too. Each session derives its own lease from that period.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::internal::LeasePeriod;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 /// The delivery lease of one node. All times are those of [`Base::now_ms`](crate::Base::now_ms).
@@ -19,7 +20,7 @@ pub struct DeliveryLease {
     /// Zero while the lease cannot expire: before the first poll, and on the only voter.
     until_ms: AtomicU64,
     /// Per peer, the send time of the latest poll that it answered.
-    answered: Mutex<BTreeMap<u64, u64>>,
+    answered: Mutex<LiteMap<u64, u64>>,
 }
 
 impl DeliveryLease {
@@ -71,9 +72,9 @@ const BURST_MS: u64 = 20;
 pub(super) struct Periods {
     /// When the node's lease was last restored.
     restored_ms: u64,
-    peers: BTreeMap<u64, LeasePeriod>,
+    peers: LiteMap<u64, LeasePeriod>,
     /// Per peer, the consecutive answers that came too late to extend its period.
-    gaps: BTreeMap<u64, u32>,
+    gaps: LiteMap<u64, u32>,
 }
 
 impl Periods {

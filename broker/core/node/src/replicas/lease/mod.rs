@@ -23,13 +23,14 @@ pub mod delivery;
 mod polls;
 mod renewal;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::proposals::Proposals;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::clients::pending_reply::{Answer, PendingReply};
@@ -128,9 +129,9 @@ struct Progress {
 #[derive(Default)]
 struct Inner {
     /// Per peer, the send time of the latest poll that it answered.
-    answered: BTreeMap<u64, u64>,
+    answered: LiteMap<u64, u64>,
     /// Per peer, the send time of the latest poll whose reported index is applied here.
-    reached: BTreeMap<u64, u64>,
+    reached: LiteMap<u64, u64>,
     /// Responses whose index is not applied here yet.
     ahead: VecDeque<Progress>,
     /// Poll time and index of the metadata leader's responses that are not applied here yet.
@@ -327,7 +328,7 @@ impl MetadataLease {
 /// The latest time that a majority of `voters` has reached in `peer_ms`, or `None` without voters.
 /// This node, `own`, counts with `own_ms`.
 fn majority_time(
-    peer_ms: &BTreeMap<u64, u64>,
+    peer_ms: &LiteMap<u64, u64>,
     (own, voters): (u64, &BTreeSet<u64>),
     own_ms: u64,
 ) -> Option<u64> {
@@ -386,10 +387,10 @@ type Reach = (Option<u64>, BTreeSet<u64>);
 pub struct AppliedHistory {
     applied: VecDeque<(u64, u64)>,
     /// The last report of each reachable peer.
-    reach: BTreeMap<u64, Reach>,
+    reach: LiteMap<u64, Reach>,
     /// Per node, when a process that reached it exited, or could have exited unnoticed because this
     /// node was in a minority. Its last response may keep the lease valid for `METADATA_LEASE`.
-    left: BTreeMap<u64, u64>,
+    left: LiteMap<u64, u64>,
     /// While this node is in a minority, the index that had propagated when it lost the majority.
     /// This node assumes no later index for an unreachable node.
     frozen_index: Option<u64>,

@@ -1,8 +1,9 @@
 //! Remembers which nodes have polled for a metadata lease, here or on a peer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use leveret_cluster::timeouts::METADATA_LEASE;
+use litemap::LiteMap;
 
 const LEASE_MS: u64 = METADATA_LEASE.as_millis() as u64;
 /// Peers answer a removed node until they too have applied its removal.
@@ -17,11 +18,11 @@ struct Series {
 
 #[derive(Default)]
 pub(super) struct Polls {
-    direct: BTreeMap<u64, Series>,
+    direct: LiteMap<u64, Series>,
     /// When a peer last reported each node's poll.
-    reported_ms: BTreeMap<u64, u64>,
+    reported_ms: LiteMap<u64, u64>,
     /// The removal time of each node that metadata changes still waited for.
-    removed_ms: BTreeMap<u64, u64>,
+    removed_ms: LiteMap<u64, u64>,
 }
 
 impl Polls {

@@ -14,13 +14,13 @@ mod queries;
 mod request;
 pub(crate) mod sequence;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::peers::{Link, PeerState, Peers};
 use leveret_cluster::wire::hello::{NodeId, Purpose};
 use leveret_topology::NodeInfo;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -54,7 +54,7 @@ pub struct PeerRpc {
     /// Counter that numbers the `session` connections.
     connections: AtomicU64,
     /// The number of the current outbound connection to each peer.
-    outbound: Mutex<BTreeMap<NodeId, LinkId>>,
+    outbound: Mutex<LiteMap<NodeId, LinkId>>,
     /// The time of the last warning about an undecodable answer.
     warned_ms: AtomicU64,
 }

@@ -1,9 +1,8 @@
 //! Sends an operator's query to all peers, and decodes their answers.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use litemap::LiteMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,19 +14,18 @@ const WARNING_INTERVAL_MS: u64 = 600_000;
 
 impl PeerRpc {
     /// The decodable answers of the reachable peers, by node id. Blocks.
-    pub(crate) fn query_all<T: DeserializeOwned>(
-        &self,
-        query: &impl Serialize,
-    ) -> BTreeMap<u64, T> {
+    pub(crate) fn query_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> LiteMap<u64, T> {
+        let mut answers = LiteMap::new();
         let Ok(json) = serde_json::to_vec(query) else {
-            return BTreeMap::new();
+            return answers;
         };
-        let decode = |(peer, json): (u64, Bytes)| {
-            let answer = serde_json::from_slice(&json).inspect_err(|error| self.warn(peer, error));
-            Some((peer, answer.ok()?))
-        };
-        let answers = self.ask_all(&PeerRequest::Admin(AdminRequest::Query(&json)));
-        answers.into_iter().filter_map(decode).collect()
+        for (peer, json) in self.ask_all(&PeerRequest::Admin(AdminRequest::Query(&json))) {
+            match serde_json::from_slice(&json) {
+                Ok(answer) => _ = answers.insert(peer, answer),
+                Err(error) => self.warn(peer, &error),
+            }
+        }
+        answers
     }
 
     fn warn(&self, peer: u64, error: &serde_json::Error) {

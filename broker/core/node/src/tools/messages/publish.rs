@@ -1,7 +1,6 @@
 //! Routes the copies of a job or an import, submits them, and waits until they are committed.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, Messages, Result};
@@ -68,7 +68,7 @@ pub(super) struct Receipts<'a> {
 /// The entries of a batch, each with the position of the message of each of its operations.
 #[derive(Default)]
 struct Batch {
-    entries: BTreeMap<GroupId, Vec<(EntryBuilder, Vec<usize>)>>,
+    entries: LiteMap<GroupId, Vec<(EntryBuilder, Vec<usize>)>>,
     routes: Vec<Vec<Arc<QueueInfo>>>,
     fan_out: usize,
     bytes: usize,

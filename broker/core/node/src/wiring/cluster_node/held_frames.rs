@@ -4,13 +4,14 @@
 //! with those of other sequences of their group. A frame without a sequence keeps its place in its
 //! group, and a frame of the barrier group follows all earlier frames.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use leveret_cluster::wire::sender::BARRIER_GROUP;
+use litemap::LiteMap;
 
 pub(super) struct HeldFrames<T> {
     /// Only groups that have frames.
-    groups: BTreeMap<u16, Group<T>>,
+    groups: LiteMap<u16, Group<T>>,
     arrivals: u64,
 }
 
@@ -18,13 +19,13 @@ struct Group<T> {
     /// Each frame with its arrival number and its sequence.
     frames: VecDeque<(u64, Option<u64>, T)>,
     /// The number of frames of each sequence that has any.
-    counts: BTreeMap<Option<u64>, usize>,
+    counts: LiteMap<Option<u64>, usize>,
 }
 
 impl<T> HeldFrames<T> {
     pub(super) fn new() -> Self {
         HeldFrames {
-            groups: BTreeMap::new(),
+            groups: LiteMap::new(),
             arrivals: 0,
         }
     }
@@ -44,7 +45,7 @@ impl<T> HeldFrames<T> {
     pub(super) fn push(&mut self, group: u16, sequence: Option<u64>, frame: T) {
         let held = self.groups.entry(group).or_insert_with(|| Group {
             frames: VecDeque::new(),
-            counts: BTreeMap::new(),
+            counts: LiteMap::new(),
         });
         self.arrivals += 1;
         held.frames.push_back((self.arrivals, sequence, frame));

@@ -16,6 +16,7 @@ use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
 use leveret_topology::internal::Command;
 use leveret_topology::{CloseConnection, DeleteQueue, QueueId, Topology};
+use litemap::LiteMap;
 
 use super::files;
 use crate::Base;
@@ -152,7 +153,7 @@ fn queue_states(
         moved.insert(queue.id.0, settings(queue).max_priority);
         group
     });
-    let mut replicas: BTreeMap<GroupId, Replica> = BTreeMap::new();
+    let mut replicas: LiteMap<GroupId, Replica> = LiteMap::new();
     let mut unsynced = 0;
     for ((from, group), queues) in moves {
         let failed = |cause: &str| ConversionError::Group(from, cause.to_string());

@@ -6,7 +6,6 @@
 
 mod message;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::repair::table::Action;
 use leveret_cluster::ticks::beat_within;
+use litemap::LiteMap;
 
 use self::message::{Receiver, UNKNOWN_BOOT};
 use super::admit::peers_of;
@@ -218,7 +218,7 @@ impl Membership {
     /// The task that sends rosters to absent nodes. A node that hangs delays no other.
     pub(super) async fn exchange_with_absent(self: Arc<Self>, peers: Peers) {
         let mut changes = peers.subscribe();
-        let mut asking: BTreeMap<NodeName, tokio::task::JoinHandle<()>> = BTreeMap::new();
+        let mut asking: LiteMap<NodeName, tokio::task::JoinHandle<()>> = LiteMap::new();
         while !self.groups.is_stopping() {
             asking.retain(|_, task| !task.is_finished());
             for (address, _) in self.absent_nodes().unwrap_or_default() {

@@ -7,12 +7,13 @@ mod lifecycle;
 mod placed;
 mod recreate;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use leveret_cluster::GroupId;
 use leveret_storage::checkpoint::CheckpointError;
+use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -57,7 +58,7 @@ pub(crate) struct Replicas {
     /// Placed groups with a step in flight.
     busy: Mutex<BTreeSet<GroupId>>,
     /// When this node last proposed to recreate each group.
-    proposed: Mutex<BTreeMap<GroupId, Instant>>,
+    proposed: Mutex<LiteMap<GroupId, Instant>>,
     /// Base groups that are switching to their next generation.
     switching: Mutex<BTreeSet<GroupId>>,
 }
