@@ -202,7 +202,12 @@ pub(crate) fn find(key: &Key) -> Option<(usize, &'static KeySpec)> {
 
 /// A key of the table that `key` may have been meant to be.
 pub(crate) fn similar(key: &Key) -> Option<String> {
+    /// Bounds the comparison, whose work grows with the square of a key's length.
+    const KEY_BYTES_MAX: usize = 255;
     let wrong = key.to_string();
+    if wrong.len() > KEY_BYTES_MAX {
+        return None;
+    }
     let allowed = (wrong.len() / 4).max(2);
     let distances = all().map(|spec| {
         let right = with_words_of(spec.name, key);

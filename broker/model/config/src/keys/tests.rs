@@ -192,6 +192,13 @@ fn all_of_rabbitmqs_names_are_known() {
 }
 
 #[test]
+fn very_long_key_gets_no_suggestion() {
+    let suggestion = |bytes| similar(&written(&format!("listeners.tpc.{}", "a".repeat(bytes))));
+    assert!(suggestion(100).is_some());
+    assert_eq!(suggestion(300), None);
+}
+
+#[test]
 fn distances() {
     for (a, b, expected) in [
         ("", "", 0),
