@@ -414,6 +414,22 @@ fn replay_refuses_notes_with_an_unknown_tag() {
 }
 
 #[test]
+fn dead_letter_mark_accounts_for_each_message_with_its_number() {
+    let mut builder = EntryBuilder::default();
+    builder.enqueue(&[1, 2], &MESSAGE, true);
+    builder.returned(1, &[(7, (1 << 31) | 1)]);
+    let mut bytes = builder.finish(None).to_vec();
+    // The entry restores states, and both rows of its table give queue 1 the number 7.
+    bytes[1] = 32;
+    let table = bytes.len() - 32;
+    for row in bytes[table..].chunks_mut(16) {
+        row[0] = 1;
+        row[8] = 7;
+    }
+    fuzzing::entry(&bytes);
+}
+
+#[test]
 fn fuzz_corpus_passes() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));

@@ -540,7 +540,8 @@ impl Queue {
             let (ready, refill, _) = self.refill(ctx.store);
             ready.take(&refill, seq, seq.saturating_add(1), &|_| true, &mut taken)?;
             self.dead.get_or_insert_default().marked.pop();
-            if let Some((mut hot, reason)) = taken.pop().zip(marked(mark)) {
+            let Some(reason) = marked(mark) else { continue };
+            for mut hot in taken {
                 (hot.returns, hot.redelivered) = (mark, true);
                 self.discard_at(Some(place), hot, reason, ctx);
             }
