@@ -13,15 +13,15 @@ pub fn put(out: &mut Vec<u8>, mut value: u64) {
 /// Reads the integer at `at` and moves `at` past it. Returns `None` if it is cut off or too long.
 #[inline]
 pub fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
-    let (mut value, mut shift) = (0, 0);
-    while shift < 64 && *at < bytes.len() {
-        let byte = bytes[*at];
+    let mut value = 0;
+    // If one `while` condition tests both bounds, LLVM analyses a caller for ten seconds.
+    for shift in (0..64).step_by(7) {
+        let byte = *bytes.get(*at)?;
         *at += 1;
         value |= ((byte & 0x7f) as u64) << shift;
         if byte < 0x80 {
             return Some(value);
         }
-        shift += 7;
     }
     None
 }
