@@ -5,6 +5,7 @@
 //! that its arguments name.
 
 #![cfg_attr(fuzzing, no_main)]
+#![allow(clippy::disallowed_methods, reason = "the files of a corpus")]
 
 use std::path::PathBuf;
 use std::sync::LazyLock;

@@ -1,5 +1,7 @@
 //! Writes `docs/reference/arguments.md` from the table.
 
+#![allow(clippy::disallowed_methods, reason = "the repository's files")]
+
 use std::fmt::Write;
 use std::fs;
 

@@ -1,5 +1,7 @@
 //! The rules of the table, and the names that the web page repeats.
 
+#![allow(clippy::disallowed_methods, reason = "the repository's files")]
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
