@@ -349,10 +349,11 @@ impl Outgoing {
             MoveMark::Fence.get(replica)
         );
         // After an abort, a later era changes the queues again.
-        if state
-            .leading
-            .as_ref()
-            .is_some_and(|leading| leading.fence == Some(self.id))
+        if cfg!(debug_assertions)
+            && state
+                .leading
+                .as_ref()
+                .is_some_and(|leading| leading.fence == Some(self.id))
         {
             watch.assert_copied(replica);
         }
