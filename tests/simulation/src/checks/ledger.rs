@@ -162,6 +162,17 @@ struct Machine {
     number: usize,
     live: BTreeMap<Seq, (CopyId, State)>,
     length: Length,
+    /// Set from a takeover from another node until the machine serves or applies an entry.
+    displaced: Option<Displaced>,
+}
+
+/// The part of the ledger that a takeover has replaced. A node that returns from a partition can
+/// begin an era in an old term, while the real leader continues.
+struct Displaced {
+    machine: usize,
+    begun_ms: u64,
+    /// The stored copies whose numbers the new machine has used again.
+    numbers: Vec<(Seq, CopyId)>,
 }
 
 #[derive(Default)]
@@ -406,7 +417,7 @@ impl Ledger {
                     _ => {}
                 }
             }
-            return;
+            return self.end_takeover(node, queue, hold);
         };
         let Some(&(copy, _)) = machine.live.get(&seq) else {
             return;
@@ -423,6 +434,22 @@ impl Ledger {
             }),
             (Hold::Unreserved(_), Some(open)) => open.transitions.end = now,
             _ => {}
+        }
+    }
+
+    /// Undoes the takeover of a machine that stops without any proof that it has led.
+    fn end_takeover(&mut self, node: NodeId, queue: u64, hold: Hold) {
+        if let Some(machine) = self.machines.get_mut(&(node, queue))
+            && let Some(displaced) = machine.displaced.take()
+            && matches!(hold, Hold::Paused)
+            && let lifetime = &mut self.lifetimes[self.ids[&queue]]
+            && self.newest_machines.get(&lifetime.stage) == Some(&machine.number)
+        {
+            self.newest_machines
+                .insert(lifetime.stage, displaced.machine);
+            self.last_begun_ms
+                .insert(lifetime.stage, displaced.begun_ms);
+            lifetime.copies.extend(displaced.numbers);
         }
     }
 
@@ -501,15 +528,26 @@ impl Change<'_> {
                     lifetime.deleted_ms.is_some() && at_ms < crate::logs::first_member_ms();
                 self.ledger.machines_begun += 1;
                 let number = self.ledger.machines_begun;
-                self.ledger.newest_machines.insert(self.stage, number);
-                self.ledger.last_begun_ms.insert(self.stage, at_ms);
+                let previous = self.ledger.newest_machines.insert(self.stage, number);
+                let begun_ms = self.ledger.last_begun_ms.insert(self.stage, at_ms);
+                let previous = previous.filter(|previous| *previous != self.machine.number);
+                let displaced = previous.zip(begun_ms).map(|(machine, begun_ms)| Displaced {
+                    machine,
+                    begun_ms,
+                    numbers: Vec::new(),
+                });
                 self.ledger.takeovers.push((self.stage, at_ms));
                 self.machine = Machine {
                     number,
+                    displaced,
                     ..Machine::default()
                 };
             }
-            Event::Restored(seqs) | Event::Enqueued(seqs) => seqs.for_each(|seq| self.store(seq)),
+            Event::Restored(seqs) => seqs.for_each(|seq| self.store(seq)),
+            Event::Enqueued(seqs) => {
+                self.machine.displaced = None;
+                seqs.for_each(|seq| self.store(seq));
+            }
             Event::Admitted(seq, message) => self.admit(seq, message, false),
             Event::Refused(reason, message) => self.refuse(message, reason, Step::Refused),
             Event::PassedOn(seq, message) => {
@@ -611,6 +649,11 @@ impl Change<'_> {
         let known = lifetimes[self.lifetime].copies.entry(seq).or_insert(id);
         if copies[*known].machine <= self.machine.number {
             reused_alone.extend(super::raft::is_lone_copy(self.node).then_some((seq, *known, id)));
+            if let Some(displaced) = &mut self.machine.displaced
+                && copies[*known].stored_ms.is_some()
+            {
+                displaced.numbers.push((seq, *known));
+            }
             *known = id;
         }
         let state = match is_passed_on {

@@ -382,6 +382,24 @@ fn removal_on_a_lone_copy_is_undone_if_no_other_node_has_led() {
 }
 
 #[test]
+fn leader_of_an_old_term_that_never_serves_replaces_no_message() {
+    for has_served in [false, true] {
+        let mut run = Run::filled(&[], 1, Rules::default());
+        let ledger = &mut run.ledger;
+        ledger.record(100, 2, 0, Event::Began);
+        ledger.record(100, 2, 0, Event::Admitted(1, &stored(0)));
+        if has_served {
+            ledger.record_hold(100, 2, 0, Hold::Resumed);
+        }
+        ledger.record_hold(100, 2, 0, Hold::Paused);
+        assert_eq!(ledger.is_stored(&ledger.copies[0]), !has_served);
+        ledger.record(200, 3, 0, Event::Began);
+        ledger.record(200, 3, 0, Event::Restored(1..2));
+        assert_eq!(ledger.is_stored(&ledger.copies[0]), !has_served);
+    }
+}
+
+#[test]
 fn number_that_a_lone_copy_used_again_names_the_message_of_the_cluster() {
     let mut run = Run::filled(&[], 1, Rules::default());
     crate::checks::raft::set_lone_copy(Some(1));
