@@ -94,11 +94,10 @@ impl<'a> StateReader<'a> {
             true => compact::decode_state(c, self.load)?,
             false => decode_plain_state(c)?,
         };
-        // A body has less than 4 GiB.
-        match state.bytes > state.messages().saturating_mul(u64::from(u32::MAX)) {
-            true => c.malformed(),
-            false => Ok(state),
+        if state.bytes > state.bytes_max() {
+            return c.malformed();
         }
+        Ok(state)
     }
 }
 

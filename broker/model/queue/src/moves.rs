@@ -150,11 +150,9 @@ pub(crate) fn apply_copies(
     }
     for (id, body_bytes) in reader.queues() {
         if let Some(target) = queues.target(id) {
-            target.state.bytes = if target.state.messages() == 0 {
-                0
-            } else {
-                body_bytes
-            };
+            // The size is that of the whole source, of which the copy may have only a few messages.
+            target.state.bytes = body_bytes;
+            target.state.limit_bytes();
         }
     }
     Ok(())

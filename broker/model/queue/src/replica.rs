@@ -416,6 +416,7 @@ impl Replica {
                 }
                 *level = placed;
             }
+            queue.state.limit_bytes();
         }
     }
 }

@@ -53,6 +53,17 @@ impl QueueState {
         levels.fold(0, u64::saturating_add)
     }
 
+    /// The most that [`QueueState::bytes`] may be, since a body has less than 4 GiB. A checkpoint
+    /// with a higher value is refused.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.messages().saturating_mul(u64::from(u32::MAX))
+    }
+
+    /// Keeps the state fit for a checkpoint after a change whose sizes need not match its messages.
+    pub(crate) fn limit_bytes(&mut self) {
+        self.bytes = self.bytes.min(self.bytes_max());
+    }
+
     /// Whether a message is live.
     pub fn contains(&self, seq: Seq) -> bool {
         self.levels.iter().rev().any(|level| level.contains(seq))
@@ -108,9 +119,7 @@ impl QueueState {
             return;
         }
         self.bytes = self.bytes.saturating_sub(u64::from(range.bytes));
-        if self.levels.iter().all(RunSet::is_empty) {
-            self.bytes = 0;
-        }
+        self.limit_bytes();
         if !self.returns.is_empty() {
             let times = range.first.saturating_add(RETRY_TIME)..end.saturating_add(RETRY_TIME);
             let gone = self.returns.range(range.first..end);

@@ -318,6 +318,22 @@ fn message_that_a_checkpoint_lists_in_two_levels_is_restored_once() {
 }
 
 #[test]
+fn checkpoint_is_readable_while_a_large_queue_is_being_copied() {
+    let source = numbered(1, 0..1);
+    let reader = EntryReader::new(&source).expect("good");
+    let op = reader.ops().next().expect("an op").expect("good");
+    let mut copy = leveret_queue::internal::CopyEntry::default();
+    copy.add(&[(Q, 1)], 0, &reader.message(&op));
+    // The entry has the first message of a queue of 5 GiB.
+    let copy = EntryBuf::shared(copy.finish(|_| 5 << 30));
+    let mut replica = created();
+    let applied = replica.apply(&part(ONE, 1, &copy), Location(8), Location::START);
+    applied.expect("good");
+    let restored = Replica::decode(&replica.encode()).expect("a readable checkpoint");
+    assert_eq!(live(&restored, Q), [1]);
+}
+
+#[test]
 fn fuzz_corpus_passes() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
