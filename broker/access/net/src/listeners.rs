@@ -99,9 +99,10 @@ impl Listeners {
     /// The first address or file that cannot be used.
     #[doc(hidden)]
     pub async fn from_settings(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
-        let tls = match settings.net.tls_listeners.is_empty() {
-            true => None,
-            false => Some(TlsState::load_with(&settings.tls, &settings.limits)?),
+        let tls = if settings.net.tls_listeners.is_empty() {
+            None
+        } else {
+            Some(TlsState::load_with(&settings.tls, &settings.limits)?)
         };
         let stats = Arc::default();
         let shared = Shared {

@@ -68,9 +68,10 @@ impl MemoryBudget {
     /// the watermark, and nothing while memory is critical.
     #[doc(hidden)]
     pub fn window_growth_limit(&self) -> usize {
-        match self.is_critical() {
-            true => 0,
-            false => (self.watermark() / 32).min(64 << 20) as usize,
+        if self.is_critical() {
+            0
+        } else {
+            (self.watermark() / 32).min(64 << 20) as usize
         }
     }
 }

@@ -21,12 +21,12 @@ pub fn export(node: &Node, request: &Request) -> Result {
 /// Imports definitions. The import is not atomic: items before a rejected one stay.
 pub fn import(node: &Node, request: &Request) -> Result {
     let file = request.option("definitions").unwrap_or_default().as_bytes();
-    let result = match request.flag("skip-if-unchanged") {
-        true => node.definitions().import_if_changed(file),
-        false => node
-            .definitions()
+    let result = if request.flag("skip-if-unchanged") {
+        node.definitions().import_if_changed(file)
+    } else {
+        node.definitions()
             .import_with_warnings(file, None, None)
-            .map(Some),
+            .map(Some)
     };
     let result = result.map_err(|why| Failure::new(exit::DATA_ERROR, why.to_string()))?;
     let Some((imported, warnings)) = result else {

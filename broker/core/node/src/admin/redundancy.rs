@@ -24,8 +24,10 @@ impl Admin {
     /// Returns `None` if nothing is replicated.
     #[doc(hidden)]
     pub fn check_mirrors(&self, timeout: Duration) -> Option<MirrorReport> {
-        let (cluster, begun) = (self.mode.member()?, leveret_host::now());
-        let (majorities, left) = (&cluster.majorities, || timeout.saturating_sub(begun.age()));
+        let cluster = self.mode.member()?;
+        let begun = leveret_host::now();
+        let majorities = &cluster.majorities;
+        let left = || timeout.saturating_sub(begun.age());
         let are_equal =
             |groups: &[GroupCheck]| groups.iter().all(|g| g.verdict() == Verdict::Equal);
         let mut report = MirrorReport {

@@ -27,9 +27,10 @@ pub fn count_headers(
     delivery_count: Option<u32>,
 ) -> impl Iterator<Item = (&'static str, i64)> + use<> {
     let counted = i64::from(delivery_count.unwrap_or(0));
-    let acquired = match QuorumRules::of(queue).counts_only_failures() {
-        true => counted + i64::from(message.uncounted_requeues()),
-        false => 0,
+    let acquired = if QuorumRules::of(queue).counts_only_failures() {
+        counted + i64::from(message.uncounted_requeues())
+    } else {
+        0
     };
     let headers = [
         ("x-acquired-count", acquired),

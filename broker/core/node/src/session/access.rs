@@ -243,9 +243,10 @@ impl ClientSession {
         let random = drawn
             .get(drawn.len().saturating_sub(RANDOM_BYTES)..)
             .unwrap_or_default();
-        let (preferred, other) = match self.base.compatibility().names_dynamic_queues {
-            true => (prefix, "amq.gen-"),
-            false => ("amq.gen-", prefix),
+        let (preferred, other) = if self.base.compatibility().names_dynamic_queues {
+            (prefix, "amq.gen-")
+        } else {
+            ("amq.gen-", prefix)
         };
         // One check covers both names, because a failed check forgets a backend's refusals.
         let chosen = self.check(|topology, actor| {

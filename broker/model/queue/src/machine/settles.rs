@@ -72,9 +72,10 @@ impl Machine {
                     queue.take_held(range.slot, first, range.count, ctx, &mut exceptions);
                     continue;
                 }
-                match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
-                    true => queue.requeue_range(range.slot, range.first, range.count),
-                    false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
+                if how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
+                    queue.requeue_range(range.slot, range.first, range.count)
+                } else {
+                    queue.take_held(range.slot, range.first, range.count, ctx, &mut held)
                 }
             }
             queue.count_rejections(&held, how, ctx);

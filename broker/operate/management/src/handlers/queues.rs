@@ -432,9 +432,10 @@ pub fn get(call: &Call) -> Result {
             &mut call.api.samples(),
             ranges,
         );
-        let stuck = match queue.passes_messages_on() {
-            true => call.api.queues.stuck_reports(Reach::Everywhere),
-            false => FxHashMap::default(),
+        let stuck = if queue.passes_messages_on() {
+            call.api.queues.stuck_reports(Reach::Everywhere)
+        } else {
+            FxHashMap::default()
         };
         put_stuck(&mut item, &queue, &stuck);
         let retrying = call.api.queues.retry_reports(Reach::Everywhere);

@@ -260,9 +260,10 @@ pub(super) fn each_deliveries(text: &mut Text, queues: &[Named]) {
 /// The queues that this node leads, so that a cluster reports each queue once.
 pub(super) fn own_queues(api: &Api, wanted: &[&str], with_details: bool) -> Vec<Named> {
     let mut reports = api.queues.reports(Reach::Here);
-    let mut details = match with_details {
-        true => api.queues.details(Reach::Here, None),
-        false => Default::default(),
+    let mut details = if with_details {
+        api.queues.details(Reach::Here, None)
+    } else {
+        Default::default()
     };
     let topology = api.metadata.topology();
     let queues: Vec<_> = topology.queues().cloned().collect();

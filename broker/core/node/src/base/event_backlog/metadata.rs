@@ -242,7 +242,7 @@ fn of_command(command: &Command, topology: &Topology, node_type: QueueType) -> V
             let named = json!({"name": "limits", "username": it.user});
             vec![(key, merged(json!(it.limits), named))]
         }
-        Command::PutVhost(it) => put_vhost(it, topology, node_type),
+        Command::PutVhost(put) => put_vhost(put, topology, node_type),
         Command::DeleteVhost(it) => topology.vhost(&it.name).map_or(Vec::new(), delete_vhost),
         Command::SetVhostLimits(it) => {
             let limits = (!it.limits.is_empty()).then(|| json!(it.limits));
