@@ -93,10 +93,11 @@ def test_idle_queues_cost_a_cluster_nothing(cluster, limits):
 def test_command_on_many_queues_releases_the_topology(standalone, limits, operation):
     """Only the metadata lock is held for the whole command, and clients that publish do not take it."""
     work = Sweep(standalone, dimensions.Queues, 2000, limits, {}).afresh(operation, 2000)
-    holds = sorted((each.instructions for each in work.slices if "metadata" in "".join(each.stack)), reverse=True)
+    holds = [each for each in work.slices if each.kind == "lock" and "metadata" in "".join(each.stack)]
+    holds.sort(key=lambda hold: hold.instructions, reverse=True)
     # The policy is set and deleted.
     commands = 2 if operation == "set_policy" else 1
-    assert max(holds[commands:], default=0) < holds[0] / 5, holds
+    assert holds[commands].instructions < holds[0].instructions / 5, "\n".join(holds[commands].stack)
 
 
 def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):
