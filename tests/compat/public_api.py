@@ -210,7 +210,9 @@ class Workspace:
         for record in errors:
             error = record["message"]
             if record["target"]["name"] != PATHS_PACKAGE.replace("-", "_"):
-                result.program_errors.append(error["rendered"])
+                # A release's own tests may import from a module `internal`, which programs may not.
+                if "::internal" not in error["message"]:
+                    result.program_errors.append(error["rendered"])
             elif (error["code"] or {}).get("code") not in TYPE_ANNOTATIONS_NEEDED:
                 lines = (s["line_start"] for s in error["spans"] if s["file_name"].startswith(PATHS_PACKAGE))
                 entry = next((self.paths[line - 1] for line in lines), "unknown path")
