@@ -121,6 +121,7 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
         StatusQuery::QueueRows(ids) => to_vec(&selected::own_rows(node, &ids)),
         StatusQuery::StreamPublishers => to_vec(&streams::own(node).publishers()),
         StatusQuery::StreamConsumers => to_vec(&streams::own(node).consumers()),
+        StatusQuery::RecentLog(query) => to_vec(&queries::recent_log(node, name, &query)?),
         StatusQuery::Shovels => to_vec(&shovels::reports(node)),
         StatusQuery::RestartShovel(vhost, shovel) => {
             to_vec(&shovels::of(node).restart(&vhost, &shovel))

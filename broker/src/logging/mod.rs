@@ -1,4 +1,5 @@
 //! Log setup: the console, files, syslog and the log exchange, in text, JSON or RabbitMQ's format.
+//! The newest lines also stay in memory.
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
@@ -6,6 +7,7 @@ mod escape;
 pub(crate) mod exchange;
 mod file;
 mod filter;
+pub(crate) mod recent;
 mod syslog;
 pub(crate) mod thread;
 
@@ -15,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use leveret_config::internal::{Configuration, LOG_CATEGORIES};
 use leveret_config::{LogConfig, LogFormat, LogLevel};
+use leveret_management::internal::Severity;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
@@ -30,6 +33,7 @@ use self::exchange::ExchangeWriter;
 use self::file::LogFile;
 pub use self::filter::set_level;
 use self::filter::{DEFAULT, Selection};
+use self::recent::RecentWriter;
 use self::syslog::Syslog;
 use self::thread::LogThread;
 
@@ -76,6 +80,22 @@ where
             .with_filter(level)
             .boxed(),
     }
+}
+
+/// Writes only the message and the fields of each line, as text.
+fn message_layer<W>(writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
+where
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    fmt::layer()
+        .with_writer(writer)
+        .fmt_fields(EscapedFields)
+        .with_ansi(false)
+        .with_target(false)
+        .with_level(false)
+        .without_time()
+        .with_filter(level)
+        .boxed()
 }
 
 /// RabbitMQ's line format, which its log collectors parse: `2026-01-31 12:00:00.000000+00:00 [info]
@@ -223,18 +243,23 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
         );
         layers.push(match more.syslog.format {
             // The header has the time and the level.
-            LogFormat::Text => fmt::layer()
-                .with_writer(writer)
-                .fmt_fields(EscapedFields)
-                .with_ansi(false)
-                .with_target(false)
-                .with_level(false)
-                .without_time()
-                .with_filter(lines)
-                .boxed(),
+            LogFormat::Text => message_layer(writer, lines),
             other => layer(other, false, writer, lines),
         });
     }
+    let recent_level = if main.is_some() {
+        given(log.file_level, explicit.file_level)
+    } else {
+        given(log.console_level, explicit.console_level)
+    };
+    let recent_lines = Selection {
+        excluded: Vec::new(),
+        ..at(recent_level)
+    };
+    layers.push(message_layer(
+        RecentWriter(Severity::Info),
+        recent_lines.reloadable(),
+    ));
     let subscriber = tracing_subscriber::registry().with(layers);
     subscriber.try_init().map_err(|e| e.to_string())?;
     if let Some((path, error)) = main_failure {

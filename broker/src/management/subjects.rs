@@ -10,8 +10,8 @@ use leveret_calls::internal::{Metrics, Summary};
 use leveret_config::Restrictions;
 use leveret_ctl::salt;
 use leveret_management::internal::{
-    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, Messages,
-    Metadata, QueueRow, Queues, Security, Settings, Streams, Traffic,
+    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
+    LogQuery, Messages, Metadata, QueueRow, Queues, Security, Settings, Streams, Traffic,
 };
 use leveret_management::{
     ChannelReport, Channels, ExchangeReport, Exchanges, LoginReport, Logins, Look, NodeReport,
@@ -310,6 +310,10 @@ impl Cluster for NodeSubjects {
         question: TraceQuestion,
     ) -> Option<Result<serde_json::Value, String>> {
         queries::traces_of(&self.node, node, question)
+    }
+
+    fn recent_log(&self, node: &str, query: &LogQuery) -> Option<Vec<LogLine>> {
+        queries::recent_log(&self.node, node, query)
     }
 
     fn needed_nodes(&self) -> BTreeMap<String, String> {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::internal::ClusterFeature;
+use leveret_management::internal::{LogLine, LogQuery};
 use leveret_management::{
     Channels, Exchanges, LoginReport, NodeReport, Peek, Reach, Samples, Shown, TraceQuestion,
     Window,
@@ -267,6 +268,15 @@ pub fn logins_of(node: &Node, name: &str, by_source: bool) -> Option<Vec<LoginRe
     match name == node.name() {
         true => Some(node.logins().report(by_source)),
         false => ask_one(node, name, &StatusQuery::Logins { by_source }),
+    }
+}
+
+/// The matching lines of the named node's recent log, or `None` if it does not answer.
+pub(crate) fn recent_log(node: &Node, name: &str, query: &LogQuery) -> Option<Vec<LogLine>> {
+    if name == node.name() {
+        Some(crate::logging::recent::lines(query))
+    } else {
+        ask_one(node, name, &StatusQuery::RecentLog(query.clone()))
     }
 }
 

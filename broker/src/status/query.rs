@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use leveret_management::internal::LogQuery;
 use leveret_management::{Peek, TraceQuestion};
 use leveret_node::trace::TracePoll;
 use leveret_stats::{Channels, Exchanges, Samples, Window};
@@ -41,6 +42,8 @@ pub(crate) enum StatusQuery {
     StreamPublishers,
     /// Returns a list of `StreamConsumerReport`, without lags. From cluster version 8.
     StreamConsumers,
+    /// Returns a list of `LogLine`. From cluster version 9.
+    RecentLog(LogQuery),
     /// Returns a list of `ShovelReport`.
     Shovels,
     /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
@@ -103,6 +106,11 @@ mod tests {
             StatusQuery::QueueRows(vec![7]),
             StatusQuery::StreamPublishers,
             StatusQuery::StreamConsumers,
+            StatusQuery::RecentLog(LogQuery {
+                search: "disk".into(),
+                level: leveret_management::internal::Severity::Warning,
+                limit: 5,
+            }),
             StatusQuery::Shovels,
             StatusQuery::RestartShovel("/".into(), "mover".into()),
             StatusQuery::Logins { by_source: true },
@@ -152,6 +160,10 @@ mod tests {
                 StatusQuery::QueueRows(..) => r#"{"QueueRows":[7]}"#,
                 StatusQuery::StreamPublishers => r#""StreamPublishers""#,
                 StatusQuery::StreamConsumers => r#""StreamConsumers""#,
+                // This one is sent from cluster version 9 on.
+                StatusQuery::RecentLog(..) => {
+                    r#"{"RecentLog":{"search":"disk","level":"warning","limit":5}}"#
+                }
                 StatusQuery::Shovels => r#""Shovels""#,
                 StatusQuery::RestartShovel(..) => r#"{"RestartShovel":["/","mover"]}"#,
                 StatusQuery::Logins { .. } => r#"{"Logins":{"by_source":true}}"#,

@@ -173,6 +173,8 @@ features! {
         /// A stored message may keep the routing keys of its `BCC` header, and any key of a message
         /// may be a reply address.
         HiddenRoutingKeys = 9,
+        /// Peers report the recent lines of their logs.
+        RecentLogs = 9,
         /// The state machine refuses a declare in a virtual host with too many ending queues.
         BoundedEndingQueues = 9,
     }

@@ -13,6 +13,7 @@ pub use crate::operations::users::UserHandle;
 pub use crate::operations::vhosts::{VhostChange, VhostHandle};
 pub use crate::operations::{Backend, OperationError, Operations, named_limits};
 pub use crate::queue_figures::{Cursors, GroupChanges, QueueRow, SampledFigures};
+pub use crate::recent_log::{LogLine, LogQuery, Severity};
 pub use crate::subjects::{
     Calls, Cluster, Commands, Connections, Links, LocalNode, Messages, Metadata, Queues, Security,
     Settings, Streams, Traffic,

@@ -44,6 +44,7 @@ mod pattern;
 mod phash2;
 mod queue_figures;
 mod rates;
+mod recent_log;
 mod reply;
 mod restrictions;
 mod routes;

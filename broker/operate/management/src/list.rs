@@ -30,11 +30,15 @@ enum Filter {
     Pattern(Pattern),
 }
 
-/// The fields that a filter searches: an item's name and the name of its client.
-const FILTERED: [&str; 3] = [
+/// The fields that a filter searches: an item's name and the name of its client. A consumer has no
+/// name, so its tag, queue and channel count.
+const FILTERED: [&str; 6] = [
     "name",
     "user_provided_name",
     "channel_details.user_provided_name",
+    "consumer_tag",
+    "queue.name",
+    "channel_details.name",
 ];
 
 impl Filter {

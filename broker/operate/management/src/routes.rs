@@ -88,6 +88,7 @@ routes! {
     ],
     "/nodes" => [get(Monitor, cluster::nodes, "The nodes")],
     "/nodes/{node}" => [get(Monitor, cluster::node, "A node")],
+    "/nodes/{node}/log" => [get(Admin, crate::recent_log::list, "The recent lines of a node's log, oldest first")],
     "/nodes/{node}/memory" => [get(Monitor, memory::memory, "What a node uses memory for")],
     "/nodes/{node}/memory/relative" => [get(Monitor, memory::relative_memory, "The same in percent")],
     "/nodes/{node}/memory/ets" => [get(Monitor, absent::memory_of_tables, "What Erlang's tables need: there are none")],

@@ -31,6 +31,7 @@ use serde_json::Value;
 use tokio::io::DuplexStream;
 
 use crate::queue_figures::{Cursors, GroupChanges, QueueRow};
+use crate::recent_log::{LogLine, LogQuery};
 use crate::trace_request::TraceRequest;
 use crate::waiting::Peek;
 
@@ -195,6 +196,8 @@ pub trait Cluster: Send + Sync {
     fn finalize_upgrade(&self) -> Result<(), String>;
     /// Sends a trace request to another node; `None` if it does not respond.
     fn traces_of(&self, node: &str, question: TraceRequest) -> Option<Result<Value, String>>;
+    /// The matching lines of a node's recent log, oldest first; `None` if it does not respond.
+    fn recent_log(&self, node: &str, query: &LogQuery) -> Option<Vec<LogLine>>;
     /// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
     fn needed_nodes(&self) -> BTreeMap<String, String>;
 }

@@ -477,7 +477,7 @@ pub fn auth(call: &Call) -> Result {
 }
 
 /// The node in the path, down or not.
-pub(super) fn member(call: &Call) -> Result<&str> {
+pub(crate) fn member(call: &Call) -> Result<&str> {
     let node = call.param("node");
     match call.api.cluster.member_names().iter().any(|n| n == node) {
         true => Ok(node),

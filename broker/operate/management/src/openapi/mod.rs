@@ -315,6 +315,9 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters.extend(windows(path));
         parameters.extend(streams::parameters(path));
     }
+    if path == "/nodes/{node}/log" {
+        parameters.extend(queries::log_filter());
+    }
     if path == "/events" {
         let text = || json!({"type": "string"});
         let positive = json!({"type": "integer", "minimum": 1});

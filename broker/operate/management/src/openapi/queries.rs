@@ -1,4 +1,4 @@
-//! The query parameters of lists, sample windows and peeks.
+//! The query parameters of lists, sample windows, peeks and logs.
 
 use serde_json::{Value, json};
 
@@ -86,6 +86,28 @@ pub(super) fn peeking() -> Vec<Value> {
             "encoding",
             "`auto`: bodies that are texts are shown as such.",
             encodings,
+        ),
+    ]
+}
+
+/// The parameters that select lines of a node's recent log.
+pub(super) fn log_filter() -> Vec<Value> {
+    let parameter = |name: &str, about: &str, schema: Value| json!({"name": name, "in": "query", "description": about, "schema": schema});
+    vec![
+        parameter(
+            "search",
+            "Only the lines that contain this text.",
+            json!({"type": "string"}),
+        ),
+        parameter(
+            "level",
+            "Only the lines of this level or a more severe one.",
+            json!({"type": "string", "enum": ["debug", "info", "warning", "error"]}),
+        ),
+        parameter(
+            "limit",
+            "Only this many of the newest lines.",
+            json!({"type": "integer", "minimum": 1, "maximum": crate::recent_log::LINES_MAX}),
         ),
     ]
 }

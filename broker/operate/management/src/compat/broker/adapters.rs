@@ -12,6 +12,7 @@ use leveret_topology::{DeclareQueue, Name};
 use super::*;
 use crate::amqp::{Channel, Closed, Login};
 use crate::queue_figures::{Cursors, GroupChanges, QueueRow};
+use crate::recent_log::{LogLine, LogQuery};
 
 /// Holds the result of [`Api::broker`].
 pub(crate) type Released = OnceLock<Arc<dyn Broker>>;
@@ -108,7 +109,10 @@ impl LocalNode for FromBroker {
 
 impl Cluster for FromBroker {
     forwarded!(Cluster);
-    absent! { needed_nodes() -> BTreeMap<String, String>; }
+    absent! {
+        needed_nodes() -> BTreeMap<String, String>;
+        recent_log(&str, &LogQuery) -> Option<Vec<LogLine>>;
+    }
 }
 
 impl Queues for FromBroker {
