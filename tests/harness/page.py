@@ -37,7 +37,11 @@ class Page:
         self.ready(where)
 
     def ready(self, where):
-        expect(self.tab.locator("main")).to_have_attribute("data-ready", f"#/{where}")
+        expect(self.tab.locator("main")).to_have_attribute("data-ready", f"#/{where.partition('?')[0]}")
+
+    def refresh(self):
+        """Refreshes the view as its timer does, and waits for the end of that."""
+        self.tab.evaluate("import('./main.js').then((main) => main.refresh())")
 
     def menu(self, name):
         self.tab.get_by_role("navigation", name="Pages").get_by_role("link", name=name, exact=True).click()

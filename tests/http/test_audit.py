@@ -169,7 +169,7 @@ def test_page_shows_names_as_text(node, chromium):
         page.ready("")
         page.menu("Events")
         expect(page.tab.get_by_role("row").nth(1)).to_contain_text("plain")
-        page.tab.get_by_label("Search").fill("onerror")
+        page.tab.get_by_label("Search", exact=True).fill("onerror")
         expect(page.tab.get_by_role("row")).to_have_count(2)
         expect(page.row(markup)).to_contain_text(SYSTEM_USER)
         assert page.problems == [] and page.tab.evaluate("window.harm") is None

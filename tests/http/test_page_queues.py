@@ -152,10 +152,10 @@ def test_queue_with_100_consumers_has_short_tabs(page, vhost, channel):
     for title in ("Consumers", "Unacknowledged"):
         page.choose(title)
         expect(tab.get_by_role("row")).to_have_count(1 + 25)
-        tab.get_by_role("searchbox").fill("worker-77")
+        tab.get_by_role("main").get_by_role("searchbox").fill("worker-77")
         expect(tab.get_by_role("row")).to_have_count(1 + 1)
     tab.reload()
-    expect(tab.get_by_role("table", name="Unacknowledged messages – 100")).to_be_visible()
+    expect(tab.get_by_role("table", name="Unacknowledged messages – 1").get_by_role("row").last).to_contain_text("worker-77")
     for verb in ("Pause", "Resume"):
         tab.get_by_role("button", name=f"{verb} deliveries").click()
     page.says("resumed")
@@ -182,13 +182,6 @@ def test_user_without_the_read_permission_stays_logged_in(chromium, api, vhost, 
     api.delete(f"/users/{q(name)}")
 
 
-def redraw(page, selector):
-    """Refreshes the page's figures, and waits until the first element that matches is replaced."""
-    old = page.tab.locator(selector).first.element_handle()
-    page.tab.evaluate("import('./main.js').then((main) => main.refresh())")
-    old.wait_for_element_state("hidden")
-
-
 def test_refresh_keeps_the_focus_on_every_kind_of_control(page, api, channel, vhost, name):
     for queue in ("b", "a"):
         channel.declare(queue)
@@ -205,7 +198,7 @@ def test_refresh_keeps_the_focus_on_every_kind_of_control(page, api, channel, vh
         expect(controls.first).to_be_visible()
         for control in controls.all():
             control.focus()
-            redraw(page, "main tbody tr:visible")
+            page.refresh()
             expect(control).to_be_focused()
 
 

@@ -3,6 +3,8 @@
 
 const KEY = "leveret-login";
 const SINCE = "leveret-login-time";
+/** A read gives up after this long without an answer, so that the next refresh can try a new connection. */
+const READ_TIMEOUT_MS = 60_000;
 let authorization = sessionStorage.getItem(KEY);
 
 export class ApiError extends Error {
@@ -64,16 +66,19 @@ async function ask(method, where, body) {
   const headers = { Accept: "application/json", "X-Leveret-Page": "1" };
   if (authorization) headers.Authorization = authorization;
   if (body !== undefined) headers["Content-Type"] = "application/json";
-  let response;
+  const controller = new AbortController();
+  const timer = method === "GET" ? setTimeout(() => controller.abort(), READ_TIMEOUT_MS) : undefined;
+  let response, text;
   try {
     response = await fetch(`api/${where}`, {
-      method, headers, credentials: "omit", cache: "no-store",
+      method, headers, credentials: "omit", cache: "no-store", signal: controller.signal,
       body: body === undefined ? undefined : typeof body === "string" ? body : JSON.stringify(body),
     });
+    clearTimeout(timer);
+    text = await response.text();
   } catch {
     throw new ApiError(0, "The node cannot be reached.");
   }
-  const text = await response.text();
   if (!response.ok) {
     const value = valueOf(text);
     const reason = value && (value.reason || value.error);
@@ -91,3 +96,9 @@ export const get = (where) => call("GET", where);
 export const put = (where, body = {}) => call("PUT", where, body);
 export const post = (where, body = {}) => call("POST", where, body);
 export const del = (where, body) => call("DELETE", where, body);
+
+/** For `catch`: turns the node's refusal into `{error}`. If the node did not answer, the refresh still fails. */
+export function refusal(error) {
+  if (error.status === 0) throw error;
+  return { error: error.message };
+}

@@ -1,6 +1,6 @@
 // Elements are made here and nowhere else: what comes from the broker becomes text, never markup.
 
-import { beforeMove, keepPlace } from "./focus.js";
+import { patch } from "./patch.js";
 
 /** h("a.big", {href: "#/"}, "text", child, [children]) */
 export function h(what, attributes, ...children) {
@@ -9,7 +9,7 @@ export function h(what, attributes, ...children) {
   if (classes.length) element.className = classes.join(" ");
   for (const [name, value] of Object.entries(attributes || {})) {
     if (value === undefined || value === null || value === false) continue;
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name.startsWith("on")) element[name] = value;
     else if (name === "value" || name === "checked" || name === "selected") element[name] = value;
     else element.setAttribute(name, value === true ? "" : String(value));
   }
@@ -20,17 +20,15 @@ export function h(what, attributes, ...children) {
 function append(element, children) {
   for (const child of children.flat(Infinity)) {
     if (child === undefined || child === null || child === false) continue;
-    if (child instanceof Node) beforeMove(child);
     element.append(child instanceof Node ? child : document.createTextNode(String(child)));
   }
 }
 
-/** Replaces an element's content, and keeps the focus on the same control. */
+/** Redraws an element's content. Nodes that it already has stay in place of their equals among `children`. */
 export function fill(element, ...children) {
-  const restore = keepPlace(element);
-  element.replaceChildren();
-  append(element, children);
-  restore();
+  const models = document.createDocumentFragment();
+  append(models, children);
+  patch(element, [...models.childNodes]);
 }
 
 /** What there is to say of one thing: `[[name, value], …]`. */

@@ -1,14 +1,16 @@
 // Forms, from a list of fields.
 
 import { h, attempt } from "./dom.js";
+import { options } from "./address.js";
 
 let made = 0;
 
 /**
  * fields: {name, label, type?: text|number|password|select|checkbox|textarea|json, options?, value?, required?, hint?, wide?}
  * A `json` field is read as JSON, or as lines of `key = value`; `known` are buttons below it that add a key: `[[title, {key: value}], …]`.
+ * `others` are further buttons, `[[verb, submit], …]`; `extra` follows the buttons, and `footer` their line.
  */
-export function form({ title, fields, verb, submit, open = false, danger = false }) {
+export function form({ title, fields, verb, submit, open = false, danger = false, others = [], extra = false, footer = false }) {
   const id = `form-${++made}`;
   const inputs = new Map();
   const rows = fields.map((field) => {
@@ -36,19 +38,33 @@ export function form({ title, fields, verb, submit, open = false, danger = false
   });
   async function submitted(event) {
     event.preventDefault();
-    const button = event.target.querySelector("button[type=submit]");
+    const button = event.submitter ?? buttons[0];
+    const [, run] = actions[buttons.indexOf(button)];
     button.disabled = true;
     await attempt(async () => {
       const values = {};
       for (const [name, { input, field }] of inputs) values[name] = read(input, field);
-      const said = await submit(values, event.target);
+      const said = await run(values, event.target);
       return said;
-    }, (said) => said || "Done.");
+    }, (said) => said ?? "Done.");
     button.disabled = false;
   }
-  const inner = h("form.grid", { onsubmit: submitted }, rows,
-    h(".wide", {}, h(danger ? "button.danger" : "button.main", { type: "submit" }, verb)));
+  const actions = [[verb, submit], ...others];
+  const buttons = actions.map(([text], at) => h(at ? "button" : danger ? "button.danger" : "button.main", { type: "submit" }, text));
+  const inner = h("form.grid", { onsubmit: submitted, "data-key": title ?? verb }, rows, h(".wide.buttons", {}, buttons, extra), footer);
   return title ? h("details.card", { open }, h("summary", {}, title), inner) : inner;
+}
+
+/** A labelled field whose text is the address's option `q`. It calls `changed` when the typing pauses. */
+export function searchField(id, label, changed) {
+  const chosen = options();
+  let typing;
+  const input = h("input", { type: "search", id, autocomplete: "off", value: chosen.get("q") ?? "", oninput: () => {
+    chosen.set({ q: input.value });
+    clearTimeout(typing);
+    typing = setTimeout(changed, 250);
+  } });
+  return { input, element: h(".field.grow", {}, h("label", { for: id }, label), input) };
 }
 
 function helpers(input, field) {
@@ -57,6 +73,7 @@ function helpers(input, field) {
     input.value = text.startsWith("{")
       ? JSON.stringify({ ...jsonOf(text, field.label), [key]: value }, null, 2)
       : `${text}${text && "\n"}${key} = ${value}`;
+    input.dispatchEvent(new Event("input", { bubbles: true }));
     input.focus();
   });
   return h("dl.known", {}, field.known.map(([title, keys]) => [h("dt", {}, title), h("dd", {}, Object.entries(keys).map(([key, value]) =>

@@ -1,6 +1,8 @@
 // Parts of lists that the browser handles itself: paging, and the selection of rows.
 
 import { h, fill, tell } from "./dom.js";
+import { options } from "./address.js";
+import { viewState } from "./drafts.js";
 import { count } from "./format.js";
 import { plainTable } from "./table.js";
 
@@ -20,10 +22,11 @@ export const PAGE_SIZE = 25;
 export function localTable(caption, columns) {
   /** @type {T[]} */
   let items = [];
-  let page = 1;
-  const filter = h("input.grow", { type: "search", placeholder: "Filter", "aria-label": `Filter ${caption.toLowerCase()}`, oninput: () => draw(1) });
-  const previous = h("button", { type: "button", onclick: () => draw(page - 1) }, "Previous");
-  const next = h("button", { type: "button", onclick: () => draw(page + 1) }, "Next");
+  const address = options(caption);
+  let page = Math.max(1, Number.parseInt(address.get("page") ?? "") || 1);
+  const filter = h("input.grow", { type: "search", placeholder: "Filter", "aria-label": `Filter ${caption.toLowerCase()}`, value: address.get("filter"), oninput: () => turn(1) });
+  const previous = h("button", { type: "button", onclick: () => turn(page - 1) }, "Previous");
+  const next = h("button", { type: "button", onclick: () => turn(page + 1) }, "Next");
   const position = h("span.quiet");
   const bar = h(".bar", { hidden: true }, filter, previous, next, position);
   const table = h("div");
@@ -41,6 +44,12 @@ export function localTable(caption, columns) {
     fill(table, plainTable(`${caption} – ${count(matches.length)}`, columns, matches.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE)));
   }
 
+  /** @param {number} wanted */
+  function turn(wanted) {
+    draw(wanted);
+    address.set({ filter: filter.value, page: page > 1 && page });
+  }
+
   /** @param {T[]} all */
   function update(all) {
     items = all;
@@ -48,6 +57,8 @@ export function localTable(caption, columns) {
   }
   return { element: h("section.dense", {}, bar, table), update };
 }
+
+let selections = 0;
 
 /**
  * A column of checkboxes. Only visible rows stay selected, so an action never reaches a hidden one.
@@ -57,35 +68,48 @@ export function localTable(caption, columns) {
  * @param {(selected: T[]) => void} changed
  */
 export function selection(keyOf, nameOf, changed) {
-  /** @type {Map<string, {item: T, box: HTMLInputElement}>} */
+  const id = ++selections;
+  const state = viewState();
+  /** @type {Map<string, T>} */
   let rows = new Map();
-  const selected = () => [...rows.values()].filter((row) => row.box.checked).map((row) => row.item);
-  const all = h("input", { type: "checkbox", "aria-label": "Select all on this page", "data-key": "select-all", onchange: () => setAll(all.checked) });
+  let chosen = new Set(/** @type {string[] | undefined} */ (state.selected));
+  const selected = () => [...rows].filter(([key]) => chosen.has(key)).map(([, item]) => item);
 
-  function onchange() {
-    const items = selected();
-    all.checked = items.length > 0 && items.length === rows.size;
-    all.indeterminate = items.length > 0 && !all.checked;
-    changed(items);
+  function tick() {
+    for (const box of /** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`[data-selection="${id}"]`))) {
+      const key = box.dataset.row;
+      box.checked = key === undefined ? chosen.size > 0 && chosen.size === rows.size : chosen.has(key);
+      box.indeterminate = key === undefined && chosen.size > 0 && !box.checked;
+    }
   }
 
-  /** @param {boolean} checked */
-  function setAll(checked) {
-    for (const row of rows.values()) row.box.checked = checked;
-    onchange();
+  /** @param {string[]} keys */
+  function choose(keys) {
+    state.selected = keys;
+    chosen = new Set(keys);
+    // The caller may be about to draw the boxes.
+    queueMicrotask(tick);
+    changed(selected());
   }
+
+  /** @type {(label: string, key?: string) => HTMLElement} Without a key, the box is for all rows. */
+  const box = (label, key) => h("input", {
+    type: "checkbox", "aria-label": label, "data-selection": id, "data-row": key, "data-key": `select-${key ?? "all"}`,
+    onchange: (/** @type {{target: HTMLInputElement}} */ { target }) =>
+      choose([...rows.keys()].filter((row) => key === undefined || row === key ? target.checked : chosen.has(row))),
+  });
 
   /** @param {T[]} items The rows that are about to be drawn. */
   function show(items) {
-    rows = new Map(items.map((item) => {
-      const key = keyOf(item);
-      const box = rows.get(key)?.box ?? h("input", { type: "checkbox", "aria-label": `Select ${nameOf(item)}`, "data-key": `select-${key}`, onchange });
-      return [key, { item, box }];
-    }));
-    onchange();
+    rows = new Map(items.map((item) => [keyOf(item), item]));
+    choose([...chosen].filter((key) => rows.has(key)));
   }
 
   /** @type {Column<T>} */
-  const column = { name: all, class: "pick", cell: (item) => rows.get(keyOf(item))?.box };
-  return { column, show, selected, clear: () => setAll(false) };
+  const column = {
+    get name() { return box("Select all on this page"); },
+    class: "pick",
+    cell: (item) => box(`Select ${nameOf(item)}`, keyOf(item)),
+  };
+  return { column, show, selected, clear: () => choose([]) };
 }

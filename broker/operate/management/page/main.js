@@ -1,68 +1,29 @@
 // Login, navigation, and what is asked again every five seconds.
 
 import { h, fill, say, tell } from "./dom.js";
+import { options, viewPath, words } from "./address.js";
 import * as api from "./api.js";
+import * as drafts from "./drafts.js";
+import * as freshness from "./freshness.js";
 import * as sso from "./sso.js";
-import { overview } from "./views/overview.js";
-import { connections, connection, channels, channel } from "./views/connections.js";
-import { exchanges, exchange } from "./views/exchanges.js";
-import { queues, queue } from "./views/queues.js";
-import { calls } from "./views/calls.js";
-import { cluster, node } from "./views/cluster.js";
-import { users, user, vhosts, vhost } from "./views/admin.js";
-import { policies } from "./views/policies.js";
-import { limits } from "./views/limits.js";
-import { shovels } from "./views/shovels.js";
-import { federation } from "./views/federation.js";
-import { tracing } from "./views/tracing.js";
-import { definitions } from "./views/definitions.js";
-import { events } from "./views/events.js";
+import { choosePage, drawMenu } from "./menu.js";
+import { sleep } from "./progress.js";
 
 const EVERY_MS = 5000;
-const PAGES = [
-  ["", "Overview", overview],
-  ["connections", "Connections", connections],
-  ["channels", "Channels", channels],
-  ["exchanges", "Exchanges", exchanges],
-  ["queues", "Queues", queues],
-  ["calls", "Calls", calls],
-  ["cluster", "Cluster", cluster],
-  ["policies", "Policies", policies],
-  ["shovels", "Shovels", shovels],
-  ["federation", "Federation", federation],
-  ["tracing", "Tracing", tracing],
-  ["users", "Users", users],
-  ["vhosts", "Virtual hosts", vhosts],
-  ["limits", "Limits", limits],
-  ["definitions", "Definitions", definitions],
-  ["events", "Events", events],
-];
-/** Pages that only some may see: the others would find nothing but refusals there. */
-const ADMINISTRATORS = ["tracing", "users", "limits", "definitions", "events"];
-const MONITORS = ["calls", "cluster", "shovels", "federation"];
-const DETAILS = { connections: connection, channels: channel, exchanges: exchange, queues: queue, cluster: node, users: user, vhosts: vhost };
-/** Bookmarks of RabbitMQ's page whose first word is another one here. */
-const ALIASES = { nodes: "cluster", "feature-flags": "cluster", "dynamic-shovels": "shovels", "federation-upstreams": "federation" };
+/** A view opens after this long without the list of virtual hosts. */
+const VHOSTS_TIMEOUT_MS = 3000;
 
 const main = document.getElementById("main");
 const alarms = document.getElementById("alarms");
-/** What all pages share: who is logged in, the chosen virtual host ("" is all of them), and whether there are several. */
-export const session = { user: null, vhost: "", vhosts: [] };
+/** What all pages share: who is logged in, the node that answers, the chosen virtual host ("" is all of them), and whether there are several. */
+export const session = { user: null, node: "", vhost: "", vhosts: [] };
 let shown = null;
+let visits = 0;
 let timer;
 
 /** The list of a kind of object, in the chosen virtual host. */
 export function inVhost(kind) {
   return session.vhost ? `${kind}/${api.path(session.vhost)}` : kind;
-}
-
-/** A part of the address; one that somebody typed with a bare % is taken as it is. */
-function decoded(word) {
-  try { return decodeURIComponent(word); } catch { return word; }
-}
-
-function words() {
-  return location.hash.replace(/^#\/?/, "").split("/").filter((w) => w !== "").map(decoded);
 }
 
 function viewOf(make, names) {
@@ -74,49 +35,50 @@ function viewOf(make, names) {
   }
 }
 
-async function show() {
+/** Opens the view that the address names. `carried` are the drafts of that view, if it is only rebuilt. */
+async function show(carried = null) {
   clearTimeout(timer);
+  const visit = ++visits;
+  shown = null;
   if (!api.loggedIn()) return login();
   if (!session.user && !(await begin())) return undefined;
-  await seeVhosts();
+  session.vhost = options().get("vhost") ?? session.vhost;
+  await Promise.race([seeVhosts(), sleep(freshness.isUnreachable() ? 0 : VHOSTS_TIMEOUT_MS)]);
+  if (visit !== visits) return undefined;
+  options().set({ vhost: session.vhost });
   const [first = "", ...names] = words();
-  const page = ALIASES[first] ?? first;
-  const found = PAGES.find(([name]) => name === page);
-  const make = names.length ? DETAILS[page] : found?.[2];
-  for (const link of document.querySelectorAll("#nav a")) {
-    if (link.dataset.page === page) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
-  const view = viewOf(make, names);
+  const page = choosePage(first);
+  const restore = drafts.begin(carried ?? drafts.takeStored());
+  const view = { ...viewOf(names.length ? page?.one : page?.list, names), path: viewPath(), restore };
   shown = view;
-  const title = view.title || found?.[1] || "Leveret";
+  const title = view.title || page?.title || "Leveret";
   document.title = `${title} – Leveret`;
   main.replaceChildren(h("h1", {}, title), view.element);
-  main.focus({ preventScroll: true });
+  (view.focus ?? main).focus({ preventScroll: true });
   scrollTo(0, 0);
+  freshness.viewChanged();
   return again(view);
 }
 
 async function again(view) {
   clearTimeout(timer);
+  const error = await Promise.all([view.refresh?.(), askForNodes(view)]).then(() => null, (failure) => failure);
+  // The API also answers 401 to a valid login that lacks a permission.
+  const isLoggedOut = error?.status === 401 && await api.get("whoami").then(() => false, (failure) => failure.status === 401);
   if (view !== shown) return;
-  try {
-    await Promise.all([view.refresh?.(), askForNodes(view)]);
-    main.removeAttribute("data-stale");
-  } catch (error) {
-    if (error.status === 401) return leave(error.message);
-    if (view === shown) say(error.message, true);
-    main.setAttribute("data-stale", "true");
-  }
-  main.setAttribute("data-ready", location.hash || "#/");
-  if (view !== shown) return;
+  if (isLoggedOut) return leave(error.message);
+  if (error) freshness.failed(error);
+  else freshness.refreshed();
+  view.restore?.();
+  view.restore = null;
+  main.setAttribute("data-ready", view.path);
   clearTimeout(timer);
-  timer = setTimeout(() => again(view), EVERY_MS);
+  timer = setTimeout(refresh, EVERY_MS);
 }
 
 /** Shows at once what an action has changed. */
 export function refresh() {
-  if (shown) again(shown);
+  return shown ? again(shown) : undefined;
 }
 
 /** Says on top of every page what is wrong with nodes. A view that asks for them itself tells what it got. */
@@ -133,6 +95,7 @@ export function seeNodes(nodes) {
     if (n.slow_link) wrong.push(`${n.name}: slow link, the other nodes lead`);
   }
   tell(alarms, wrong.join("; "));
+  freshness.learnNodes(nodes);
 }
 
 async function askForNodes(view) {
@@ -149,7 +112,8 @@ export function administers() {
 }
 
 function login(message) {
-  document.getElementById("top").hidden = true;
+  for (const id of ["top", "nav"]) document.getElementById(id).hidden = true;
+  freshness.stop();
   alarms.textContent = "";
   shown = null;
   const problem = h("p.bad", { role: "alert" }, message);
@@ -161,7 +125,7 @@ function login(message) {
     if (await begin(problem)) show();
   };
   document.title = "Log in – Leveret";
-  fill(main, h("section.login", {}, h("h1", {}, "Log in to Leveret"),
+  main.replaceChildren(h("section.login", {}, h("h1", {}, "Log in to Leveret"),
     h("form", { onsubmit: enter },
       h(".field", {}, h("label", { for: "name" }, "Name"), name),
       h(".field", {}, h("label", { for: "password" }, "Password"), password),
@@ -173,6 +137,8 @@ function login(message) {
 
 function leave(message) {
   api.logOut();
+  drafts.takeStored();
+  visits += 1;
   session.user = null;
   login(message);
 }
@@ -187,42 +153,56 @@ async function begin(problem) {
   try {
     const user = await api.get("whoami");
     user.tags = Array.isArray(user.tags) ? user.tags : String(user.tags || "").split(",");
-    session.user = user;
     const named = await api.get("cluster-name").catch(() => ({ name: "" }));
     document.getElementById("cluster-name").textContent = named.name;
-    const about = await api.get("overview?columns=product_version").catch(() => ({}));
-    document.getElementById("version").textContent = about.product_version ?? "";
+    const about = await api.get("overview?columns=product_version,node");
+    document.getElementById("version").textContent = about.product_version;
+    session.user = user;
+    session.node = about.node;
   } catch (error) {
+    // After a reload, a node that fails for a moment must not end the login.
+    if (!problem && error.status !== 401) {
+      main.replaceChildren(h("section", {}, h("p.bad", { role: "alert" }, `${error.message} The page keeps trying.`)));
+      timer = setTimeout(show, EVERY_MS);
+      return false;
+    }
     api.logOut();
     if (problem) problem.textContent = error.message;
     else login(error.message);
     return false;
   }
-  const pages = PAGES.filter(([name]) =>
-    (administers() || !ADMINISTRATORS.includes(name)) && (monitors() || !MONITORS.includes(name)));
-  fill(document.getElementById("nav"), pages.map(([name, title]) =>
-    h("a", { href: `#/${name}`, "data-page": name }, title)));
+  drawMenu(session.user.tags);
+  freshness.start(session.node);
   document.getElementById("who").textContent = session.user.name;
-  document.getElementById("top").hidden = false;
+  for (const id of ["top", "nav"]) document.getElementById(id).hidden = false;
   return true;
 }
 
 /** Virtual hosts come and go. */
 export async function seeVhosts() {
   try {
-    session.vhosts = (await api.get("vhosts")).map((v) => v.name);
+    session.vhosts = (await api.get("vhosts?columns=name")).map((v) => v.name);
+    if (session.vhost && !session.vhosts.includes(session.vhost)) {
+      say(`The virtual host ${session.vhost} does not exist, or you have no access to it. The page shows all.`, true);
+      session.vhost = "";
+    }
   } catch {
     // The view will say what is wrong.
   }
   const choice = document.getElementById("vhost");
-  fill(choice, [h("option", { value: "" }, "all"), ...session.vhosts.map((name) => h("option", { value: name }, name))]);
-  choice.value = session.vhosts.includes(session.vhost) ? session.vhost : "";
-  session.vhost = choice.value;
+  fill(choice, [...new Set(["", ...session.vhosts, session.vhost])].map((name) => h("option", { value: name }, name || "all")));
+  choice.value = session.vhost;
 }
 
 document.getElementById("vhost").addEventListener("change", (event) => {
   session.vhost = event.target.value;
-  show();
+  options().set({ vhost: session.vhost, page: null });
+  show(drafts.collect());
+});
+// The link's own target would replace the view's address.
+document.querySelector(".skip").addEventListener("click", (event) => {
+  event.preventDefault();
+  main.focus();
 });
 document.getElementById("logout").addEventListener("click", () => { sso.signOut(); leave(); });
 document.getElementById("theme").addEventListener("click", () => {
@@ -234,5 +214,8 @@ document.getElementById("theme").addEventListener("click", () => {
 });
 const theme = localStorage.getItem("leveret-theme");
 if (theme === "light" || theme === "dark") document.documentElement.dataset.theme = theme;
-addEventListener("hashchange", show);
-sso.finish().then(show, (error) => leave(error.message));
+addEventListener("hashchange", () => show());
+addEventListener("pagehide", () => shown && drafts.store());
+// Browsers slow down the timers of a hidden tab.
+document.addEventListener("visibilitychange", () => document.hidden || refresh());
+sso.finish().then(() => show(), (error) => leave(error.message));

@@ -1,8 +1,9 @@
 // How far back the charts reach. The choice applies to all pages, and the browser remembers it.
 
 import { h } from "./dom.js";
+import { preference } from "./address.js";
 
-const KEY = "leveret-chart-range";
+const seconds = preference("range", "leveret-chart-range", "60");
 /** The steps are the resolutions at which the broker keeps samples. */
 const RANGES = [
   { age: 60, step: 5, name: "last minute" },
@@ -13,7 +14,7 @@ const RANGES = [
 ];
 
 function chosen() {
-  return RANGES.find((range) => range.age === Number(localStorage.getItem(KEY))) ?? RANGES[0];
+  return RANGES.find((range) => range.age === Number(seconds.get())) ?? RANGES[0];
 }
 
 /**
@@ -30,10 +31,11 @@ export function samplesOf(...kinds) {
  * @param {() => void} changed
  */
 export function rangeBar(changed) {
+  seconds.publish();
   const select = h("select", { id: "age" }, RANGES.map((range) =>
     h("option", { value: range.age, selected: range === chosen() }, range.name)));
   select.addEventListener("change", () => {
-    localStorage.setItem(KEY, select.value);
+    seconds.set(select.value);
     changed();
   });
   return h(".bar", {}, h(".field.inline", {}, h("label", { for: "age" }, "Charts show the"), select));

@@ -3,65 +3,64 @@
 import { h, fill, tell } from "./dom.js";
 import { count } from "./format.js";
 import { get } from "./api.js";
+import { options } from "./address.js";
+import { refresh as again } from "./main.js";
 
 /**
  * A table of a list of the API.
  * columns: {name, title?, cell(item), number?, sort?: field, phone?: its place on a narrow screen}; one that is false is left out
  * named: its items have names to filter by; else there is nothing above the table while it has one page
  */
-export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, tools = [], onItems = undefined }) {
+export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, hint = "Filter by name", tools = [], onItems = undefined }) {
   let columns;
-  // The state is kept in the browser's history entry, so it survives Back and reload.
-  const state = { page: 1, name: "", use_regex: false, sort: undefined, reverse: false, ...history.state?.[key] };
+  const address = options(named ? undefined : key);
+  const state = {
+    page: Math.max(1, Number.parseInt(address.get("page")) || 1), name: address.get("name") ?? "", use_regex: address.get("regex") === "true",
+    sort: address.get("sort"), reverse: address.get("reverse") === "true",
+  };
+  function choose(changes) {
+    Object.assign(state, changes);
+    address.set({ name: state.name, regex: state.use_regex, sort: state.sort, reverse: state.reverse, page: state.page > 1 && state.page });
+  }
+  function change(changes) {
+    choose(changes);
+    again();
+  }
   const head = h("tr");
   const body = h("tbody");
   const text = h("caption");
-  const previous = h("button", { type: "button", onclick: () => turn(-1) }, "Previous");
-  const next = h("button", { type: "button", onclick: () => turn(1) }, "Next");
+  const previous = h("button", { type: "button", onclick: () => change({ page: Math.max(1, state.page - 1) }) }, "Previous");
+  const next = h("button", { type: "button", onclick: () => change({ page: state.page + 1 }) }, "Next");
   const where_ = h("span.quiet", { "aria-live": "polite" });
+  const pager = h(".pager", {}, previous, next, where_);
   let typing;
-  const filter = h("input", { type: "search", id: `filter-${key}`, class: "grow", "aria-label": "Filter by name", placeholder: "Filter by name", autocomplete: "off", value: state.name, oninput: (event) => {
+  const filter = h("input", { type: "search", id: `filter-${key}`, class: "grow", "aria-label": hint, placeholder: hint, autocomplete: "off", value: state.name, oninput: (event) => {
     clearTimeout(typing);
-    typing = setTimeout(() => { state.name = event.target.value; state.page = 1; refresh(); }, 250);
+    choose({ name: event.target.value, page: 1 });
+    typing = setTimeout(again, 250);
   } });
-  const pattern = h("input", { type: "checkbox", id: `regex-${key}`, checked: state.use_regex, onchange: (event) => {
-    state.use_regex = event.target.checked;
-    state.page = 1;
-    refresh();
-  } });
+  const pattern = h("input", { type: "checkbox", id: `regex-${key}`, checked: state.use_regex, onchange: (event) => change({ use_regex: event.target.checked, page: 1 }) });
   const bar = h(".bar", { hidden: !named },
     named && filter,
     named && regex && h(".field.inline", {}, pattern, h("label", { for: `regex-${key}` }, "Regular expression")),
-    previous, next, where_, tools);
+    pager, tools);
   const element = h("section", {}, bar,
-    h(".scroll", {}, h("table", {}, text, h("thead", {}, head), body)));
+    h(".scroll", {}, h("table.stacked", {}, text, h("thead", {}, head), body)));
 
   function headings() {
     columns = given.filter((column) => column && !column.hidden);
     fill(head, columns.map((column) => {
       const sorted = state.sort === column.sort && column.sort ? (state.reverse ? "descending" : "ascending") : undefined;
       const inner = column.sort
-        ? h("button", { type: "button", "data-key": `sort-${column.sort}`, onclick: () => {
-          state.reverse = state.sort === column.sort ? !state.reverse : false;
-          state.sort = column.sort;
-          refresh();
-        } }, column.name)
+        ? h("button", { type: "button", "data-key": `sort-${column.sort}`, onclick: () => change({ sort: column.sort, reverse: state.sort === column.sort && !state.reverse }) }, column.name)
         : column.name;
       return h(column.number ? "th.number" : "th", { scope: "col", "aria-sort": sorted, "data-phone": column.phone }, inner);
     }));
   }
 
-  function turn(by) {
-    state.page += by;
-    refresh();
-  }
-
   let asked = 0;
-  const address = location.hash;
   async function refresh() {
     const mine = ++asked;
-    // A table that was left may still refresh, and must not write into the next page's entry.
-    if (location.hash === address) history.replaceState({ ...history.state, [key]: state }, "");
     const parameters = new URLSearchParams({ ...query, page: state.page, page_size: pageSize });
     if (state.name) {
       parameters.set("name", state.name);
@@ -77,33 +76,43 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
       answer = await get(`${typeof where === "function" ? where() : where}?${parameters}`);
     } catch (error) {
       // The last page went away, or the pattern is half written.
-      if (error.status === 400 && state.page > 1) { state.page = 1; return refresh(); }
-      if (error.status === 400) { tell(where_, error.message); return undefined; }
+      if (error.status === 400 && state.page > 1) { choose({ page: 1 }); return refresh(); }
+      if (error.status === 400) { tell(where_, ""); onItems?.([]); fill(text, h("span.bad", { role: "alert" }, error.message)); fill(body); return undefined; }
       throw error;
     }
     // Somebody typed on meanwhile.
     if (mine !== asked) return undefined;
     const pages = Math.max(1, answer.page_count);
+    pager.classList.toggle("single", pages === 1);
     bar.hidden = !named && pages === 1;
     fill(text, `${caption} – ${named ? `${count(answer.filtered_count)} of ` : ""}${count(answer.total_count)}`);
     tell(where_, `page ${answer.page} of ${pages}`);
     previous.disabled = answer.page <= 1;
     next.disabled = answer.page >= pages;
     onItems?.(answer.items);
-    const rows = answer.items.map((item) => h("tr", {}, columns.map((column) =>
-      h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", { "data-phone": column.phone }, column.cell(item)))));
+    const rows = answer.items.map((item) => h("tr", {}, columns.map((column) => cell(column, item))));
     fill(body, rows.length ? rows : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")));
     return answer;
   }
   return { element, refresh };
 }
 
-/** A table of what is there already. */
-export function plainTable(caption, columns, items) {
-  return h(".scroll", {}, h("table", {},
+/** A narrow screen shows a row of a `stacked` table as a card, with the column's name above each value. */
+function cell(column, item) {
+  const { name } = column;
+  const attributes = { "data-label": typeof name === "string" && name, "data-phone": column.phone };
+  return h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", attributes, column.cell(item));
+}
+
+/**
+ * A table of what is there already.
+ * @param {(item: any) => unknown} [below] Returns a further row that follows an item's own.
+ */
+export function plainTable(caption, columns, items, below) {
+  return h(".scroll", { "data-key": columns.map((c) => c.name).join() }, h(columns.length > 3 || columns.some((c) => c.class === "wrap") ? "table.stacked" : "table", {},
     caption && h("caption", {}, caption),
     h("thead", {}, h("tr", {}, columns.map((c) => h(c.number ? "th.number" : "th", { scope: "col" }, c.name)))),
     h("tbody", {}, items.length
-      ? items.map((item) => h("tr", {}, columns.map((c) => h(c.number ? "td.number" : c.class ? `td.${c.class}` : "td", {}, c.cell(item)))))
+      ? items.map((item) => [h("tr", {}, columns.map((c) => cell(c, item))), below?.(item)])
       : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")))));
 }

@@ -1,6 +1,7 @@
-// Tabs within a view. The browser's history entry keeps the chosen one across Back and reload.
+// Tabs within a view. The address names the chosen one.
 
 import { h } from "./dom.js";
+import { options, slug } from "./address.js";
 
 /** @typedef {{element: HTMLElement, refresh?: () => unknown}} Panel */
 
@@ -11,7 +12,8 @@ import { h } from "./dom.js";
  */
 export function tabs(panels, changed) {
   const titles = Object.keys(panels);
-  let chosen = Math.max(0, titles.indexOf(history.state?.tab));
+  const address = options();
+  let chosen = Math.max(0, titles.map(slug).indexOf(address.get("tab") ?? ""));
   const buttons = titles.map((title, at) =>
     h("button", { type: "button", role: "tab", id: `tab-${at}`, "aria-controls": `panel-${at}`, onclick: () => choose(at) }, title));
   const bodies = titles.map((title, at) => h("div", { role: "tabpanel", id: `panel-${at}`, "aria-labelledby": `tab-${at}` }, panels[title].element));
@@ -27,7 +29,9 @@ export function tabs(panels, changed) {
   /** @param {number} at */
   function choose(at) {
     chosen = (at + titles.length) % titles.length;
-    history.replaceState({ ...history.state, tab: titles[chosen] }, "");
+    address.set({ tab: chosen > 0 && slug(titles[chosen]) });
+    // The panel was not refreshed while it was hidden, so it is dimmed until it is.
+    if (panels[titles[chosen]].refresh) bodies[chosen].ariaBusy = "true";
     draw();
     buttons[chosen].focus();
     changed();
@@ -39,6 +43,12 @@ export function tabs(panels, changed) {
     if (step && !event.altKey) choose(chosen + step);
   }
 
+  async function refresh() {
+    const at = chosen;
+    await panels[titles[at]].refresh?.();
+    bodies[at].ariaBusy = null;
+  }
+
   draw();
-  return { element: h("div", {}, h(".tabs", { role: "tablist", onkeydown }, buttons), bodies), refresh: () => panels[titles[chosen]].refresh?.() };
+  return { element: h("div", {}, h(".tabs", { role: "tablist", onkeydown }, buttons), bodies), refresh };
 }

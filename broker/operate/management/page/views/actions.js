@@ -112,6 +112,9 @@ export function actionsPanel(where, target, changed) {
     event.preventDefault();
     const options = { dry_run: event.submitter === dryRun, rate: Number(rate.value) || undefined };
     dryRun.disabled = start.disabled = true;
+    // The browser runs these two itself, so it asks before a reload ends them.
+    const warn = (/** @type {Event} */ leaving) => leaving.preventDefault();
+    if (["import", "export"].includes(action.value)) addEventListener("beforeunload", warn);
     await status.run(async (task) => {
       if (action.value === "import") return importMessages(where, file.files[0], options, task).finally(changed);
       const request = { ...options, filter: target(), limit: Number(limit.value) || undefined };
@@ -119,6 +122,7 @@ export function actionsPanel(where, target, changed) {
       const to = kind.value === "queue" ? { queue: name.value } : { exchange: name.value, routing_key: key.value || undefined };
       return runJob(jobs, { ...request, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
     });
+    removeEventListener("beforeunload", warn);
     dryRun.disabled = start.disabled = false;
     again();
   }

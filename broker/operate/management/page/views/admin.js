@@ -1,6 +1,6 @@
 import { h, facts, fill, sure, attempt } from "../dom.js";
 import { get, put, del, path, view } from "../api.js";
-import { plainTable } from "../table.js";
+import { pagedTable, plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
 import { count, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
@@ -11,6 +11,14 @@ const TAGS = "administrator, monitoring, policymaker, management; none: no acces
 const tagsOf = (text) => text.split(",").map((tag) => tag.trim()).filter(Boolean).join(",");
 
 export function users() {
+  let permissions = [];
+  const hosts = (name) => permissions.filter((p) => p.user === name).map((p) => p.vhost);
+  const table = pagedTable({ caption: "Users", key: "users", where: "users", columns: [
+    { name: "Name", sort: "name", class: "wrap", cell: (u) => h("a", { href: view("users", u.name), "data-key": u.name }, u.name) },
+    { name: "Tags", cell: (u) => u.tags.map((tag) => h("span.badge", {}, tag)) },
+    { name: "Virtual hosts", cell: (u) => hosts(u.name).join(", ") || h("span.warn", {}, "none") },
+    { name: "Password", cell: (u) => u.password_hash ? "set" : "none" },
+  ] });
   const list = h("section");
   const add = form({
     title: "Add a user", verb: "Add user",
@@ -27,14 +35,10 @@ export function users() {
     },
   });
   async function refresh() {
-    const [all, permissions, backends] = await Promise.all([get("users"), get("permissions"), get("auth/backends")]);
-    const hosts = (name) => permissions.filter((p) => p.user === name).map((p) => p.vhost);
-    fill(list, plainTable("Users", [
-      { name: "Name", cell: (u) => h("a", { href: view("users", u.name), "data-key": u.name }, u.name) },
-      { name: "Tags", cell: (u) => u.tags.map((tag) => h("span.badge", {}, tag)) },
-      { name: "Virtual hosts", cell: (u) => hosts(u.name).join(", ") || h("span.warn", {}, "none") },
-      { name: "Password", cell: (u) => u.password_hash ? "set" : "none" },
-    ], all), backends.length > 0 && plainTable("Authentication backends of this node", [
+    const [granted, backends] = await Promise.all([get("permissions"), get("auth/backends")]);
+    permissions = granted;
+    await table.refresh();
+    fill(list, backends.length > 0 && plainTable("Authentication backends of this node", [
       { name: "Backend", cell: (b) => b.name },
       { name: "Allowed", number: true, cell: (b) => count(b.allowed) },
       { name: "Refused", number: true, cell: (b) => count(b.refused) },
@@ -42,7 +46,7 @@ export function users() {
       { name: "State", cell: (b) => b.failure ? h("span.bad", {}, b.failure) : "ok" },
     ], backends));
   }
-  return { element: h("div", {}, list, add), refresh };
+  return { element: h("div", {}, table.element, list, add), refresh };
 }
 
 export function user(name) {

@@ -1,6 +1,7 @@
 // The controls of the list of queues: actions on the selected queues, and the choice of columns.
 
 import { h, say, sure, tell } from "../dom.js";
+import { preference } from "../address.js";
 import { del, path, put } from "../api.js";
 import { counted } from "../format.js";
 import { selection } from "../list.js";
@@ -8,9 +9,9 @@ import { refresh } from "../main.js";
 
 /** @typedef {{vhost: string, name: string, messages?: number, messages_ready?: number, messages_delayed?: number, consumers?: number}} Queue */
 
-const COLUMNS_KEY = "leveret-hidden-queue-columns";
 /** These leave no room for names as long as OpenStack's. */
 const HIDDEN_BY_DEFAULT = "Type,Policy,Leader,Total,Acked";
+const hiddenColumns = preference("hide", "leveret-hidden-queue-columns", HIDDEN_BY_DEFAULT);
 
 /** @type {(queues: Queue[], of: (queue: Queue) => number | undefined, noun: string) => string} */
 function total(queues, of, noun) {
@@ -66,12 +67,13 @@ export function bulkActions() {
  * @param {{name: string, hidden?: boolean}[]} columns
  */
 export function columnMenu(columns) {
-  const hidden = (localStorage.getItem(COLUMNS_KEY) ?? HIDDEN_BY_DEFAULT).split(",");
+  hiddenColumns.publish();
+  const hidden = hiddenColumns.get().split(",");
   return h("details.menu", {}, h("summary.button", {}, "Columns"), h(".card", {}, columns.map((column) => {
     column.hidden = hidden.includes(column.name);
     const onchange = () => {
       column.hidden = !column.hidden;
-      localStorage.setItem(COLUMNS_KEY, columns.filter((it) => it.hidden).map((it) => it.name).join());
+      hiddenColumns.set(columns.filter((it) => it.hidden).map((it) => it.name).join() || "none");
       refresh();
     };
     return h("label", {}, h("input", { type: "checkbox", checked: !column.hidden, onchange }), ` ${column.name}`);

@@ -4,6 +4,7 @@ import { h, fill, attempt, sure, tell } from "../dom.js";
 import { get, put, del, path, view } from "../api.js";
 import { chart } from "../chart.js";
 import { plainTable } from "../table.js";
+import { searchField } from "../form.js";
 import { count, counted, rate, when } from "../format.js";
 import { administers, refresh as again, session } from "../main.js";
 
@@ -56,7 +57,7 @@ function service(vhost, row) {
   // Casts may be listed under their exchange, and unrouted calls under their routing key.
   const isQueue = row.calls > 0 && row.last_problem?.outcome !== "not_routed" && row.queue !== "(other)";
   const link = { href: view("queues", vhost, row.queue), "data-key": `${row.queue} ${row.method}` };
-  return twoLines(isQueue ? h("a", link, row.queue) : row.queue, row.method);
+  return twoLines(isQueue ? h("a", link, row.queue) : h("span", { "data-key": link["data-key"] }, row.queue), row.method);
 }
 
 /**
@@ -74,7 +75,7 @@ function counter(name, field, emphasis = "span") {
  */
 function rowColumns(vhost) {
   return [
-    { name: "Queue and method", cell: (row) => service(vhost, row) },
+    { name: "Queue and method", class: "wrap", cell: (row) => service(vhost, row) },
     counter("Calls", "calls"),
     counter("Replies", "replies"),
     counter("Failures", "failures", "b.warn"),
@@ -90,11 +91,11 @@ function rowColumns(vhost) {
 /** @type {{name: string, number?: boolean, class?: string, cell: (call: Call) => unknown}[]} */
 const CALL_COLUMNS = [
   { name: "Time and caller", class: "wrap", cell: (call) => twoLines(when(call.timestamp), call.caller.name || call.caller.connection) },
-  { name: "Queue and method", cell: (call) => twoLines(call.queue, call.method) },
+  { name: "Queue and method", class: "wrap", cell: (call) => twoLines(call.queue, call.method) },
   { name: "What happened", class: "wrap", cell: explanation },
   { name: "In queue", number: true, cell: (call) => time(call.wait_ms) },
   { name: "In service", number: true, cell: (call) => time(call.service_ms) },
-  { name: "Message id and request id", cell: (call) => twoLines(call.message_id, call.request_id) },
+  { name: "Message id and request id", class: "wrap", cell: (call) => twoLines(h("span", { "data-key": `${call.timestamp} ${call.message_id}` }, call.message_id), call.request_id) },
 ];
 
 /**
@@ -130,26 +131,10 @@ function describe(vhost, summary) {
   return `Virtual host ${vhost}, since ${when(summary.since)}.${unreadable}${others}`;
 }
 
-/** A table that is redrawn only if it changes, because a redraw drops the user's selection. */
-function steadyTable() {
-  const element = h("section");
-  let shown = "";
-  /** @type {(caption: string, columns: unknown[], items: unknown[]) => void} */
-  const update = (caption, columns, items) => {
-    const text = JSON.stringify([caption, items]);
-    if (text !== shown) fill(element, plainTable(caption, columns, items));
-    shown = text;
-  };
-  return { element, update };
-}
-
 export function calls() {
   const chosen = chooseVhost();
-  let [typing, asked, isOn] = [0, 0, false];
-  const search = h("input", { type: "search", id: "search-calls", autocomplete: "off", oninput: () => {
-    clearTimeout(typing);
-    typing = window.setTimeout(again, 250);
-  } });
+  let [asked, isOn] = [0, false];
+  const search = searchField("search-calls", "Message id, request id, queue or method", again);
   const toggle = h("button", { type: "button", hidden: true, onclick: async () => {
     if (isOn && !(await sure("Switch the view of calls off, and discard its data?", "Switch off"))) return;
     await attempt(async () => (isOn ? del : put)(`calls/${path(await chosen)}`));
@@ -157,11 +142,11 @@ export function calls() {
   } });
   const [state, gaps] = [h("span.grow"), h("p.warn.stale", { role: "alert" })];
   const [rates, times] = [chart("Call rates", rate), chart("Longest times", time)];
-  const [rows, recent] = [steadyTable(), steadyTable()];
+  const [rows, recent] = [h("section"), h("section")];
   const content = h("div", { hidden: true },
     h(".charts", {}, rates.element, times.element),
-    h(".bar", {}, h(".field.grow", {}, h("label", { for: "search-calls" }, "Message id, request id, queue or method"), search)),
-    rows.element, recent.element);
+    h(".bar", {}, search.element),
+    rows, recent);
 
   /** @param {Summary} summary */
   function drawCharts({ history }) {
@@ -172,7 +157,7 @@ export function calls() {
   }
 
   async function refresh() {
-    const [mine, wanted, vhost] = [++asked, search.value.trim(), await chosen];
+    const [mine, wanted, vhost] = [++asked, search.input.value.trim(), await chosen];
     const [summary, lookup] = await Promise.all([load(vhost, {}), wanted ? load(vhost, { id: wanted, columns: "recent" }) : null]);
     if (mine !== asked) return;
     isOn = summary?.enabled ?? false;
@@ -185,10 +170,10 @@ export function calls() {
     const matches = (/** @type {Row | Call} */ item) => item.queue.includes(wanted) || item.method.includes(wanted);
     const [found, matching] = [lookup?.recent ?? [], summary.rows.filter(matches)];
     const part = matching.length > ROWS_MAX ? `: ${ROWS_MAX} of ${count(matching.length)}` : "";
-    rows.element.hidden = found.length > 0 && matching.length === 0;
-    rows.update(`Services, worst first${part}. Times are medians`, rowColumns(vhost), matching.slice(0, ROWS_MAX));
-    if (found.length) recent.update("Calls with this id", CALL_COLUMNS, found);
-    else recent.update("Recent unanswered, failed and slow calls", CALL_COLUMNS, summary.recent.filter(matches));
+    rows.hidden = found.length > 0 && matching.length === 0;
+    fill(rows, plainTable(`Services, worst first${part}. Times are medians`, rowColumns(vhost), matching.slice(0, ROWS_MAX)));
+    if (found.length) fill(recent, plainTable("Calls with this id", CALL_COLUMNS, found));
+    else fill(recent, plainTable("Recent unanswered, failed and slow calls", CALL_COLUMNS, summary.recent.filter(matches)));
   }
   return { element: h("div", {}, h(".bar", {}, state, toggle), gaps, content), refresh };
 }

@@ -1,7 +1,9 @@
 import { h, facts, fill, attempt } from "../dom.js";
-import { get, post, path } from "../api.js";
+import { get, post, path, view } from "../api.js";
 import { plainTable } from "../table.js";
 import { bytes, count, countOrUnknown, duration } from "../format.js";
+import { rangeBar, samplesOf } from "../range.js";
+import { nodeCharts } from "./node_charts.js";
 import { nodeTable, stateOf, meter } from "./overview.js";
 import { administers, refresh as again, seeNodes } from "../main.js";
 
@@ -139,17 +141,22 @@ export function node(name) {
   const listens = h("section");
   const memory = h("section");
   const where = `nodes/${path(name)}`;
+  const charts = nodeCharts();
   async function refresh() {
-    const n = await get(where);
+    const n = await get(`${where}?${samplesOf("node_stats")}`);
+    charts.update(n);
     const lines = [["State", stateOf(n)]];
     if (n.running) {
+      const plugins = n.enabled_plugins || [];
       lines.push(["Uptime", duration(n.uptime)], ["Process", n.os_pid], ["Cores", n.processors],
         ["Safe to stop", n.safe_to_stop ? "yes, if no other node is stopped" : h("span.bad", {}, `no: ${n.unsafe_because}`)],
         ["Memory", meter(n.mem_used, n.mem_limit, `${bytes(n.mem_used)} of ${bytes(n.mem_limit)}`)],
         ["Free disk", `${bytes(n.disk_free)} (alarm below ${bytes(n.disk_free_limit)})`],
         ["Files", meter(n.fd_used, n.fd_total, `${count(n.fd_used)} of ${count(n.fd_total)}`)],
-        ["Data", n.db_dir], ["Plugins", (n.enabled_plugins || []).join(", ")]);
+        ["Data", n.db_dir], ["Configuration", n.config_files?.join(", ") || "no file"], ["Log outputs", n.log_files?.join(", ") || "none"],
+        ["Plugins", h("details", { "data-key": "plugins" }, h("summary", {}, `${plugins.length} enabled`), plugins.join(", "))]);
     }
+    if (administers()) lines.push(["Log", h("a", { href: view("logs", name) }, "Show the recent log")]);
     fill(about, facts(lines));
     const { memory: parts } = n.running ? await get(`${where}/memory`) : {};
     fill(memory, plainTable("Memory", [
@@ -161,5 +168,5 @@ export function node(name) {
       { name: "Address", cell: (l) => `${l.ip_address.includes(":") ? `[${l.ip_address}]` : l.ip_address}:${l.port}` },
     ], n.listeners || []));
   }
-  return { title: `Node ${name}`, element: h("div", {}, about, memory, listens), refresh };
+  return { title: `Node ${name}`, element: h("div", {}, about, rangeBar(again), charts.element, memory, listens), refresh };
 }

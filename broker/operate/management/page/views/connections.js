@@ -13,14 +13,14 @@ export function connections() {
   return pagedTable({
     caption: "Connections", key: "connections", where: () => listIn("connections"),
     columns: [
-      { name: "Name", sort: "name", class: "name", cell: (c) => [
+      { name: "Name", sort: "name", class: "wrap", cell: (c) => [
         h("a", { href: view("connections", c.name), "data-key": c.name }, c.user_provided_name || c.client_id || c.name),
         (c.user_provided_name || c.client_id) && h("div.quiet", {}, c.name)] },
       { name: "User", sort: "user", cell: (c) => c.user },
       { name: "Virtual host", sort: "vhost", cell: (c) => c.vhost },
       { name: "Node", sort: "node", cell: (c) => c.node },
       { name: "State", cell: (c) => h(c.state === "blocked" || c.state === "blocking" ? "span.warn" : "span", {}, c.state) },
-      { name: "Protocol", sort: "protocol", cell: (c) => c.protocol },
+      { name: "Protocol", sort: "protocol", class: "name", cell: (c) => c.protocol },
       { name: "TLS", cell: (c) => c.ssl ? "yes" : "no" },
       { name: "Channels", sort: "channels", number: true, cell: (c) => count(c.channels) },
       { name: "From client", number: true, cell: (c) => c.recv_oct_details && `${bytes(Math.round(c.recv_oct_details.rate))}/s` },
@@ -61,8 +61,8 @@ export function connection(name) {
 }
 
 const channelColumns = [
-  { name: "Channel", sort: "name", class: "name", cell: (c) => h("a", { href: view("channels", c.name), "data-key": c.name }, c.name) },
-  { name: "Client", sort: "user_provided_name", class: "name", cell: (c) => c.user_provided_name || "" },
+  { name: "Channel", sort: "name", class: "wrap", cell: (c) => h("a", { href: view("channels", c.name), "data-key": c.name }, c.name) },
+  { name: "Client", sort: "user_provided_name", class: "wrap", cell: (c) => c.user_provided_name || "" },
   { name: "User", sort: "user", cell: (c) => c.user },
   { name: "Virtual host", sort: "vhost", cell: (c) => c.vhost },
   { name: "Node", sort: "node", cell: (c) => c.node },
@@ -93,8 +93,8 @@ export function channel(name) {
       ({ name: title, points: points(c.message_stats?.[`${field}_details`], true) })));
     const queue = (q, key) => h("a", { href: view("queues", q.vhost, q.name), "data-key": key }, q.name);
     fill(consuming, plainTable("Consumers", [
-      { name: "Tag", cell: (k) => k.consumer_tag },
-      { name: "Queue", cell: (k) => queue(k.queue, `consumer/${k.consumer_tag}`) },
+      { name: "Tag", class: "wrap", cell: (k) => k.consumer_tag },
+      { name: "Queue", class: "wrap", cell: (k) => queue(k.queue, `consumer/${k.consumer_tag}`) },
       { name: "Acknowledges", cell: (k) => k.ack_required ? "yes" : "no" },
       { name: "Prefetch", number: true, cell: (k) => count(k.prefetch_count) },
       { name: "Exclusive", cell: (k) => k.exclusive ? "yes" : "no" },
@@ -105,7 +105,7 @@ export function channel(name) {
         : h("a", { href: view("exchanges", f.exchange.vhost, f.exchange.name), "data-key": `to/${f.exchange.name}` }, f.exchange.name) },
       { name: "Publish", number: true, cell: (f) => rate(rateOf(f.stats, "publish")) },
     ], c.publishes || []), plainTable("Receives from", [
-      { name: "Queue", cell: (f) => queue(f.queue, `from/${f.queue.name}`) },
+      { name: "Queue", class: "wrap", cell: (f) => queue(f.queue, `from/${f.queue.name}`) },
       { name: "Deliver", number: true, cell: (f) => rate(rateOf(f.stats, "deliver_get")) },
       { name: "Acknowledge", number: true, cell: (f) => rate(rateOf(f.stats, "ack")) },
     ], c.deliveries || []));

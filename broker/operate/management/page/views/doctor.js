@@ -2,6 +2,7 @@
 
 import { h, fill } from "../dom.js";
 import { get, view } from "../api.js";
+import { counted } from "../format.js";
 import { inVhost } from "../main.js";
 
 /**
@@ -17,6 +18,7 @@ import { inVhost } from "../main.js";
  * @property {string} [vhost]
  * @property {string} [queue]
  * @property {string} [connection]
+ * @property {Finding[]} [effects] The findings that this one causes.
  */
 /** @typedef {{findings: Finding[], notes: string[]}} Diagnosis */
 
@@ -36,45 +38,41 @@ function links({ node, vhost, queue, connection }, key) {
   return all.map((link) => link && h("a", { href: link[1], "data-key": `${key}/${link[0]}` }, link[0]));
 }
 
+/**
+ * @param {Finding} finding
+ * @param {boolean} open Whether it is unfolded when it first appears.
+ * @returns {HTMLElement}
+ */
+function item(finding, open) {
+  // A summary's figures change, and the user's fold must outlast that.
+  const key = JSON.stringify([finding.kind, finding.node, finding.vhost, finding.queue, finding.connection, finding.summary.replace(/\d+/g, "")]);
+  const effects = finding.effects ?? [];
+  return h("details", { open, "data-key": key },
+    h("summary", {}, h(`b.${COLOURS[finding.severity]}`, {}, finding.severity), " ", finding.summary,
+      effects.length > 0 && h("span.quiet", {}, ` (${counted(effects.length, "effect")})`)),
+    h("div", {},
+      finding.evidence.map((line) => h("p", {}, line)),
+      h("p", { "data-key": "advice" }, finding.advice),
+      finding.command && h("pre", {}, finding.command),
+      finding.last_resort && [h("p.warn", {}, finding.last_resort.warning), h("pre", {}, finding.last_resort.command)],
+      h("p.links", { "data-key": "links" }, links(finding, key)),
+      effects.length > 0 && h(".effects", { role: "group", "aria-label": "Effects" },
+        h("p.quiet", {}, "Effects of this cause:"), effects.map((effect) => item(effect, false)))));
+}
+
 export function doctorPanel() {
   const element = h("section.doctor", { "aria-labelledby": "doctor" });
-  /** @type {Map<string, boolean>} The findings that the user folded or unfolded. */
-  const unfolded = new Map();
-  let shown = "";
-
-  /**
-   * @param {Finding} finding
-   * @param {number} at
-   */
-  function item(finding, at) {
-    const key = JSON.stringify([finding.kind, finding.summary]);
-    const open = unfolded.get(key) ?? (at === 0 && finding.severity !== "notice");
-    const details = h("details", { open },
-      h("summary", { "data-key": key, onclick: () => unfolded.set(key, !details.open) },
-        h(`b.${COLOURS[finding.severity]}`, {}, finding.severity), " ", finding.summary),
-      h("div", {},
-        finding.evidence.map((line) => h("p", {}, line)),
-        h("p", {}, finding.advice),
-        finding.command && h("pre", {}, finding.command),
-        finding.last_resort && [h("p.warn", {}, finding.last_resort.warning), h("pre", {}, finding.last_resort.command)],
-        h("p.links", {}, links(finding, key))));
-    return details;
-  }
 
   async function refresh() {
     /** @type {Diagnosis} */
     const diagnosis = await get(inVhost("doctor")).catch((error) => {
-      if (error.status === 401) throw error;
+      // Without the node, the last findings stay, and the page marks them as old.
+      if (error.status === 401 || error.status === 0) throw error;
       return { findings: [], notes: [], error: error.message };
     });
-    // Redrawing would drop the selection while somebody copies a command.
-    const text = JSON.stringify(diagnosis);
-    const selection = getSelection();
-    if (text === shown || (selection && !selection.isCollapsed && element.contains(selection.anchorNode))) return;
-    shown = text;
     const none = "error" in diagnosis ? h("p.warn", {}, `Unknown. ${diagnosis.error}`) : h("p.good", {}, "No problems found.");
     fill(element, h("h2", { id: "doctor" }, "What is wrong right now?"),
-      diagnosis.findings.length ? diagnosis.findings.map(item) : none,
+      diagnosis.findings.length ? diagnosis.findings.map((finding, at) => item(finding, at === 0 && finding.severity !== "notice")) : none,
       diagnosis.notes.map((note) => h("p.quiet", {}, h("small", {}, `Not checked: ${note}`))));
   }
   return { element, refresh };

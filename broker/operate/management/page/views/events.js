@@ -3,6 +3,7 @@
 import { h, fill } from "../dom.js";
 import { get } from "../api.js";
 import { plainTable } from "../table.js";
+import { searchField } from "../form.js";
 import { when } from "../format.js";
 import { refresh as again, session } from "../main.js";
 
@@ -20,7 +21,7 @@ function twoLines(first, second) {
 
 /** @type {{name: string, cell: (entry: Entry) => unknown}[]} */
 const COLUMNS = [
-  { name: "Time and node", cell: (it) => twoLines(when(Date.parse(it.time)), it.node) },
+  { name: "Time and node", cell: (it) => twoLines(h("time", { datetime: it.time, "data-key": `${it.time} ${it.node}` }, when(Date.parse(it.time))), it.node) },
   { name: "User", cell: (it) => twoLines(it.user, `${it.via}, ${it.source}`) },
   { name: "Action", cell: (it) => it.action },
   { name: "Virtual host", cell: (it) => it.vhost },
@@ -30,27 +31,19 @@ const COLUMNS = [
 
 export function events() {
   const list = h("div.events");
-  let typing = 0;
   let asked = 0;
-  let shown = "";
-  const search = h("input", { type: "search", id: "search-events", autocomplete: "off", oninput: () => {
-    clearTimeout(typing);
-    typing = window.setTimeout(again, 250);
-  } });
+  const search = searchField("search-events", "Search", again);
 
   async function refresh() {
     const mine = ++asked;
-    const query = new URLSearchParams({ limit: String(SHOWN_MAX), search: search.value });
+    const query = new URLSearchParams({ limit: String(SHOWN_MAX), search: search.input.value });
     if (session.vhost) query.set("vhost", session.vhost);
     /** @type {Entry[]} */
     const entries = await get(`events?${query}`);
-    // Redrawing an unchanged table would drop the user's selection.
-    const text = JSON.stringify(entries);
-    if (mine !== asked || text === shown) return;
-    shown = text;
+    if (mine !== asked) return;
     const caption = entries.length < SHOWN_MAX ? "Administrative events, newest first" : `The newest ${SHOWN_MAX} administrative events. Search to find older ones`;
     fill(list, plainTable(caption, COLUMNS, entries.reverse()));
   }
-  const bar = h(".bar", {}, h(".field.grow", {}, h("label", { for: "search-events" }, "Search"), search));
+  const bar = h(".bar", {}, search.element);
   return { element: h("section", {}, bar, list), refresh };
 }

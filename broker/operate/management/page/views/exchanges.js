@@ -31,7 +31,7 @@ export function exchanges() {
     caption: "Exchanges", key: "exchanges", where: () => inVhost("exchanges"),
     columns: [
       { name: "Virtual host", sort: "vhost", cell: (x) => x.vhost },
-      { name: "Name", sort: "name", class: "name", cell: (x) => x.name === ""
+      { name: "Name", sort: "name", class: "wrap", cell: (x) => x.name === ""
         ? "(the default exchange)"
         : h("a", { href: view("exchanges", x.vhost, x.name), "data-key": `${x.vhost}/${x.name}` }, x.name) },
       { name: "Type", sort: "type", cell: (x) => x.type },

@@ -1,7 +1,7 @@
 // The blocked and the largest message keys of a queue.
 
 import { h, fill, tell } from "../dom.js";
-import { get, view } from "../api.js";
+import { get, refusal, view } from "../api.js";
 import { count, counted, duration, when } from "../format.js";
 import { plainTable } from "../table.js";
 
@@ -50,7 +50,7 @@ export function keysPanel(where) {
   const [summary, note, tables] = [h("p"), h("p.warn.stale"), h("div")];
   async function refresh() {
     // A user without the read permission gets 401, which must not end the login.
-    const listing = await get(`${where}/keys`).catch((it) => ({ error: it.message }));
+    const listing = await get(`${where}/keys`).catch(refusal);
     const { message_key: source, messages_unindexed: unindexed } = listing;
     tell(summary, source
       ? `${counted(listing.keys, "key")} by ${source}, of which ${count(listing.blocked_keys)} blocked.`

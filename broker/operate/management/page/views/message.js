@@ -1,7 +1,7 @@
 // One message: its preview in a list and its details. Also the list of unacknowledged messages.
 
 import { h, facts, tell } from "../dom.js";
-import { get, view } from "../api.js";
+import { get, refusal, view } from "../api.js";
 import { bytes, count, counted, duration, oneLine, when } from "../format.js";
 import { localTable } from "../list.js";
 
@@ -77,7 +77,7 @@ export function unackedPanel(where) {
   ]);
   async function refresh() {
     // A user without the read permission gets 401, which must not end the login.
-    const { messages = [], total = 0, error = "" } = await get(`${where}/messages/unacked?limit=${UNACKED_MAX}&truncate=8000`).catch((it) => ({ error: it.message }));
+    const { messages = [], total = 0, error = "" } = await get(`${where}/messages/unacked?limit=${UNACKED_MAX}&truncate=8000`).catch(refusal);
     tell(note, total > messages.length ? `These are the ${messages.length} longest held of ${count(total)}.` : error);
     table.element.hidden = Boolean(error);
     table.update(messages);

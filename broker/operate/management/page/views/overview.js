@@ -8,7 +8,7 @@ import { rangeBar, samplesOf } from "../range.js";
 import { doctorPanel } from "./doctor.js";
 
 /** What the API calls a node's absence: 0, 1, 2. */
-const STATES = [{ name: "up", color: "var(--good)" }, { name: "unreachable", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
+export const STATES = [{ name: "up", color: "var(--good)" }, { name: "unreachable", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
 
 export function overview() {
   const doctor = doctorPanel();
@@ -43,7 +43,7 @@ export function overview() {
       tile(count(totals.connections), "connections", "#/connections"),
       tile(count(totals.channels), "channels", "#/channels"),
       tile(count(totals.queues), "queues", "#/queues"),
-      tile(queued.queues_unavailable ? "unknown" : count(totals.consumers), "consumers"));
+      tile(queued.queues_unavailable ? "unknown" : count(totals.consumers), "consumers", "#/consumers"));
     stale.textContent = staleness(queued);
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([name, field]) =>
       ({ name, points: points(queued[`${field}_details`], false) })));
@@ -89,7 +89,7 @@ export function nodeTable(list) {
     list.length > 1 && { name: "Safe to stop", cell: (n) => !n.running ? "" : n.safe_to_stop ? "yes" : h("span.warn", { title: n.unsafe_because }, "no") },
     { name: "Uptime", cell: (n) => n.running ? duration(n.uptime) : "" },
     { name: "Memory", cell: (n) => n.running ? meter(n.mem_used, n.mem_limit, `${bytes(n.mem_used)} of ${bytes(n.mem_limit)}`) : "" },
-    { name: "Free disk", cell: (n) => n.running ? `${bytes(n.disk_free)} (alarm below ${bytes(n.disk_free_limit)})` : "" },
+    { name: "Free disk", cell: (n) => n.running ? [bytes(n.disk_free), h("div", {}, h("small", {}, `alarm below ${bytes(n.disk_free_limit)}`))] : "" },
     { name: "Files", cell: (n) => n.running ? meter(n.fd_used, n.fd_total, `${count(n.fd_used)} of ${count(n.fd_total)}`) : "" },
     { name: "Groups led", number: true, cell: (n) => n.running ? count(led(n)) : "" },
     { name: "Entries behind", number: true, cell: (n) => list.length === 1 ? "–" : countOrUnknown(n.entries_behind) },

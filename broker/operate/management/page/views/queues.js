@@ -97,7 +97,7 @@ function getForm(where) {
       const got = ackmode === "peek"
         ? await get(`${where}/peek?${new URLSearchParams(given)}`)
         : await post(`${where}/get`, values);
-      fill(shown, got.map((message, i) => h("section.message", {}, h("h2", {}, `Message ${count(first + i)}`),
+      shown.replaceChildren(...got.map((message, i) => h("section.message", {}, h("h2", {}, `Message ${count(first + i)}`),
         messageDetails({ ...message, truncated: message.payload_bytes > values.truncate }))));
       again();
       if (got.length) return `Showing ${counted(got.length, "message")}.`;
@@ -139,8 +139,8 @@ export function queue(vhost, name) {
   const clients = streamClients(vhost, name);
   const bound = bindingTable("Bindings", `${where}/bindings`, fromSource);
   const consumers = localTable("Consumers", [
-    { name: "Client", cell: (c) => c.channel_details.user_provided_name || h("span.quiet", {}, "unnamed") },
-    { name: "Tag", cell: (c) => c.consumer_tag },
+    { name: "Client", class: "wrap", cell: (c) => c.channel_details.user_provided_name || h("span.quiet", {}, "unnamed") },
+    { name: "Tag", class: "wrap", cell: (c) => c.consumer_tag },
     { name: "Channel", cell: (c) => h("a", { href: view("channels", c.channel_details.name), "data-key": `${c.channel_details.name}/${c.consumer_tag}` }, c.channel_details.name) },
     { name: "Acknowledges", cell: (c) => c.ack_required ? "yes" : "no" },
     { name: "Prefetch", number: true, cell: (c) => count(c.prefetch_count) },
@@ -208,7 +208,8 @@ export function queue(vhost, name) {
     const known = (text) => q.state === "down" ? h("span.warn", {}, "unknown while the queue has no leader") : text;
     const lines = [
       ["Virtual host", q.vhost], ["Type", q.type], ["Features", features(q)], ["Arguments", oneLine(q.arguments) || "none"],
-      ["Policy", q.policy || "none"], ["Effective policy", oneLine(q.effective_policy_definition) || "none"],
+      ["Policy", q.policy ? h("a", { href: view("policies", q.vhost, q.policy) }, q.policy) : "none"], ["Operator policy", q.operator_policy || "none"],
+      ["Effective policy", oneLine(q.effective_policy_definition) || "none"],
       ["Leader", q.leader || q.node || "unknown"],
       ["Replicas", several ? `${online.length} of ${members.length} online` : "1"],
       ["Requested replicas", (String(q.requested_replicas ?? "") || "the default") + (q.replica_move ? ` (${q.replica_move})` : "")],

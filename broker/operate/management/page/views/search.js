@@ -1,7 +1,9 @@
 // A queue's tab "Messages": the search, its results, and the summary of dead letters.
 
 import { h, fill, tell } from "../dom.js";
+import { options } from "../address.js";
 import { post } from "../api.js";
+import { viewState } from "../drafts.js";
 import { bytes, count, counted, duration, when } from "../format.js";
 import { PAGE_SIZE, localTable, selection } from "../list.js";
 import { progress } from "../progress.js";
@@ -42,13 +44,16 @@ const FILTERS = [
 
 /** @param {string} where The queue's path in the API. */
 export function messagesPanel(where) {
-  const inputs = Object.fromEntries(FILTERS.map(([key, , placeholder]) => [key, h("input", { id: `find-${key}`, placeholder, autocomplete: "off" })]));
+  const address = options("find");
+  const inputs = Object.fromEntries(FILTERS.map(([key, , placeholder]) => [key, h("input", { id: `find-${key}`, placeholder, autocomplete: "off", value: address.get(key) })]));
   const readFilter = () => Object.fromEntries(FILTERS.filter(([key]) => inputs[key].value).map(([key, , , parse]) => [key, parse(inputs[key].value)]));
   /** The filter of the visible results. */
   let filter = {};
   /** @type {(string | null | undefined)[]} The cursor at which each page starts; `null` is the end. */
   let starts = [];
   let page = 0;
+  const state = /** @type {{search?: [object, number, typeof starts]}} */ (viewState());
+  if (state.search) [filter, page, starts] = state.search;
 
   const status = progress();
   const results = h("div");
@@ -89,7 +94,7 @@ export function messagesPanel(where) {
       { name: "Size", number: true, cell: (it) => bytes(it.payload_bytes) },
       { name: "Message", class: "rest", cell: preview },
     ];
-    fill(results, plainTable("Messages, oldest first", columns.filter(Boolean), messages));
+    fill(results, plainTable(`Messages, oldest first, as of ${new Date().toLocaleTimeString()}`, columns.filter(Boolean), messages));
     previous.disabled = page === 0;
     next.disabled = !starts[page + 1];
     tell(position, `page ${page + 1}`);
@@ -99,6 +104,7 @@ export function messagesPanel(where) {
   function search(wanted) {
     return status.run(async (task) => {
       const asked = wanted === 0 ? readFilter() : filter;
+      if (wanted === 0) address.set(Object.fromEntries(FILTERS.map(([key]) => [key, inputs[key].value])));
       const found = [];
       let cursor = starts[wanted], scanned = 0, answer;
       do {
@@ -110,6 +116,7 @@ export function messagesPanel(where) {
         task.report(`Searched ${count(scanned)} of ${counted(answer.total, "message")}…`, scanned, answer.total);
       } while (cursor && found.length < PAGE_SIZE);
       [filter, page, starts] = [asked, wanted, [undefined, ...starts.slice(1, wanted + 1), cursor]];
+      state.search = [filter, page, starts];
       draw(found);
       return `Found ${cursor ? "at least " : ""}${count(page * PAGE_SIZE + found.length)} of ${counted(answer.total, "message")}.`;
     });
@@ -150,7 +157,7 @@ export function messagesPanel(where) {
       h(".grow", {}, status.element), previous, next, position));
   let isFirst = true;
   function refresh() {
-    if (isFirst) search(0);
+    if (isFirst) search(page);
     isFirst = false;
     return actions.refresh();
   }

@@ -1,7 +1,7 @@
 // The publishers, consumers and stored offsets of the stream protocol.
 
 import { h, tell } from "../dom.js";
-import { get, path, view } from "../api.js";
+import { get, path, refusal, view } from "../api.js";
 import { count, countOrUnknown } from "../format.js";
 import { localTable } from "../list.js";
 
@@ -86,7 +86,7 @@ export function streamClients(vhost, stream) {
     await clients.refresh((kind) => `stream/${kind}/${path(vhost)}?stream=${path(stream)}`);
     // A user without the read permission gets 401, which must not end the login.
     const { offsets = {}, lags = {}, error } = await get(`stream/${path(vhost, stream)}/tracking?type=offset&lags=true`)
-      .catch((failure) => ({ error: failure.message }));
+      .catch(refusal);
     tell(note, error ? `The stored offsets are unknown. ${error}` : "");
     stored.element.hidden = Boolean(error);
     stored.update(Object.entries(offsets).map(([name, value]) => ({ name, value, lag: lags[name] })));

@@ -1,0 +1,70 @@
+// What setting or clearing a policy would do, from the broker's dry run.
+
+import { h } from "../dom.js";
+import { bytes, count, counted } from "../format.js";
+import { plainTable } from "../table.js";
+
+/**
+ * @template T
+ * @typedef {import("../list.js").Column<T>[]} Columns
+ */
+/**
+ * The lists are bounded, and `totals` counts everything.
+ * @typedef {object} Effect
+ * @property {{name: string, policy_before: ?string, policy_after: ?string}[]} queues
+ * @property {{queue: string, from: string[], to: string[], bytes: number, waits_for: ?string}[]} moves
+ * @property {{name: string, bytes_needed: number, bytes_available: ?number}[]} nodes
+ * @property {{queue: string, messages: number, bytes: number, reason: string}[]} drops
+ * @property {{queues: number, moves: number, dropped_messages: number}} totals
+ */
+
+/** @param {?string} name */
+const orNone = (name) => name ?? h("span.quiet", {}, "none");
+
+/** @type {Columns<Effect["queues"][number]>} */
+const QUEUES = [
+  { name: "Queue", class: "wrap", cell: (queue) => queue.name },
+  { name: "Policy now", cell: (queue) => orNone(queue.policy_before) },
+  { name: "Policy afterwards", cell: (queue) => orNone(queue.policy_after) },
+];
+/** @type {Columns<Effect["moves"][number]>} */
+const MOVES = [
+  { name: "Queue", class: "wrap", cell: (move) => move.queue },
+  { name: "From", cell: (move) => move.from.join(", ") },
+  { name: "To", cell: (move) => move.to.join(", ") },
+  { name: "Size", number: true, cell: (move) => bytes(move.bytes) },
+  { name: "Waits for", class: "wrap", cell: (move) => move.waits_for && h("span.warn", {}, move.waits_for) },
+];
+/** @type {Columns<Effect["nodes"][number]>} */
+const NODES = [
+  { name: "Node", cell: (node) => node.name },
+  { name: "Needed", number: true, cell: (node) => h(node.bytes_needed > (node.bytes_available ?? Infinity) ? "b.bad" : "span", {}, bytes(node.bytes_needed)) },
+  { name: "Available", number: true, cell: (node) => bytes(node.bytes_available) || "unknown" },
+];
+/** @type {Columns<Effect["drops"][number]>} */
+const DROPS = [
+  { name: "Queue", class: "wrap", cell: (drop) => drop.queue },
+  { name: "Messages", number: true, cell: (drop) => count(drop.messages) },
+  { name: "Size", number: true, cell: (drop) => bytes(drop.bytes) },
+  { name: "Reason", class: "wrap", cell: (drop) => drop.reason },
+];
+
+/** @type {(caption: string, columns: unknown[], rows: unknown[], total?: number) => unknown} */
+function table(caption, columns, rows, total = rows.length) {
+  const part = total > rows.length ? `: ${count(rows.length)} of ${count(total)}` : "";
+  return rows.length > 0 && plainTable(caption + part, columns, rows);
+}
+
+/** @param {Effect} effect */
+export const needsConsent = ({ totals }) => totals.dropped_messages > 0 || totals.moves > 0;
+
+/** @param {Effect} effect */
+export function effectView({ queues, moves, nodes, drops, totals }) {
+  return h(".effect", {},
+    h("p", {}, `This affects ${counted(totals.queues, "queue")}, moves ${count(totals.moves)}, and `,
+      h(totals.dropped_messages > 0 ? "b.bad" : "span", {}, `drops ${counted(totals.dropped_messages, "message")}`), "."),
+    table("Dropped messages", DROPS, drops),
+    table("Moves", MOVES, moves, totals.moves),
+    totals.moves > 0 && table("Disk space for the moves", NODES, nodes),
+    table("Affected queues", QUEUES, queues, totals.queues));
+}
