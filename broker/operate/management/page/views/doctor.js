@@ -45,7 +45,7 @@ function links({ node, vhost, queue, connection }, key) {
  */
 function item(finding, open) {
   // A summary's figures change, and the user's fold must outlast that.
-  const key = JSON.stringify([finding.kind, finding.node, finding.vhost, finding.queue, finding.connection, finding.summary.replace(/\d+/g, "")]);
+  const key = JSON.stringify([finding.kind, finding.node, finding.vhost, finding.queue, finding.connection, finding.summary.replace(/('[^']*')|\d+/g, "$1")]);
   const effects = finding.effects ?? [];
   return h("details", { open, "data-key": key },
     h("summary", {}, h(`b.${COLOURS[finding.severity]}`, {}, finding.severity), " ", finding.summary,
