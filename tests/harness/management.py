@@ -122,9 +122,9 @@ def start(launch, name="managed", plugins=("rabbitmq_management",), **settings):
 class Three(Cluster):
     """A cluster whose nodes serve HTTP; `apis[n]` is node n's API, `metrics[n]` its metrics."""
 
-    def __init__(self, binary, base):
+    def __init__(self, binary, base, **settings):
         self.apis, self.metrics = [], []
-        super().__init__(binary, base)
+        super().__init__(binary, base, **settings)
 
     def make(self, port, lists):
         ports = free_port(), free_port()

@@ -6,7 +6,9 @@ loopback and keep their data in a folder that the caller names. Every process is
 and `close` take down whole.
 """
 
+import functools
 import itertools
+import mmap
 import os
 import shlex
 import shutil
@@ -42,6 +44,13 @@ class StartFailed(Exception):
 # Browsers and Node's fetch refuse some ports, of which 10080 is the highest.
 PORTS_FROM, PORTS_OF_WORKER, WORKERS = 10100, 1000, 20
 ports_given = itertools.count(int.from_bytes(os.urandom(4)))
+
+
+@functools.cache
+def has_setting(binary, key):
+    """Whether a binary knows a key. Those of earlier releases refuse the keys that they lack."""
+    with open(shutil.which(binary) or binary, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return content.find(key.encode()) >= 0
 
 
 def free_port():
@@ -330,6 +339,9 @@ class Leveret(Server):
         # Benchmarks use this class too, and keep the broker's default.
         if workers := os.environ.get("LEVERET_TEST_WORKERS"):
             settings.setdefault("leveret.worker_threads", workers)
+            # A test's light load would leave one worker active, and meet no race.
+            if has_setting(self.binary, "leveret.min_active_workers"):
+                settings.setdefault("leveret.min_active_workers", 2)
         sets = [f"--set={key}={value}" for key, value in settings.items()]
         return [self.binary, "server", "--data-dir", str(self.data_dir), *sets]
 

@@ -11,6 +11,7 @@ mod listeners;
 mod panic_hook;
 mod pid_file;
 mod restart;
+mod runtime;
 mod serve;
 mod signal;
 mod watchdog;
@@ -30,7 +31,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::internal::Configuration;
-use leveret_net::worker;
 use leveret_node::Node;
 use leveret_node::data_dir::reset;
 use leveret_storage::disk::{Disk, HostDisk};
@@ -41,12 +41,8 @@ use crate::management::{self, Management};
 use panic_hook::AbortOnPanic;
 use pid_file::PidFile;
 use restart::{initial_presence, restart};
+use runtime::WorkerRuntime;
 use watchdog::Watchdog;
-
-/// Tasks polled between checks of tokio's global queue, which takes the overflow of a worker's
-/// local queue. With the default, overflowed tasks wait for the local queue to empty, which never
-/// happens with thousands of busy connections. With 1 every task is polled in each round.
-const GLOBAL_QUEUE_INTERVAL: u32 = 1;
 
 /// The interfaces of a real process: the control socket, HTTP and the reports to its supervisor.
 #[derive(Default)]
@@ -128,7 +124,7 @@ fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCo
     let signals = match ephemeral {
         // A signal during the start must not leave the data directory behind.
         Some(ephemeral) => {
-            let _context = runtime.enter();
+            let _context = runtime.handle().enter();
             signal::listen(Some(ephemeral.parent()))?
         }
         None => signals(),
@@ -147,13 +143,13 @@ fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCo
         ));
     }
     drop(process);
-    runtime.shutdown_timeout(Duration::from_secs(1));
+    runtime.shut_down(Duration::from_secs(1));
     exit.map(|_| ExitCode::SUCCESS)
 }
 
 /// Takes the steps that precede a node's run in any real process, and returns its runtime.
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
-fn prepare(config: &Configuration) -> Result<tokio::runtime::Runtime, String> {
+fn prepare(config: &Configuration) -> Result<WorkerRuntime, String> {
     leveret_node::internal::check_restrictions(config)?;
     for ignored in &config.ignored {
         tracing::info!(
@@ -164,21 +160,5 @@ fn prepare(config: &Configuration) -> Result<tokio::runtime::Runtime, String> {
         );
     }
     leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
-    let threads = leveret_node::internal::worker_threads(config);
-    let busy_polls = config.busy_polls;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
-        .thread_name("leveret")
-        .on_thread_park(move || {
-            leveret_node::release_thread_pages();
-            worker::on_park(busy_polls);
-        })
-        .enable_all()
-        .build()
-        .map_err(|e| format!("cannot start the runtime: {e}"))?;
-    if busy_polls {
-        runtime.spawn(worker::busy_poll());
-    }
-    Ok(runtime)
+    WorkerRuntime::start(config).map_err(|e| format!("cannot start the runtime: {e}"))
 }

@@ -431,7 +431,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         inner,
         entry,
         link: link.clone(),
-        writer: leveret_host::spawn(writer),
+        writer: leveret_host::spawn(purpose.writer_to(peer.node).run(writer)),
     };
     let handler = inner.handlers.of(purpose);
     handler.connected(&link);

@@ -177,11 +177,12 @@ pub(super) fn admit(
     };
     let handler = Arc::clone(inner.handlers.of(purpose));
     let serving = Arc::clone(&handler);
+    let reader = purpose.reader_of(peer.node);
     let served = async move {
         let _close = CloseOnDrop(sender);
         let writing = leveret_host::spawn(writer);
         let _writing = AbortOnDrop(writing.abort_handle());
-        serving.serve(inbound).await;
+        reader.run(serving.serve(inbound)).await;
     };
     match entry {
         Some(entry) => {

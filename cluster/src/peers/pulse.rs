@@ -12,12 +12,13 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_bytes::internal::DataFeature;
+use leveret_host::internal::{StallMeter, Workers};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
@@ -59,8 +60,11 @@ const NOTABLE_ROUND_TRIP: Duration = Duration::from_millis(100);
 pub(super) struct Own {
     /// The runtime of the `heartbeat` thread.
     pub(super) runtime: OnceLock<Handle>,
+    /// Set by the watch. It is `None` on a program's own runtime.
+    workers: OnceLock<Option<Arc<Workers>>>,
     workers_ran_ms: AtomicU64,
     busy_until_ms: AtomicU64,
+    is_loaded: AtomicBool,
     sync_us: AtomicU64,
     syncing_until_ms: AtomicU64,
 }
@@ -68,6 +72,7 @@ pub(super) struct Own {
 impl Own {
     /// Records that a worker has run the watch over the peers.
     pub(super) fn workers_ran(&self, now_ms: u64) {
+        self.workers.get_or_init(Workers::current);
         if self.lag_ms(now_ms) > BUSY_GAP_MS {
             self.mark_busy(now_ms);
         }
@@ -101,6 +106,7 @@ impl Own {
 #[derive(Default)]
 pub(super) struct Measured {
     reported: NodeTiming,
+    is_loaded: bool,
     round_trips: VecDeque<Duration>,
     /// The pulses that may still be skipped.
     skips: u8,
@@ -147,6 +153,7 @@ impl Measured {
             self.reported.sync = sync;
             self.reported.majority_round_trip = round_trip;
             self.reported.is_busy = *busy == 1;
+            self.is_loaded = body.get(17) == Some(&1);
         }
     }
 
@@ -177,13 +184,15 @@ pub(super) fn echo(pulse: &Bytes) -> Option<OutFrame> {
     OutFrame::new(header, pulse.get(..8)?.to_vec()).ok()
 }
 
-fn encode_pulse(now: Duration, own: &NodeTiming) -> Vec<u8> {
+fn encode_pulse(now: Duration, own: &NodeTiming, is_loaded: bool) -> Vec<u8> {
     let mut body = (now.as_micros() as u64).to_le_bytes().to_vec();
     for time in [own.sync, own.majority_round_trip] {
         let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         body.extend(micros.to_le_bytes());
     }
     body.push(u8::from(own.is_busy));
+    // Nodes of earlier releases ignore this byte.
+    body.extend(is_loaded.then_some(1));
     body
 }
 
@@ -221,22 +230,11 @@ impl SyncMeter {
 
 /// Whether one worker has been inside the same task since the last call. The other workers may run
 /// the watch meanwhile, but not the tasks that this one has woken.
-fn has_blocked_worker(workers: &Handle, before: &mut Vec<(u64, Duration)>) -> bool {
-    if leveret_host::is_simulated() {
-        // Simulated tasks do not run on tokio's workers.
-        return false;
-    }
-    let metrics = workers.metrics();
-    let progress = |worker| {
-        let parks = metrics.worker_park_unpark_count(worker);
-        (parks, metrics.worker_total_busy_duration(worker))
-    };
-    let now: Vec<_> = (0..metrics.num_workers()).map(progress).collect();
-    // The count is even while a worker is not parked.
-    let mut pairs = now.iter().zip(before.iter());
-    let is_blocked = pairs.any(|(now, before)| now == before && now.0.is_multiple_of(2));
-    *before = now;
-    is_blocked
+fn has_blocked_worker(inner: &Inner, stalls: &mut StallMeter) -> bool {
+    // The watch finds the workers when it first runs. Simulated tasks do not run on workers.
+    let workers = inner.own.workers.get();
+    let workers = workers.filter(|_| !leveret_host::is_simulated());
+    workers.is_some_and(|workers| stalls.count(&inner.runtime, workers.as_deref()) > 0)
 }
 
 /// Returns whether `value` has just risen to `limit`.
@@ -250,7 +248,8 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
     let inner = &*peers.0;
     let mut ticks = tokio::time::interval_at(next_beat(), INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut meter, mut workers) = (SyncMeter::default(), Vec::new());
+    let mut meter = SyncMeter::default();
+    let mut stalls = StallMeter::default();
     let (mut slow_disk, mut slow_link, mut stuck_ticks) = (false, false, 0u32);
     let mut was_prompt = false;
     loop {
@@ -269,7 +268,7 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
             continue;
         }
         stuck_ticks = 0;
-        if has_blocked_worker(&inner.runtime, &mut workers) {
+        if has_blocked_worker(inner, &mut stalls) {
             inner.own.mark_busy(now_ms);
         }
         if let Some(store) = store.upgrade() {
@@ -293,9 +292,12 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
         };
         let sends_pulse = DataFeature::Pulses.is_in(inner.versions.own().min)
             || own.sync >= PROMPT && peers.nodes().into_iter().any(is_raised);
-        let (kind, body) = match sends_pulse {
-            true => (kind::PULSE, encode_pulse(inner.start.elapsed(), &own)),
-            false => (kind::HEARTBEAT, Vec::new()),
+        let is_loaded = inner.own.is_loaded.load(Relaxed);
+        let (kind, body) = if sends_pulse {
+            let pulse = encode_pulse(inner.start.elapsed(), &own, is_loaded);
+            (kind::PULSE, pulse)
+        } else {
+            (kind::HEARTBEAT, Vec::new())
         };
         let is_routine = std::mem::replace(&mut was_prompt, is_prompt) && is_prompt;
         let nodes = peers.nodes().into_iter().filter(|node| {
@@ -389,6 +391,21 @@ impl Peers {
         self.0.timings().0
     }
 
+    /// Tells the peers whether this node has enough work to fill one worker.
+    #[doc(hidden)]
+    pub fn set_loaded(&self, is_loaded: bool) {
+        self.0.own.is_loaded.store(is_loaded, Relaxed);
+    }
+
+    /// Whether this node or a reachable peer has called [`Peers::set_loaded`] with `true`.
+    #[doc(hidden)]
+    pub fn has_loaded_node(&self) -> bool {
+        let is_up = |node| self.0.board.state(node).0 == PeerState::Up;
+        let entries = self.0.entries.read();
+        let mut peers = entries.iter().filter(|(node, _)| is_up(**node));
+        self.0.own.is_loaded.load(Relaxed) || peers.any(|(_, peer)| peer.measured.lock().is_loaded)
+    }
+
     /// This node's sync time, unless its disk is idle.
     pub fn current_sync(&self) -> Option<Duration> {
         let own = &self.0.own;
@@ -430,11 +447,13 @@ mod tests {
             is_busy: true,
             ..NodeTiming::default()
         };
-        let pulse = encode_pulse(Duration::ZERO, &busy);
+        measured.record_pulse(&encode_pulse(Duration::ZERO, &NodeTiming::default(), true));
+        assert!(measured.is_loaded);
+        let pulse = encode_pulse(Duration::ZERO, &busy, false);
         measured.record_pulse(&pulse[..16]);
         assert_eq!(measured.reported, NodeTiming::default());
         measured.record_pulse(&pulse);
-        assert_eq!(measured.reported, busy);
+        assert_eq!((measured.reported, measured.is_loaded), (busy, false));
         assert!((0..2 * SAMPLES).all(|_| echo(&mut measured, 3000) == 200));
     }
 

@@ -24,6 +24,8 @@ use leveret_tls::Watched;
 use sha2::Sha256;
 
 use super::rotation::Cookies;
+use leveret_host::internal::SerialPart;
+
 use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};
 use crate::version::VersionRange;
@@ -71,6 +73,26 @@ pub enum Purpose {
 impl Purpose {
     /// The connections that each member keeps to every other, in numeric order.
     pub const OF_MEMBERS: [Purpose; 3] = [Purpose::Raft, Purpose::Session, Purpose::Stream];
+
+    /// The task that reads a connection of this purpose from a peer.
+    pub(crate) fn reader_of(self, peer: NodeId) -> SerialPart {
+        let kind = match self {
+            Purpose::Raft => "raft_reader",
+            Purpose::Session => "session_reader",
+            _ => "other_reader",
+        };
+        SerialPart { kind, id: peer }
+    }
+
+    /// The task that writes a connection of this purpose to a peer.
+    pub(crate) fn writer_to(self, peer: NodeId) -> SerialPart {
+        let kind = match self {
+            Purpose::Raft => "raft_writer",
+            Purpose::Session => "session_writer",
+            _ => "other_writer",
+        };
+        SerialPart { kind, id: peer }
+    }
 
     fn from_u8(byte: u8) -> Option<Purpose> {
         let all = [

@@ -17,10 +17,12 @@ pub mod machine;
 pub mod net;
 mod os;
 pub mod random;
+mod serial;
 pub mod sync;
 mod task;
 pub mod thread;
 mod time;
+mod workers;
 
 /// Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
 /// release.
@@ -31,6 +33,8 @@ pub mod internal {
         limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
         set_user_timeout, short_path_of, threads,
     };
+    pub use crate::serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};
+    pub use crate::workers::{BusyTime, Pacing, StallMeter, Workers, active_workers};
 }
 
 use std::cell::{Cell, RefCell};

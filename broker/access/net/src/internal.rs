@@ -3,3 +3,9 @@
 
 pub use crate::descriptors::connections_at_hard_limit;
 pub use crate::work_tracker::{Work, WorkTracker};
+
+/// The time that this worker has spent on polls for input since the last call.
+#[inline]
+pub fn take_polled_time() -> std::time::Duration {
+    crate::worker::take_polled()
+}

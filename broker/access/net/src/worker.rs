@@ -44,6 +44,8 @@ struct Load {
     idle_since: Option<Instant>,
     score: u16,
     is_polling: bool,
+    /// The time in polls that ended with an input, since [`take_polled`].
+    polled_ns: u32,
 }
 
 impl Load {
@@ -52,6 +54,7 @@ impl Load {
         idle_since: None,
         score: 0,
         is_polling: false,
+        polled_ns: 0,
     };
 
     fn is_busy(self) -> bool {
@@ -65,9 +68,10 @@ impl Load {
         if !is_small || waited.is_some_and(|waited| waited > wait_max) {
             self.score = self.score.saturating_sub(PENALTY);
             self.is_polling &= self.score > 0;
-        } else if waited.is_some() {
+        } else if let Some(waited) = waited {
             self.score += 1;
             if self.is_polling {
+                self.polled_ns = self.polled_ns.saturating_add(waited.subsec_nanos());
                 self.score = self.score.min(POLLING_SCORE_MAX);
             } else if self.score == START_SCORE {
                 (self.is_polling, self.score) = (true, TRIAL_SCORE);
@@ -122,6 +126,11 @@ pub fn on_park(busy_polls: bool) {
     }
 }
 
+#[inline]
+pub(crate) fn take_polled() -> Duration {
+    Duration::from_nanos(update(|load| std::mem::take(&mut load.polled_ns)).into())
+}
+
 /// The task through which a worker busy-polls: a yield makes the runtime check the sockets without
 /// blocking. Never returns.
 pub async fn busy_poll() {
@@ -155,6 +164,13 @@ mod tests {
         assert_eq!(play(&[30], false).2, 0);
         // Calls at a fixed rate.
         assert_eq!(play(&[900, 30, 30, 30], true).2, 0);
+    }
+
+    #[test]
+    fn time_in_polls_is_counted() {
+        let (load, _, polls) = play(&[30], true);
+        assert!(load.polled_ns.abs_diff(polls as u32 * 30_000) <= 30_000);
+        assert_eq!(play(&[900], true).0.polled_ns, 0);
     }
 
     #[test]

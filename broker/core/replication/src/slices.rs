@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_host::Age;
+use leveret_host::internal::{SerialPart, SerialTimer};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::tenants::Tenants;
@@ -117,6 +118,7 @@ pub struct TimedGuard<'a, T> {
     // Declared first, so that the lock is released before the slice is logged.
     guard: MutexGuard<'a, T>,
     slice: Hold<'a>,
+    _timer: Option<SerialTimer>,
 }
 
 impl<T> TimedMutex<T> {
@@ -146,7 +148,15 @@ impl<T> TimedMutex<T> {
     pub fn lock_for(&self, operation: &'static str) -> TimedGuard<'_, T> {
         let guard = self.lock_untimed();
         let slice = Hold::start(operation, self.group, self.tenants.as_deref());
-        TimedGuard { guard, slice }
+        let part = SerialPart {
+            kind: "group_lock",
+            id: self.group.into(),
+        };
+        TimedGuard {
+            guard,
+            slice,
+            _timer: part.enter(),
+        }
     }
 
     /// Locks for the named operation on one queue.

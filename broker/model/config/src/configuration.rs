@@ -85,6 +85,10 @@ settings! {
         pub clock_settle_ms: u64 = 60_000,
         /// A worker may busy-poll between closely spaced inputs.
         pub busy_polls: bool = true,
+        /// The workers that stay active without a load.
+        pub active_workers_min: usize = 1,
+        /// The node measures the processor time of its locks and peer connections.
+        pub measures_serial_parts: bool,
         /// The labels of this node, which reports show.
         pub node_tags: Named<String>,
         /// The labels of the cluster.

@@ -147,7 +147,7 @@ impl Embedded {
             Ok("a request of the program")
         });
         let exit = lifecycle::run(config, presence, stop_request, runtime.handle(), self);
-        runtime.shutdown_timeout(RELEASE_TIMEOUT);
+        runtime.shut_down(RELEASE_TIMEOUT);
         let node = self.node.lock().take();
         let released = node.map_or(Ok(()), release);
         exit.and_then(|exit| released.map(|()| exit))

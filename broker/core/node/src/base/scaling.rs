@@ -3,14 +3,22 @@
 use leveret_cluster::GroupId;
 use leveret_config::internal::Configuration;
 
-/// The number of workers: as configured, or half of the cores and at least one.
+/// The most workers: as configured, or the cores less an eighth for the journal and the kernel.
 ///
-/// Connections on the same thread wake each other without a system call. On two cores, one worker
-/// moves more messages than two for a third of the CPU time, and leaves a core to the journal
-/// writer.
+/// Only as many are active as the load needs, so a high number costs a light load nothing. On two
+/// cores, one worker moves more messages than two, and leaves a core to the journal writer.
 pub fn worker_threads(config: &Configuration) -> usize {
-    let half = || leveret_host::machine::cores() / 2;
-    config.node.worker_threads.unwrap_or_else(half).max(1)
+    let default = || default_workers(leveret_host::machine::cores());
+    config.node.worker_threads.unwrap_or_else(default).max(1)
+}
+
+fn default_workers(cores: usize) -> usize {
+    (cores - (cores / 8).max(1)).clamp(1, 1024)
+}
+
+/// The workers that run tasks at present. Call this on a worker.
+pub(crate) fn active_workers(config: &Configuration) -> usize {
+    leveret_host::internal::active_workers().unwrap_or_else(|| worker_threads(config))
 }
 
 /// The number of local groups that get new queues. A fanout is stored once for each group, so the
@@ -23,8 +31,17 @@ pub(crate) fn local_groups(config: &Configuration) -> GroupId {
     }
 }
 
-/// Whether workers compute the journal's checksums. With few workers, they are the bottleneck and
-/// the journal's thread is not.
-pub(crate) fn workers_compute_checksums(config: &Configuration) -> bool {
+/// Whether other threads relieve the journal's writer of checksums and long syncs. With few
+/// workers, they are the bottleneck and the writer is not.
+pub(crate) fn relieves_journal_writer(config: &Configuration) -> bool {
     worker_threads(config) >= 4
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn default_workers_leave_an_eighth_of_the_cores() {
+        let workers = [1, 2, 3, 4, 8, 16, 32, 64].map(super::default_workers);
+        assert_eq!(workers, [1, 1, 2, 3, 7, 14, 28, 56]);
+    }
 }

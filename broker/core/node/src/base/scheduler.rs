@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leveret_host::internal::active_workers;
 use leveret_storage::{Histogram, HistogramCell};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
@@ -60,19 +61,25 @@ impl TrafficMeter {
     /// can wake many busy consumers, and a quiet client would wait for all of them.
     #[inline]
     pub fn must_queue(&self, scheduler: &Scheduler, now_ms: u64) -> bool {
-        let is_full = |admissions: &Semaphore| admissions.available_permits() == 0;
+        let is_full =
+            |(permits, workers): &(Semaphore, usize)| permits.available_permits() < share(*workers);
         self.is_busy == Some(true)
             && scheduler.has_quiet_clients(now_ms)
             && scheduler.admissions.get().is_some_and(is_full)
     }
 }
 
+/// The permits that one admission takes, so that only the active workers admit a connection.
+fn share(workers: usize) -> usize {
+    (workers / active_workers().unwrap_or(workers)).max(1)
+}
+
 /// The queue of a node's busy connections.
 #[derive(Debug, Default)]
 pub struct Scheduler {
-    /// One permit for each worker. Empty until the first wait, because a node may be built
-    /// outside the runtime that has the workers.
-    admissions: OnceLock<Semaphore>,
+    /// One permit for each worker, and their number. Empty until the first wait, because a node
+    /// may be built outside the runtime that has the workers.
+    admissions: OnceLock<(Semaphore, usize)>,
     /// A connection has run since the last sample.
     is_active: AtomicBool,
     activated: Notify,
@@ -83,9 +90,12 @@ pub struct Scheduler {
 impl Scheduler {
     /// Waits until a connection that has used up its time slice may have another.
     pub async fn next_slice(self: Arc<Self>) {
-        let permits = || Semaphore::new(Handle::current().metrics().num_workers());
+        let (permits, workers) = self.admissions.get_or_init(|| {
+            let workers = Handle::current().metrics().num_workers();
+            (Semaphore::new(workers), workers)
+        });
         // The permit passes on as the slice begins, so a slice that blocks holds up no other.
-        let _permit = timeout(WAIT_MAX, self.admissions.get_or_init(permits).acquire()).await;
+        let _permit = timeout(WAIT_MAX, permits.acquire_many(share(*workers) as u32)).await;
         // The first yield polls the sockets, but returns ahead of the tasks that the poll woke.
         yield_now().await;
         yield_now().await;
@@ -159,7 +169,7 @@ mod tests {
     #[test]
     fn woken_busy_connection_queues_only_beside_a_quiet_client() {
         let scheduler = Scheduler::default();
-        scheduler.admissions.get_or_init(|| Semaphore::new(0));
+        scheduler.admissions.get_or_init(|| (Semaphore::new(0), 1));
         let meter_of = |input: u64, output: u64| {
             let mut meter = TrafficMeter::default();
             (0..3).for_each(|at| meter.update(&scheduler, at * input, at * output, at * METER_MS));

@@ -105,7 +105,7 @@ pub(super) fn open(
         queue_time.agree(&[], true, 1);
         queue_time.save_estimate();
     }
-    if scaling::workers_compute_checksums(&config) {
+    if scaling::relieves_journal_writer(&config) {
         store.journal().checksum_in_callers();
         store.pager().checksum_in_callers();
     }

@@ -22,7 +22,7 @@ const LEADER_LOCATOR: Kind = Kind::Choice(&[
     ("random", |c| locate(c, LeaderLocator::Random)),
 ]);
 
-const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, only temporary queues and those named `reply_*` are client-local, and up to three nodes with one worker each keep non-durable queues in one group.";
+const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, the queues for calls [share a group](../operate/sizing.md#cpu) in a small cluster, and are otherwise client-local.";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(

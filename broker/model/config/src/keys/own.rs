@@ -60,7 +60,21 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(1, 1024, "threads", |c, n| {
             c.node.worker_threads = usize::try_from(n).ok()
         }),
-        "Threads that serve connections; half of the cores, at least one, when not given.",
+        "The most threads that serve connections. A node [uses as many as its load needs](../operate/sizing.md#cpu). When not given: the cores, or the CPU quota, less an eighth and at least one.",
+    ),
+    KeySpec::used(
+        "leveret.min_active_workers",
+        "1",
+        Kind::Int(1, 1024, "threads", |c, n| {
+            c.active_workers_min = usize::try_from(n).unwrap_or(1);
+        }),
+        "The worker threads that stay active without a load. More of them take a sudden burst at once, and make each message cost more processor time.",
+    ),
+    KeySpec::used(
+        "leveret.measure_serial_parts",
+        "false",
+        Kind::Flag(|c, on| c.measures_serial_parts = on),
+        "Adds the metric `leveret_serial_part_seconds_total`, which shows the lock or peer connection that [limits a large host](../operate/sizing.md#ceilings-on-large-hosts). It costs two system calls for each use of a lock.",
     ),
     KeySpec::used(
         "leveret.compatibility",
