@@ -25,7 +25,8 @@ def entries(three):
 
 @pytest.fixture(scope="module")
 def three(pytestconfig, tmp_path_factory):
-    cluster = Three(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("sparse"))
+    # With an explicit number of groups, the nodes have no shared group.
+    cluster = Three(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("sparse"), **{"cluster.queue_groups": 8})
 
     def is_balanced():
         led = Counter((at, group // 256) for at in range(3) for group, leads in by_group(cluster.metrics[at], "leader").items() if leads)

@@ -4,13 +4,67 @@ use std::hash::{BuildHasher, Hasher};
 
 use leveret_cluster::GroupId;
 use leveret_config::LeaderLocator;
-use leveret_topology::DeclareQueue;
+use leveret_topology::internal::setting;
+use leveret_topology::{Arguments, DeclareQueue, QueueType};
 use litemap::LiteMap;
 use rustc_hash::{FxBuildHasher, FxHasher};
 
 use crate::Queues;
+use crate::queues::shared_group::QUEUES_MAX;
+
+/// The traffic that a new queue is expected to carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueUse {
+    /// Replies, or other messages for the client that declares the queue.
+    Replies,
+    /// The requests and notifications of oslo.messaging.
+    Requests,
+    /// The backlog of a stored session, which outlives its client's connection.
+    Bulk,
+    Unknown,
+}
+
+/// Whether a queue serves only the client that declares it. `ends` says that it is exclusive or
+/// auto-delete. The reply queues of oslo.messaging may lack `x-expires`.
+pub(crate) fn is_reply_queue(name: &str, ends: bool, arguments: &Arguments) -> bool {
+    ends || name.starts_with("reply_")
+        || name.starts_with("amq.gen-")
+        || arguments
+            .as_table()
+            .get(setting::EXPIRES.argument)
+            .is_some()
+}
+
+/// Whether a connection has the name that oslo.messaging gives: `program:pid:uuid`.
+pub(crate) fn is_oslo_connection(name: &str) -> bool {
+    let mut parts = name.rsplitn(3, ':');
+    let has_uuid = parts.next().is_some_and(|uuid| uuid.len() == 36);
+    let has_pid = parts.next().is_some_and(|pid| pid.parse::<u32>().is_ok());
+    has_uuid && has_pid && parts.next().is_some()
+}
 
 impl Queues {
+    /// Chooses the group of a queue that a client of this node declares.
+    pub(crate) fn place_for_client(&self, declare: &mut DeclareQueue, usage: QueueUse) {
+        let durable = declare.durable;
+        let shared = || {
+            self.cluster()?;
+            let topology = self.base.topology();
+            let vhost = topology.vhost(&declare.vhost)?;
+            let is_new = topology.queue(&declare.vhost, &declare.name).is_none();
+            let is_stream = vhost.declared_type(declare) == QueueType::Stream;
+            drop(topology);
+            (is_new && !is_stream).then(|| self.shared_group(usage, durable))?
+        };
+        let is_for_replies = usage == QueueUse::Replies;
+        let group = shared()
+            .or_else(|| is_for_replies.then(|| self.own_group(&declare.name, durable))?)
+            .unwrap_or_else(|| self.choose_group(&declare.vhost, &declare.name, durable, true));
+        declare.placement.local = group;
+        declare.placement.mirrored = group;
+        self.prefer_local_group(declare, is_for_replies);
+    }
+
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
     /// metadata machine has the last word. See [`Self::reply_queue_group`] for `is_for_replies`.
     pub fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
@@ -74,23 +128,63 @@ impl Queues {
     /// Returns `None` if the queue is placed like any other.
     ///
     /// The client that declares such a queue consumes from it, so a local leader saves each message
-    /// a hop. More groups than workers would add entries and no parallelism.
+    /// a hop. The queues use as many groups as the node's load needs workers: more would add
+    /// entries and no parallelism.
     pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
         self.own_group(name, false)
     }
 
     /// Like [`Self::reply_queue_group`], for either durability.
-    pub(crate) fn own_group(&self, name: &str, durable: bool) -> Option<GroupId> {
+    fn own_group(&self, name: &str, durable: bool) -> Option<GroupId> {
         let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
-        let workers = cluster.rpc.runtime()?.metrics().num_workers();
-        cluster
-            .groups
-            .choose_own_group(FxBuildHasher.hash_one(name) >> 32, durable, workers)
+        let own = cluster.groups.own_groups(durable);
+        let topology = self.base.topology();
+        let own = own.into_iter().map(|id| (topology.queue_count(id), id));
+        let workers = cluster.groups.worker_load.workers();
+        choose_for_replies(own.collect(), workers, FxBuildHasher.hash_one(name) >> 32)
     }
 
     /// Whether reply queues prefer this node as their leader: no other locator is configured.
     pub(crate) fn leads_reply_queues(&self) -> bool {
         let is_chosen = self.base.config.explicit.leader_locator;
         !is_chosen || self.base.config.queues.leader_locator == LeaderLocator::ClientLocal
+    }
+}
+
+/// Chooses among a node's groups, each with its number of queues. They take turns with
+/// [`QUEUES_MAX`] queues each, so that a failover has no group far larger than the others.
+fn choose_for_replies(mut own: Vec<(u64, GroupId)>, workers: usize, hash: u64) -> Option<GroupId> {
+    own.iter_mut().for_each(|(queues, _)| *queues /= QUEUES_MAX);
+    own.sort_unstable();
+    let at = hash % own.len().min(workers).max(1) as u64;
+    own.get(at as usize).map(|(_, group)| *group)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn reply_queues_use_as_many_groups_as_the_load_needs_workers() {
+        let chosen = |own: &[(u64, GroupId)], workers| {
+            let choose = |hash| choose_for_replies(own.to_vec(), workers, hash);
+            Vec::from_iter((0..100).filter_map(choose).collect::<BTreeSet<_>>())
+        };
+        let own = [(900, 513), (0, 516), (5, 519)];
+        assert_eq!(chosen(&own, 0), [513]);
+        assert_eq!(chosen(&own, 2), [513, 516]);
+        assert_eq!(chosen(&own, 64), [513, 516, 519]);
+        assert_eq!(chosen(&[(1024, 513), (1023, 516), (0, 519)], 1), [516]);
+        assert!(chosen(&[], 1).is_empty());
+    }
+
+    #[test]
+    fn oslo_messaging_is_recognised_by_its_connection_name() {
+        let uuid = "0e5f4c0c-8a3b-4f6e-9d41-1f2a3b4c5d6e";
+        assert!(is_oslo_connection(&format!("nova-compute:4711:{uuid}")));
+        assert!(!is_oslo_connection(&format!("worker:{uuid}")));
+        assert!(!is_oslo_connection("host:5672:name"));
     }
 }

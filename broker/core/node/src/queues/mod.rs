@@ -14,7 +14,7 @@ mod dead_letter;
 pub(crate) mod dedup;
 pub(crate) mod delayed;
 pub(crate) mod follow_up;
-mod group_choice;
+pub(crate) mod group_choice;
 mod handle;
 pub(crate) mod history_gates;
 mod key_sweep;

@@ -1,18 +1,25 @@
-//! Keeps the non-durable queues of a small cluster in one group, the *shared group*.
+//! Keeps the queues for calls in one group of each durability, the *shared group*.
 //!
 //! An entry costs the replicas far more than a small message in it, and the queues of one group
-//! share their entries. Durable queues stay spread, because they outlast the cluster's present
-//! size and load. The choice is made once, when a client declares the queue.
+//! share their entries. One leader has a limit, though, and a queue keeps the group that it gets at
+//! its declare. Queues that may carry bulk traffic for a long time therefore spread. No rule depends
+//! on the number of workers.
 
 use std::time::Duration;
 
+use leveret_cluster::GroupId;
 use leveret_cluster::pace::{NodeTiming, Timings};
-use leveret_cluster::{GroupId, MIRRORED_TRANSIENT, is_durable};
+use leveret_topology::{QueueInfo, Topology};
 
 use crate::Queues;
+use crate::queues::group_choice::{QueueUse, is_reply_queue};
+use crate::replicas::groups::Groups;
 
 /// The shared group takes no further queues, so that its failover stays short.
-const QUEUES_MAX: u64 = 1024;
+pub(crate) const QUEUES_MAX: u64 = 1024;
+/// The first queues of unknown use are led with the shared group, because a small application's
+/// requests go through them.
+const UNKNOWN_QUEUES_MAX: usize = 4;
 /// One leader would not keep up with the clients of more nodes.
 const NODES_MAX: usize = 3;
 /// A remote leader adds a hop to each reply. Close nodes can measure over 2 ms just after a start.
@@ -24,36 +31,63 @@ fn suits_one_leader(timings: &Timings) -> bool {
     timings.members <= NODES_MAX && timings.nodes.values().all(is_prompt)
 }
 
+/// The base group of a durability class that has the most queues, unless all are empty.
+fn largest_group(groups: &Groups, topology: &Topology, durable: bool) -> Option<GroupId> {
+    let class = groups.groups_of_class(durable);
+    let (queues, id) = class.map(|id| (topology.queue_count(id), id)).max()?;
+    (queues > 0).then_some(id)
+}
+
+/// Whether a durability class has only a few queues other than reply queues. The work is bounded: a
+/// cluster with more queues than both shared groups take counts as having many.
+fn has_few_lasting_queues(topology: &Topology, durable: bool) -> bool {
+    let is_lasting = |queue: &&std::sync::Arc<QueueInfo>| {
+        let ends = queue.auto_delete || queue.exclusive_owner.is_some();
+        queue.durable == durable && !is_reply_queue(&queue.name, ends, &queue.arguments)
+    };
+    let mut queues = topology.queues();
+    let examined = queues.by_ref().take(2 * QUEUES_MAX as usize);
+    let lasting = examined.filter(is_lasting).take(UNKNOWN_QUEUES_MAX);
+    lasting.count() < UNKNOWN_QUEUES_MAX && queues.next().is_none()
+}
+
 impl Queues {
-    /// The group for a client's new non-durable queue, or `None` if queues should spread.
+    /// The group for a client's new queue, or `None` if the queue should spread.
     ///
-    /// The shared group is the one with the most queues. The first queue goes to a group that its
-    /// client's node leads.
-    pub(crate) fn shared_group(&self) -> Option<GroupId> {
-        let (cluster, explicit) = (self.cluster()?, &self.base.config.explicit);
+    /// The shared group is the one with the most queues. The two shared groups start with the same
+    /// leader, so that requests and replies share their writes between the nodes.
+    pub(super) fn shared_group(&self, usage: QueueUse, durable: bool) -> Option<GroupId> {
+        let cluster = self.cluster()?;
+        let explicit = &self.base.config.explicit;
         let groups = &cluster.groups;
-        if explicit.leader_locator
+        let peers = cluster.rpc.peers()?;
+        if usage == QueueUse::Bulk
+            || explicit.leader_locator
             || explicit.queue_groups
-            || cluster.rpc.runtime()?.metrics().num_workers() > 1
-            || groups.worker_load.is_full()
-            || !suits_one_leader(&cluster.rpc.peers()?.timings())
+            || peers.has_loaded_node()
+            || !suits_one_leader(&peers.timings())
         {
             return None;
         }
-        let (queues, largest) = {
-            let topology = self.base.topology();
-            let ids = groups.base_groups().iter().map(|base| base.group.id());
-            ids.filter(|id| !is_durable(*id))
-                .map(|id| (topology.queue_count(id), id))
-                .max()?
-        };
-        match queues {
-            0 => groups
-                .choose_own_group(0, false, 1)
-                .or(Some(MIRRORED_TRANSIENT)),
-            1..QUEUES_MAX => Some(largest),
-            _ => None,
+        let leaders = groups.base_leaders();
+        let leader_of = |group: GroupId| leaders.get(&group).copied();
+        let topology = self.base.topology();
+        if usage == QueueUse::Unknown && !has_few_lasting_queues(&topology, durable) {
+            return None;
         }
+        let shared = largest_group(groups, &topology, durable);
+        // A durable bulk load would delay the syncs and commits of its whole group. The groups of
+        // one leader still share their rounds and writes.
+        let needs_own_log = durable && usage == QueueUse::Unknown;
+        if let Some(shared) = shared.filter(|_| !needs_own_log) {
+            return (topology.queue_count(shared) < QUEUES_MAX).then_some(shared);
+        }
+        let neighbour = shared.or_else(|| largest_group(groups, &topology, !durable));
+        let leader = neighbour.and_then(leader_of).unwrap_or(groups.id());
+        let class = groups.groups_of_class(durable);
+        let led = class.clone().filter(|id| leader_of(*id) == Some(leader));
+        let emptiest = led.min_by_key(|id| topology.queue_count(*id));
+        emptiest.or((!needs_own_log).then_some(class.start))
     }
 }
 

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, setting};
+use leveret_topology::internal::Command;
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
-    Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
-    not_empty,
+    Destination, Key, Name, Outcome, Permission, QueueInfo, Refusal, Resource, in_use, not_empty,
 };
 
 use super::audit::Discard;
 use super::peers::OwnerStatus;
 use super::{ClientSession, Fault};
 use crate::clients::pending_reply::{Answer, Question};
+use crate::queues::group_choice::{QueueUse, is_oslo_connection, is_reply_queue};
 
 /// An exchange to declare.
 #[derive(Clone, Debug, Default)]
@@ -297,36 +297,33 @@ impl ClientSession {
         is_of_session: bool,
     ) -> DeclareQueue {
         let server_named = spec.name.is_none();
-        let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
         let durable = spec.durable && !spec.exclusive;
-        let is_temporary = spec.exclusive
-            || spec.auto_delete
-            || spec.arguments.get(setting::EXPIRES.argument).is_some();
-        // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
-        let is_for_replies = (is_temporary || server_named) && !(durable && is_of_session)
-            || name.starts_with("reply_");
-        let shared = (!durable).then(|| queues.shared_group());
-        let group = shared
-            .flatten()
-            .or_else(|| is_for_replies.then(|| queues.own_group(name, durable))?)
-            .unwrap_or_else(|| queues.choose_group(vhost, name, durable, true));
         let mut declare = DeclareQueue {
             server_named,
             durable,
             auto_delete: spec.auto_delete,
             exclusive_owner: spec.exclusive.then_some(self.id),
             arguments: Arguments::from_client(spec.arguments),
-            placement: Placement {
-                local: group,
-                mirrored: group,
-            },
             user: Some(self.session.user.clone()),
-            ..DeclareQueue::new(vhost, name)
+            ..DeclareQueue::new(&self.session.vhost, name)
         };
         if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }
-        queues.prefer_local_group(&mut declare, is_for_replies);
+        let client = self
+            .info
+            .as_ref()
+            .and_then(|info| info.client_name.as_deref());
+        let usage = if durable && is_of_session {
+            QueueUse::Bulk
+        } else if is_reply_queue(name, spec.exclusive || spec.auto_delete, &declare.arguments) {
+            QueueUse::Replies
+        } else if client.is_some_and(is_oslo_connection) {
+            QueueUse::Requests
+        } else {
+            QueueUse::Unknown
+        };
+        self.parts.queues.place_for_client(&mut declare, usage);
         declare
     }
 

@@ -11,8 +11,10 @@ impl Groups {
     /// Chooses the group of a new queue from the hash of its name, within its durability class.
     /// With `client_local`, prefers the groups that this node leads.
     pub fn choose_group(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
-        let own = client_local.then(|| self.choose_own_group(hash, durable, usize::MAX));
-        own.flatten().unwrap_or_else(|| {
+        let own = client_local.then(|| self.own_groups(durable));
+        let own = own.filter(|own| !own.is_empty());
+        let chosen = own.map(|own| own[(hash % own.len() as u64) as usize]);
+        chosen.unwrap_or_else(|| {
             let groups = self.groups_of_class(durable);
             groups.start + (hash % groups.len() as u64) as GroupId
         })
@@ -26,16 +28,18 @@ impl Groups {
         first..first + self.groups_per_class.max(1)
     }
 
-    /// Chooses among the first `count` groups of a class that this node leads.
+    /// The leader of each base group that has one.
+    pub(crate) fn base_leaders(&self) -> LiteMap<GroupId, u64> {
+        let groups = self.base_groups().iter();
+        let led = groups.filter_map(|base| Some((base.group.id(), base.session.leader()?.node)));
+        led.collect()
+    }
+
+    /// The groups of a class that this node leads.
     ///
-    /// Returns `None` unless the node leads its share. A node that has just started leads few
+    /// Returns none unless the node leads its share. A node that has just started leads few
     /// groups, and all queues of its clients would stay in those few.
-    pub(crate) fn choose_own_group(
-        &self,
-        hash: u64,
-        durable: bool,
-        count: usize,
-    ) -> Option<GroupId> {
+    pub(crate) fn own_groups(&self, durable: bool) -> Vec<GroupId> {
         let groups = self.groups_of_class(durable);
         let groups = groups.filter_map(|group| self.mirrored(group));
         let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
@@ -44,8 +48,7 @@ impl Groups {
             *led.entry(leader.node).or_default() += 1;
         }
         let has_share = led.values().all(|count| *count <= own.len() + 1);
-        let at = hash % own.len().min(count).max(1) as u64;
-        let chosen = own.get(at as usize).filter(|_| has_share)?;
-        Some(chosen.group.id())
+        let own = own.iter().filter(|_| has_share);
+        own.map(|mirrored| mirrored.group.id()).collect()
     }
 }

@@ -115,19 +115,13 @@ fn client_local_placement_prefers_groups_led_here() {
 }
 
 #[test]
-fn reply_queues_share_as_many_groups_as_there_are_workers() {
+fn own_groups_are_those_of_one_class_that_the_node_leads() {
     let cluster = cluster_of(8);
-    let chosen = |workers| {
-        let choose = |hash| cluster.raft_groups().choose_own_group(hash, false, workers);
-        (0..100).filter_map(choose).collect::<BTreeSet<_>>()
-    };
-    assert!(chosen(1).is_empty(), "it leads nothing");
+    assert!(cluster.raft_groups().own_groups(false).is_empty());
     for at in [0, 9, 12, 15] {
         lead(&cluster.groups()[at].group);
     }
-    assert_eq!(chosen(1), BTreeSet::from([513]));
-    assert_eq!(chosen(2), BTreeSet::from([513, 516]));
-    assert_eq!(chosen(64), BTreeSet::from([513, 516, 519]));
+    assert_eq!(cluster.raft_groups().own_groups(false), [513, 516, 519]);
 }
 
 /// Sends the first frame of a `session` connection.

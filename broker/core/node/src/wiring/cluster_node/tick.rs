@@ -119,6 +119,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
         if balanced_at.age() >= BALANCE_INTERVAL {
             balanced_at = leveret_host::now();
             parts.groups.worker_load.sample();
+            peers.set_loaded(parts.groups.worker_load.fills_a_worker());
             parts.leadership.balance_step(false).await;
         }
     }
