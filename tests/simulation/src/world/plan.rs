@@ -62,7 +62,12 @@ impl Plan {
                 plan.set(key, value);
             }
         };
-        draw("cluster.queue_groups", &["1", "1", "1", "2", "2", "3"]);
+        // Only the default, which has eight groups of each durability, shares a group.
+        draw(
+            "cluster.queue_groups",
+            &["1", "1", "1", "1", "1", "2", "2", "2", "3", "3", ""],
+        );
+        draw("leveret.worker_threads", &["", "4", "16"]);
         draw(
             "journal.checkpoint_interval_ms",
             &["100", "500", "2000", ""],

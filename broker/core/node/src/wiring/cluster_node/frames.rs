@@ -10,6 +10,8 @@ use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
 use leveret_replication::internal::{FromLeader, ToLeader};
+use leveret_replication::leader::ReplicatedGroup;
+use leveret_replication::session::Leader;
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
@@ -20,6 +22,35 @@ use crate::wiring::cluster_node::{ClusterNode, requests};
 use crate::{Counts, Taken};
 
 pub(super) const SHORT: &str = "truncated frame";
+
+/// A message from a peer's session to a leader on this node.
+pub(super) struct Forwarded {
+    group: Arc<ReplicatedGroup>,
+    leader: Leader,
+    message: ToLeader,
+}
+
+impl Forwarded {
+    pub(super) fn decode(parts: &Parts, frame: &Frame) -> Result<Forwarded, &'static str> {
+        let groups = &parts.groups;
+        let leader = decode_leader(groups.id(), &mut ByteReader::new(&frame.body)).ok_or(SHORT)?;
+        let message = ToLeader::decode(&frame.body.slice(16..))
+            .map_err(|_| "malformed message from a session to a queue group's leader")?;
+        let mirrored = groups
+            .mirrored(frame.header.group.into())
+            .ok_or("the frame names an unknown queue group")?;
+        Ok(Forwarded {
+            group: Arc::clone(&mirrored.group),
+            leader,
+            message,
+        })
+    }
+
+    pub(super) fn admit(self, session: SessionId, now_ms: u64) {
+        self.group
+            .handle_message(session, self.leader, self.message, now_ms);
+    }
+}
 
 /// Handles a frame that arrived on the inbound `session` connection numbered `connection`.
 pub(super) fn dispatch(
@@ -33,18 +64,7 @@ pub(super) fn dispatch(
     let group = GroupId::from(frame.header.group);
     let mut input = ByteReader::new(body);
     match frame.header.kind {
-        kind::TO_LEADER => {
-            let leader = decode_leader(groups.id(), &mut input).ok_or(SHORT)?;
-            let msg = ToLeader::decode(&body.slice(16..))
-                .map_err(|_| "malformed message from a session to a queue group's leader")?;
-            let mirrored = groups
-                .mirrored(group)
-                .ok_or("the frame names an unknown queue group")?;
-
-            mirrored
-                .group
-                .handle_message(session, leader, msg, base.now_ms());
-        }
+        kind::TO_LEADER => Forwarded::decode(parts, frame)?.admit(session, base.now_ms()),
         kind::FROM_LEADER => {
             let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
             if Boot(input.u64().or(Err(SHORT))?) != groups.session_id().boot() {
@@ -213,6 +233,7 @@ impl Handler for SessionService {
                     parts.rpc.fail_requests_to(node);
                 }
             }
+            receiver.finish().await;
             parts.failover.handle_inbound_closed(node);
         })
     }

@@ -3,6 +3,7 @@
 
 mod frames;
 mod held_frames;
+mod inboxes;
 mod parts;
 mod receiver;
 mod requests;

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::frames::{SHORT, dispatch};
 use super::held_frames::HeldFrames;
+use super::inboxes::Inboxes;
 use super::parts::Parts;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
 use crate::replicas::rpc::{decode_leader, kind, sequence};
@@ -57,6 +58,7 @@ pub(super) struct Receiver<'a> {
     connection: LinkId,
     unpacker: Unpacker,
     held: HeldFrames<Held>,
+    inboxes: Inboxes,
     searches: BTreeMap<RequestId, Search>,
     /// The references whose messages the leader has been asked for.
     requested: BTreeMap<RequestId, References>,
@@ -73,6 +75,7 @@ impl<'a> Receiver<'a> {
             connection: parts.rpc.next_connection(),
             unpacker: Unpacker::default(),
             held: HeldFrames::new(),
+            inboxes: Inboxes::default(),
             searches: BTreeMap::new(),
             requested: BTreeMap::new(),
             retry_at: None,
@@ -88,7 +91,9 @@ impl<'a> Receiver<'a> {
     /// Handles a frame if one has arrived, continues the searches, and passes on the frames that no
     /// longer wait. After an error the connection must end.
     pub(super) async fn advance(&mut self, frame: Option<Frame>) -> Result<(), &'static str> {
-        if let Some(frame) = frame {
+        if let Some(frame) = frame
+            && let Some(frame) = self.inboxes.offer(self.parts, self.peer, frame).await?
+        {
             self.receive(frame)?;
         }
         if self.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -105,6 +110,11 @@ impl<'a> Receiver<'a> {
             }
         }
         self.release().await
+    }
+
+    /// Admits the forwarded batches that arrived before the connection ended.
+    pub(super) async fn finish(&self) {
+        self.inboxes.drain().await;
     }
 
     async fn release(&mut self) -> Result<(), &'static str> {
