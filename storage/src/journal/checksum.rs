@@ -20,7 +20,8 @@ pub(crate) struct Checksum {
 }
 
 impl Journal {
-    /// Makes each append compute the checksums of its payloads from now on.
+    /// Relieves the writer thread from now on: each append computes the checksums of its payloads,
+    /// and large syncs run on another thread.
     pub fn checksum_in_callers(&self) {
         self.shared.callers_checksum.store(true, Relaxed);
     }

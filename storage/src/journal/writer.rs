@@ -5,7 +5,8 @@
 //! arrive during the sync form the next batch. The same code runs on the writer thread or, without
 //! one, inline ([`super::Journal::step`]). A caller also writes a small batch inline while the
 //! thread sleeps ([`super::Journal::write_soon`]), but leaves syncs and new segments to the thread.
-//! If callers wait for writes, a long sync runs [in the background](super::background_sync).
+//! If callers wait for writes, or the host has many cores, a long sync runs
+//! [in the background](super::background_sync).
 //!
 //! Ordering guarantees:
 //! - Headers, and the checksums that callers have left out, are computed just before the write.
@@ -297,7 +298,14 @@ impl Writer {
             true => BACKGROUND_BYTES_MIN.min(shared.config.segment_size_bytes / 512),
             false => EARLY_SYNC_BYTES,
         };
-        if self.overlaps && !closing && self.unsynced_bytes() >= background_bytes {
+        // A sync of this size takes the processor about as long as the copies before it.
+        let large_bytes = EARLY_SYNC_BYTES.min(shared.config.segment_size_bytes / 64);
+        let is_bottleneck = self.threaded
+            && is_due
+            && shared.callers_checksum.load(Relaxed)
+            && self.unsynced_bytes() >= large_bytes;
+        if (self.overlaps || is_bottleneck) && !closing && self.unsynced_bytes() >= background_bytes
+        {
             leveret_host::reached("the journal syncs in the background");
             self.syncing = Some((self.written, self.units_end));
             shared.background_sync.start(Arc::clone(&self.file));
