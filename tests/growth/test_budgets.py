@@ -46,6 +46,17 @@ def test_instructions_are_within_their_budget():
     check(budgets.count(budgets.SIMULATE), "instructions")
 
 
+@pytest.mark.parametrize("workers", [4, 16])
+def test_budgets_of_larger_hosts_are_those_of_one_worker(workers):
+    loads = json.loads(budgets.FILE.read_text())["loads"]
+    title = f"three nodes with {workers} workers"
+    larger = {load: budget for load, budget in loads.items() if load.startswith(title)}
+    assert len(larger) == 4
+    for load, budget in larger.items():
+        usual = loads[load.replace(title, "three nodes")]
+        assert all(budget[kind] <= usual[kind] * 1.25 for kind in budgets.KINDS), load
+
+
 @pytest.mark.parametrize(("counted", "is_fault"), [(1029, False), (1031, True), (910, False), (890, True)])
 def test_growth_and_an_outdated_budget_are_faults(counted, is_fault):
     assert bool(budgets.faults({"call": {"allocations": counted}}, {"call": {"allocations": 1000}}, "allocations")) == is_fault

@@ -22,12 +22,15 @@ use loads::{Clients, LOADS, Load};
 
 const CLUSTER: &[NodeId] = &[1, 2, 3];
 const STANDALONE: &[NodeId] = &[4];
+/// Clusters of larger hosts, with their workers. They run only the calls.
+const LARGER: [(&[NodeId], usize); 2] = [(&[5, 6, 7], 4), (&[8, 9, 10], 16)];
+const NODES: usize = 10;
 /// The time in which a new cluster spreads its leaders.
-const SETTLE_MS: u64 = 3000;
+const SETTLE_MS: u64 = 12_000;
 /// A load begins at a multiple of this time. It then meets the same timers, however long the
 /// earlier steps took.
 const PERIOD_MS: u64 = 1000;
-const RUN_TIMEOUT_MS: u64 = 120_000;
+const RUN_TIMEOUT_MS: u64 = 180_000;
 /// Each load is measured this often. The reader takes the least work, which leaves out timers.
 const SAMPLES: usize = 4;
 
@@ -39,11 +42,19 @@ pub(crate) fn run(seed: u64, counters: &Path) -> ! {
     leveret_tls::poll_at_least_every(Duration::MAX);
     let order = random.fork();
     Process::new(0, None).spawn(async move {
-        let world = World::new(Plan::with_defaults(CLUSTER.len() + 1), random);
+        let world = World::new(Plan::with_defaults(NODES), random);
         network::with(Network::make_steady);
         world.clone().spawn(async move {
-            measure_all(&world, "one node", STANDALONE).await;
-            measure_all(&world, "three nodes", CLUSTER).await;
+            measure_all(&world, "one node", STANDALONE, &LOADS[..3]).await;
+            measure_all(&world, "three nodes", CLUSTER, &LOADS).await;
+            let first_call = LOADS.partition_point(|load| !load.has_reply);
+            for (nodes, workers) in LARGER {
+                for &node in nodes {
+                    world.configure(node, "leveret.worker_threads", workers);
+                }
+                let title = format!("three nodes with {workers} workers");
+                measure_all(&world, &title, nodes, &LOADS[first_call..]).await;
+            }
             kernel::os::exit()
         });
         kernel::sleep(RUN_TIMEOUT_MS).await;
@@ -52,7 +63,7 @@ pub(crate) fn run(seed: u64, counters: &Path) -> ! {
     kernel::run(Scheduling::STEADY, order)
 }
 
-async fn measure_all(world: &World, title: &str, nodes: &'static [NodeId]) {
+async fn measure_all(world: &World, title: &str, nodes: &'static [NodeId], loads: &[Load]) {
     for &node in nodes {
         world.hardware(node).make_steady();
         if nodes.len() > 1 {
@@ -63,7 +74,7 @@ async fn measure_all(world: &World, title: &str, nodes: &'static [NodeId]) {
     let is_serving = || nodes.iter().all(|node| world.is_listening(*node));
     world.wait_until(u64::MAX, is_serving).await;
     world.sleep(SETTLE_MS).await;
-    for load in &LOADS {
+    for load in loads {
         let samples = measure(world, nodes, load).await;
         let (name, operations) = (format!("{title}: {}", load.name), load.rounds * load.batch);
         let line = json!({"name": name, "operations": operations, "samples": samples});
@@ -84,6 +95,7 @@ async fn measure(world: &World, nodes: &'static [NodeId], load: &Load) -> Vec<me
         }
         samples.push(meter::finish());
     }
+    clients.close().await;
     // The first sample fills the caches, and wakes the groups.
     samples.split_off(1)
 }
