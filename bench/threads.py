@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the CPU time of each kind of thread for one message, and prints the ceilings that follow as a Markdown table.
+"""Measures the processor time of each serial part of a node for one message, and prints the ceilings that follow as a Markdown table.
 
-The ceilings are a model: they assume that the cost of a message stays the same on a larger host. Build first: `bench/measure build`.
+A serial part is a thread, a lock or a peer connection: it uses one core at a time. The ceilings are a model. They assume that the cost of a
+message stays the same on a larger host, and leave out the disk and the network. Build first: `bench/measure build`.
 """
 
 import argparse
@@ -11,54 +12,114 @@ import tempfile
 from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests"))
 
-from harness.cluster import Cluster  # noqa: E402
-from harness.servers import Leveret  # noqa: E402
+from harness.cluster import balance_leaders  # noqa: E402
+from harness.management import Api, Three  # noqa: E402
+from harness.scrape import scrape  # noqa: E402
+from harness.servers import Leveret, free_port  # noqa: E402
 
-WORKERS = "leveret"
-SERIAL = ("journal-writer", "journal-sync", "journal-supply", "maintenance", "heartbeat")
-COLUMNS = ("all workers", *(f"`{name}`" for name in SERIAL), "model: 8 cores", "model: 32 cores")
-# Nodes, bytes of a body, and messages.
-LOADS = ((1, 100, 2_000_000), (1, 4096, 200_000), (3, 100, 1_000_000), (3, 4096, 60_000))
+TOTAL = "whole node"
+# The title of each kind of serial part, by the name of its thread or its label in the metric.
+TITLES = {
+    "group_lock": "group lock",
+    "raft_reader": "peer reader",
+    "session_reader": "peer reader",
+    "raft_writer": "peer writer",
+    "session_writer": "peer writer",
+    "journal-writer": "`journal-writer`",
+    "journal-sync": "`journal-sync`",
+}
+OTHER = "other thread"
+SERIAL = (*dict.fromkeys(TITLES.values()), OTHER)
+COLUMNS = (TOTAL, *SERIAL, "model: messages/s", "model: busy cores")
+# These threads exist several times, and share their work.
+PARALLEL = ("leveret", "reader")
+QUEUES = 64
+HOST_CORES = 32
 
 
-def cpu_ns(pid: int) -> Counter[str]:
-    """The CPU time of a process by thread name."""
-    times: Counter[str] = Counter()
+class Load(NamedTuple):
+    nodes: int
+    size: int
+    is_durable: bool
+    messages: int
+
+    @property
+    def title(self) -> str:
+        return f"{'one node' if self.nodes == 1 else 'three nodes'}, {self.size:,} B, {'durable' if self.is_durable else 'non-durable'}"
+
+
+LOADS = (Load(1, 1024, False, 2_000_000), Load(1, 1024, True, 1_000_000), Load(3, 1024, False, 400_000), Load(3, 1024, True, 400_000))
+# Seconds of processor time by the name and the id of a part.
+Times = Counter[tuple[str, str]]
+
+
+def times_of(pid: int, metrics: Api) -> Times:
+    times: dict[tuple[str, str], Any] = Counter()
     for task in Path(f"/proc/{pid}/task").iterdir():
         with suppress(FileNotFoundError, ProcessLookupError):
-            times[(task / "comm").read_text().strip()] += int((task / "schedstat").read_text().split()[0])
-    return times
+            name = (task / "comm").read_text().strip()
+            seconds = int((task / "schedstat").read_text().split()[0]) / 1e9
+            times[TOTAL, ""] += seconds
+            if name not in PARALLEL:
+                times[name, task.name] = seconds
+    for series in scrape(metrics):
+        if series.name == "leveret_serial_part_seconds_total":
+            times[series.labels["part"], series.labels["id"]] = series.value
+    return Counter(times)
 
 
-def measure(options: argparse.Namespace, count: int, size: int, messages: int) -> dict[str, float]:
-    """Microseconds for a message by thread name, each on the node where it is highest."""
-    settings: dict[str, Any] = {"leveret.worker_threads": options.workers, "leveret.busy_poll": "false"}
+def costs_of(used: list[Times], messages: int) -> dict[str, float]:
+    """Microseconds for a message: of the mean node, and of the busiest serial part of each kind on any node."""
+    costs = dict.fromkeys((TOTAL, *SERIAL), 0.0)
+    for times in used:
+        for (name, _), seconds in times.items():
+            cost = seconds * 1e6 / messages
+            if name == TOTAL:
+                costs[TOTAL] += cost / len(used)
+            else:
+                title = TITLES.get(name, OTHER)
+                costs[title] = max(costs[title], cost)
+    return costs
+
+
+def measure(options: argparse.Namespace, load: Load) -> dict[str, float]:
+    settings: dict[str, Any] = {
+        "leveret.worker_threads": options.workers,
+        "leveret.min_active_workers": options.workers,
+        "leveret.measure_serial_parts": "true",
+        "leveret.busy_poll": "false",
+    }
     with tempfile.TemporaryDirectory(dir=options.work) as folder:
-        broker = Cluster(options.binary, Path(folder), **settings) if count > 1 else Leveret(options.binary, Path(folder) / "node", settings=settings)
+        port = free_port()
+        alone = {**settings, "prometheus.tcp.ip": "127.0.0.1", "prometheus.tcp.port": port}
+        broker = Three(options.binary, Path(folder), **settings) if load.nodes > 1 else Leveret(options.binary, Path(folder) / "node", settings=alone)
         with closing(broker):
             broker.start()
-            nodes = broker.nodes if isinstance(broker, Cluster) else [broker]
-            before = [cpu_ns(node.pid()) for node in nodes]
-            load = "--producers 6 --consumers 6 --queues 6 --persistent --durable --confirm-window 1000 --ack-every 100 --prefetch 1000 --quiet"
-            command = [options.bench, "run", "--uri", ",".join(node.url() for node in nodes), f"--size={size}", f"--messages={messages}"]
-            subprocess.run([*command, *load.split()], check=True, stdout=sys.stderr)
-            used = [cpu_ns(node.pid()) - start for node, start in zip(nodes, before, strict=True)]
-    return {name: max(times[name] for times in used) / 1000 / messages for name in (WORKERS, *SERIAL)}
+            nodes = list(zip(broker.nodes, broker.metrics, strict=True)) if isinstance(broker, Three) else [(broker, Api(port, None))]
+            if isinstance(broker, Three):
+                balance_leaders(broker.nodes)
+            before = [times_of(node.pid(), metrics) for node, metrics in nodes]
+            flags = f"--producers {QUEUES} --consumers {QUEUES} --queues {QUEUES} --confirm-window 1000 --ack-every 100 --prefetch 1000 --quiet"
+            flags += f" --size {load.size} --messages {load.messages}" + " --persistent --durable" * load.is_durable
+            subprocess.run([options.bench, "run", "--uri", ",".join(node.url() for node, _ in nodes), *flags.split()], check=True, stdout=sys.stderr)
+            used = [times_of(node.pid(), metrics) - start for (node, metrics), start in zip(nodes, before, strict=True)]
+    return costs_of(used, load.messages)
 
 
-def ceiling(costs: dict[str, float], cores: int) -> str:
-    """The rate at which the first kind of thread is saturated. Half of the cores are workers."""
-    cost, name = max((costs[WORKERS] / (cores // 2), "workers"), *((costs[name], f"`{name}`") for name in SERIAL))
-    return f"{float(f'{1e6 / cost:.2g}'):,.0f}/s ({name})"
+def ceiling(costs: dict[str, float]) -> tuple[float, float, str]:
+    """The rate at which the first part of a host with `HOST_CORES` is saturated, the cores that are then busy on each node, and that part."""
+    cost, title = max((costs[TOTAL] / HOST_CORES, "all cores"), *((costs[title], title) for title in SERIAL))
+    return 1e6 / cost, costs[TOTAL] / cost, title
 
 
 def cells(costs: dict[str, float]) -> list[str]:
-    return [*(f"{cost:.2f} µs" for cost in costs.values()), ceiling(costs, 8), ceiling(costs, 32)]
+    rate, cores, title = ceiling(costs)
+    return [*(f"{costs[name]:.2f} µs" for name in (TOTAL, *SERIAL)), f"{float(f'{rate:.2g}'):,.0f}", f"{cores:.0f} of {HOST_CORES} ({title})"]
 
 
 def main() -> None:
@@ -68,11 +129,9 @@ def main() -> None:
     parser.add_argument("--work", default=ROOT / "target", help="where the nodes keep their data")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
-    head = ["nodes", "body", *COLUMNS]
-    print("|", " | ".join(head), "|\n" + "|--:" * len(head) + "|")
-    for count, size, messages in LOADS:
-        costs = measure(options, count, size, messages)
-        print("|", " | ".join([str(count), f"{size:,} B", *cells(costs)]), "|", flush=True)
+    print("| load |", " | ".join(COLUMNS), "|\n|---" + "|--:" * len(COLUMNS) + "|")
+    for load in LOADS:
+        print("|", " | ".join([load.title, *cells(measure(options, load))]), "|", flush=True)
 
 
 if __name__ == "__main__":
