@@ -2,16 +2,18 @@
 
 import shutil
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
 import pika
 import pytest
-from harness.cluster import rows, status, wait_for_voters
+from harness.cluster import name_of, rows, status, wait_for_voters
 from harness.servers import free_port
 from harness.servers import serves as answers
 from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, connect, until
+from wire import PROTOCOL_HEADER, Broker, Wire
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "broker" / "packaging" / "haproxy.cfg"
 
@@ -47,7 +49,7 @@ class Proxy:
 def proxied(cluster_of, tmp_path):
     if shutil.which("haproxy") is None:
         missing_tool("there is no haproxy")
-    cluster = cluster_of({})
+    cluster = cluster_of({"leveret.proxy_protocol.trusted.1": "127.0.0.1"})
     proxy = Proxy(cluster.nodes, tmp_path)
     try:
         yield cluster, proxy
@@ -108,7 +110,19 @@ def test_haproxy_disconnects_the_clients_of_a_hung_node(proxied):
     until(lambda: all(len(status(node)["running_nodes"]) == 3 for node in cluster.nodes), "the nodes are not all connected")
     until(lambda: answers(proxy.port), "nobody is served through haproxy")
     client = pika.BlockingConnection(pika.URLParameters(proxy.url() + "?heartbeat=0"))
-    (hung,) = [node for node in cluster.nodes if {"port": node.port} in rows(node, "list_connections", "port")]
+    (connection,) = rows(cluster.nodes[0], "list_connections", "pid")
+    (hung,) = [node for node in cluster.nodes if name_of(node) in connection["pid"]]
+    # The nodes know the address from which a client has reached HAProxy.
+    with socket.create_connection(("127.0.0.1", proxy.port), source_address=("127.0.0.22", 0)) as other:
+        wire = Wire(other)
+        wire.send_raw(PROTOCOL_HEADER)
+        wire.expect(0, "connection.start")
+        wire.start_ok(Broker("127.0.0.1", proxy.port, "guest", "guest", "/"))
+        wire.tune = wire.expect(0, "connection.tune")
+        wire.tune_ok()
+        wire.send(0, "connection.open", virtual_host="/")
+        wire.expect(0, "connection.open-ok")
+        assert {"peer_host": "127.0.0.22"} in rows(hung, "list_connections", "peer_host")
     hung.signal(signal.SIGSTOP)
     try:
         with pytest.raises(pika.exceptions.AMQPConnectionError):

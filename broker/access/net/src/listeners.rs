@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::bind::{BindError, listen, set_options};
 use crate::gate::Gate;
-use crate::proxy;
+use crate::proxy::{self, canonical};
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
 use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
@@ -396,11 +396,6 @@ impl Failure {
     }
 }
 
-/// An IPv4 client of a listener for both families has its IPv4 address, as in RabbitMQ.
-fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
 async fn prepare<S: Transport>(
     mut stream: TcpStream,
     socket_peer: SocketAddr,
@@ -421,10 +416,7 @@ async fn prepare<S: Transport>(
         let header = timeout(limit, proxy::read_header(&mut stream)).await;
         let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))?;
         if let Some(addresses) = header? {
-            (peer, local) = (
-                canonical(addresses.source),
-                canonical(addresses.destination),
-            );
+            (peer, local) = addresses.seen_through(socket_peer.ip());
             proxy = Some(socket_peer);
         }
     }

@@ -26,6 +26,26 @@ pub struct Addresses {
     pub destination: SocketAddr,
 }
 
+impl Addresses {
+    /// The client's and the local address as the node sees them, if the header came from `proxy`.
+    ///
+    /// A client on the loopback of another host gets that host's address. It must not count as
+    /// local for `loopback_users`.
+    #[doc(hidden)]
+    pub fn seen_through(self, proxy: IpAddr) -> (SocketAddr, SocketAddr) {
+        let mut source = canonical(self.source);
+        if source.ip().is_loopback() && !proxy.is_loopback() {
+            source.set_ip(proxy);
+        }
+        (source, canonical(self.destination))
+    }
+}
+
+/// An IPv4 client of a listener for both families has its IPv4 address, as in RabbitMQ.
+pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
 /// The connection does not begin with a PROXY header.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {

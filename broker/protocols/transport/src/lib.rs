@@ -11,6 +11,7 @@
 mod in_process;
 #[doc(hidden)]
 pub mod internal;
+mod optional_proxy;
 mod probe;
 mod protocols;
 mod task;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::probe::{OverTcp, Probe};
 use super::task::{Start, drive};
-use super::websocket;
+use super::{optional_proxy, websocket};
 
 /// A socket or a WebSocket.
 trait ByteStream: AsyncRead + AsyncWrite + OverTcp + Send + Unpin {}
@@ -77,7 +77,7 @@ pub fn accept_service(listeners: Listeners, node: Arc<Node>, protocol: Service) 
 /// Serves an accepted connection until it closes.
 async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service) {
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
-    let peer = Peer {
+    let mut peer = Peer {
         peer: accepted.peer,
         local: accepted.local,
         tls: accepted.tls.is_some(),
@@ -91,7 +91,17 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service
     let mut start = Start::now(&node, protocol.protocol());
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
     if protocol == Service::Amqp {
-        let Ok(Some(header)) = tokio::time::timeout(limit, read_header(&mut stream)).await else {
+        let opening = async {
+            let net = &node.configuration().net;
+            let header = read_header(&mut stream).await?;
+            if !optional_proxy::has_begun(&header, &peer, net) {
+                return Some(header);
+            }
+            // Boxed, so that the task of an open connection does not keep this memory.
+            Box::pin(optional_proxy::read(&header, &mut stream, &mut peer, net)).await?;
+            read_header(&mut stream).await
+        };
+        let Ok(Some(header)) = tokio::time::timeout(limit, opening).await else {
             return;
         };
         start.input = header;

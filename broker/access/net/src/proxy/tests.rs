@@ -175,3 +175,18 @@ impl Arbitrary for SocketAddrParts {
             .boxed()
     }
 }
+
+#[test]
+fn loopback_client_of_a_remote_proxy_is_not_local() {
+    let client = |source: &str, proxy: &str| {
+        let addresses = Addresses {
+            source: source.parse().unwrap(),
+            destination: "127.0.0.1:5670".parse().unwrap(),
+        };
+        addresses.seen_through(proxy.parse().unwrap()).0.to_string()
+    };
+    assert_eq!(client("127.0.0.1:7", "192.0.2.1"), "192.0.2.1:7");
+    assert_eq!(client("[::ffff:127.0.0.1]:7", "192.0.2.1"), "192.0.2.1:7");
+    assert_eq!(client("127.0.0.2:7", "127.0.0.1"), "127.0.0.2:7");
+    assert_eq!(client("192.0.2.9:7", "127.0.0.1"), "192.0.2.9:7");
+}

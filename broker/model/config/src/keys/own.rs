@@ -162,7 +162,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             |c| c.net.proxy_trusted.clear(),
             Kind::Network(|c, network| c.net.proxy_trusted.push(network)),
         ),
-        "Networks that may send PROXY headers; others are disconnected. Without any, all networks are trusted.",
+        "Networks whose PROXY headers are believed. Where `proxy_protocol` is on, others are disconnected, and an empty list trusts all.",
     ),
     KeySpec::used(
         "journal.segment_size_bytes",
