@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::internal::Configuration;
 use leveret_ctl::Tool;
+use leveret_ctl::internal::is_top_level_verb;
 
 use crate::local_cluster;
 use crate::server::Ephemeral;
@@ -77,6 +78,7 @@ fn ungrouped_command() -> Command {
         .subcommand(config_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
+        .subcommand(ctl_command("doctor", "Lists what is wrong right now, and what to do; short for `leveret ctl doctor`"))
         .subcommand(ctl_command("calls", "Shows which RPC service is slow; short for `leveret ctl calls`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
         .subcommands(leveret_backup::commands())
@@ -175,10 +177,17 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         });
     }
-    let matches = command().try_get_matches().unwrap_or_else(|error| {
-        let words = words.map(|word| word.to_string_lossy().into_owned());
-        help::with_tip(error, &Vec::from_iter(words)).exit()
-    });
+    let words = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
+    let command = command();
+    let is_own = |name: &str| name == "help" || command.find_subcommand(name).is_some();
+    if words
+        .first()
+        .is_some_and(|name| !is_own(name) && is_top_level_verb(name))
+    {
+        return leveret_ctl::client::main(Tool::Leveret, words);
+    }
+    let matches = command.try_get_matches();
+    let matches = matches.unwrap_or_else(|error| help::with_tip(error, &words).exit());
     let result = match matches.subcommand() {
         Some(("server", matches)) => server(matches),
         Some(("local-cluster", matches)) => local_cluster::main(matches),
@@ -191,7 +200,7 @@ pub fn main() -> ExitCode {
         Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
         Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
         Some(("migrate", matches)) => migrate(matches),
-        Some((name @ ("ctl" | "status" | "calls" | "trace"), matches)) => {
+        Some((name @ ("ctl" | "status" | "doctor" | "calls" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
             let verb = (name != "ctl").then(|| name.to_owned());
             let words = verb.into_iter().chain(words.cloned()).collect();

@@ -305,7 +305,7 @@ def test_json_of_the_command_line(both):
             memory/(?!binary|queue_procs|msg_index|connection_other|other_system)[a-z_]* total/erlang erlang_version crypto_lib_version
             enabled_plugin_file Last.Applied Last.Written Machine.Version
         """),
-        leveret=any_of("anonymous mapped_files inter_node_tls node_name cluster_version finalize_due groups membership minority upgrade_status waiting_groups Log.Index"),
+        leveret=any_of("anonymous mapped_files inter_node_tls node_name cluster_version finalize_due groups membership minority upgrade_status waiting_groups down_nodes unreachable_nodes Log.Index"),
     )
     with loaded(both, 1, AMQP_091):
         # RabbitMQ's CLI is slow, so the load settles first.

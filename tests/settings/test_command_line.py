@@ -58,7 +58,8 @@ def test_version_command_prints_what_the_flag_does(run):
 def test_typos_get_suggestions(run):
     assert "'server'" in run("sevrer", code=2)
     assert "'--port'" in run("server", "--prot", "1", code=2)
-    assert "'leveret ctl list_queues'" in run("list_queues", code=2)
+    assert "'leveret ctl list_queues'" in run("list_queus", code=2)
+    assert "'doctor'" in run("doctr", code=2)
     assert "Did you mean 'status'?" in run("ctl", "stauts", code=64)
 
 
@@ -104,6 +105,61 @@ def test_guesses_lead_to_what_they_mean(binary, server, tmp_path):
         assert tips(binary, line) == [], line
     (tmp_path / "rabbitmqctl").symlink_to(os.path.abspath(binary))
     assert tips(tmp_path / "rabbitmqctl", "drain") == ["rabbitmq-upgrade drain"]
+
+
+def test_commands_of_ctl_work_without_that_word(run, server):
+    for verb, text in {"doctor": "what is wrong", "cluster_status": "Running Nodes", "list_users": "guest", "alarms": "no alarms"}.items():
+        assert text in run(verb, LEVERET_DATA_DIR=str(server.data_dir))
+
+
+NO_VHOST = "Virtual host 'nvoa' does not exist. `leveret ctl list_vhosts` lists those that do.\nDid you mean 'nova'?"
+NO_QUEUE = "no queue 'jobs' in vhost 'nova'\n`leveret ctl list_queues -p nova` lists those that exist."
+# Each mistake with its exit code, and what a person reads on standard error.
+MISTAKES = {
+    **{f"list_{what} -p nvoa": (0, NO_VHOST) for what in ("queues", "exchanges", "bindings", "consumers", "stream_consumers", "unresponsive_queues")},
+    "list_policies -p nvoa": (65, NO_VHOST),
+    "resume_links -p nvoa": (0, NO_VHOST),
+    "set_replicas -p nvoa jobs 3": (69, NO_VHOST),
+    "set_replicas -p nova jobs 3": (69, NO_QUEUE),
+    "purge_queue -p nova jobs --dry-run": (69, NO_QUEUE),
+    "queue_activity -p nova jobs": (65, NO_QUEUE),
+    "messages pause -p nova jobs": (65, NO_QUEUE),
+    "clear_password eve": (69, 'User "eve" does not exist\n`leveret ctl list_users`'),
+    "clear_policy none": (69, "`leveret ctl list_policies`"),
+    "close_connection x why": (69, "'x' is not the id of a connection"),
+    "set_policy a b {": (69, "not valid JSON"),
+    "calls on": (64, "run `leveret calls_on -p VHOST`"),
+    "trace off": (64, "Did you mean 'trace_off'?"),
+    "list_connections -p nova": (0, "ignores --vhost"),
+    "apply_replica_policies -p nova": (64, "Choose them with --vhost-pattern"),
+}
+
+
+def test_mistakes_get_a_sentence_and_scripts_keep_their_output(binary, server, tmp_path):
+    def errors(program, line):
+        environment = {**os.environ, "LEVERET_DATA_DIR": str(server.data_dir)}
+        done = subprocess.run([program, *line.split()], capture_output=True, text=True, env=environment, timeout=60, check=False)
+        return done.returncode, done.stderr
+
+    ctl(server, "add_vhost", "nova")
+    for line, (code, sentence) in MISTAKES.items():
+        found = errors(binary, line)
+        assert found[0] == code and sentence in found[1], (line, found)
+    assert errors(binary, "list_queues -p nova") == (0, "")
+    (tmp_path / "rabbitmqctl").symlink_to(os.path.abspath(binary))
+    for program, switches in ((tmp_path / "rabbitmqctl", ""), (binary, "--quiet"), (binary, "--formatter json")):
+        assert errors(program, f"list_queues -p nvoa {switches}") == (0, "")
+        assert errors(program, f"purge_queue jobs -p nova {switches}") == (69, "Error:\nnot_found\n")
+
+
+def test_declare_warns_of_an_unknown_argument(binary, server):
+    def warnings(queue, argument):
+        command = [binary, "declare", queue, "--port", str(server.port), "--arg", f"{argument}=9"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stderr
+
+    assert "'x-mesage-ttl' is unknown and has no effect. Did you mean 'x-message-ttl'?" in warnings("misspelled", "x-mesage-ttl")
+    assert warnings("invented", "x-owner").endswith("has no effect.\n")
+    assert warnings("right", "x-message-ttl") == ""
 
 
 def test_printed_settings_are_read_again(run, tmp_path):

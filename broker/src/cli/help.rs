@@ -11,7 +11,9 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Try a queue", &["declare", "publish", "consume"]),
     (
         "Operate",
-        &["status", "ctl", "calls", "trace", "config", "check"],
+        &[
+            "status", "doctor", "ctl", "calls", "trace", "config", "check",
+        ],
     ),
     ("Move data", &["messages", "backup", "restore", "migrate"]),
 ];
@@ -21,8 +23,9 @@ const EXAMPLES: &str = "Examples:
   leveret declare hello
   leveret publish hello 'Hello, world'
   leveret consume hello
-  leveret ctl list_queues name messages
+  leveret list_queues name messages
 
+The commands of `leveret ctl help`, such as `list_queues` and `cluster_status`, also work without `ctl`.
 Use `leveret COMMAND --help` for the options and examples of a command.";
 
 /// Replaces clap's flat list of commands, for which it has no headings.

@@ -20,7 +20,7 @@ use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
 use crate::usage::{CommandLine, check, general_help, help, tip, unknown, usage_error, verb_help};
-use crate::{dry_run, eval, offline, suggest, validate};
+use crate::{dry_run, eval, explain, offline, suggest, validate};
 
 /// The environment variable that names the target node.
 const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
@@ -157,6 +157,11 @@ fn execute(
         };
         return show(&request, Ok(reply), invocation, format, console);
     }
+    let is_for_person = explain::is_for_person(tool, invocation, format);
+    if is_for_person {
+        explain::check_vhost(&request, console)?;
+    }
+    let typed = is_for_person.then(|| request.clone());
     dry_run::rewrite(&mut request);
     let target = Target::of(tool, invocation)?;
     if matches!(target, Target::Http(_)) && describe(&request.verb).is(Property::SocketOnly) {
@@ -173,7 +178,7 @@ fn execute(
         request.options.insert("dist-port".into(), port.into());
     }
     let limit = timeout(invocation, verb);
-    let reply = match request.verb.as_str() {
+    let mut reply = match request.verb.as_str() {
         dry_run::COMMAND => dry_run::run(&target, &request, limit),
         "await_startup" => return await_startup(&target, &request, limit),
         "wait" => return crate::wait::run(&target, &request, limit, console),
@@ -192,7 +197,12 @@ fn execute(
         name if describe(name).is(Property::Polled) => poll_until_ready(&target, &request, limit),
         _ => send(&target, &request, limit),
     };
+    let remark = typed.zip(reply.as_mut().ok());
+    let remark = remark.and_then(|(typed, reply)| explain::improve(reply, &typed, &target));
     let shown = show(&request, reply, invocation, format, console);
+    if let Some(remark) = remark {
+        let _ = writeln!(console.err, "{remark}");
+    }
     if format.is_machine_readable() || tip.is_empty() {
         return shown;
     }

@@ -2,6 +2,14 @@
 //! release.
 
 pub use crate::stream_options::SuperStreamOptions;
+pub use crate::suggest::arguments::Declared;
+
+/// Whether `leveret NAME` runs the command `leveret ctl NAME`. The names of the plugin commands are
+/// too general for that.
+pub fn is_top_level_verb(name: &str) -> bool {
+    crate::verbs::find(name).is_some()
+        && crate::commands::describe(name).tools != [crate::Tool::Plugins]
+}
 
 /// The protocol of the liveness socket.
 pub mod liveness {

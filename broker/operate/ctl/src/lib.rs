@@ -34,6 +34,7 @@ mod dry_run;
 pub mod enabled_plugins;
 pub mod environment;
 mod eval;
+mod explain;
 mod files;
 pub mod format;
 #[doc(hidden)]

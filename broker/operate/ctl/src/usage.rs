@@ -33,7 +33,10 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
         return refuse("not enough arguments.");
     }
     if invocation.args.len() > verb.args_max {
-        return refuse("too many arguments.");
+        // `trace on` stands for `trace_on`.
+        let joined = format!("{}_{}", verb.name, invocation.args[0]);
+        let meant = line.tool.find(&joined).map(|verb| verb.name);
+        return refuse(&format!("too many arguments.{}", tip(meant)));
     }
     let default = match describe(verb.name).is(Property::PrettyTable) {
         true => "pretty_table",

@@ -68,6 +68,19 @@ pub(crate) fn position(request: &Request) -> Result<(), Failure> {
     }
 }
 
+pub(crate) fn call_id(request: &Request) -> Result<(), Failure> {
+    let word = request.arg(0).unwrap_or_default();
+    let command = match word {
+        "on" | "start" | "enable" => "calls_on",
+        "off" | "stop" | "disable" => "calls_off",
+        _ => return Ok(()),
+    };
+    usage_error(format!(
+        "'{word}' is not a message id or request id. To switch the view of calls, run `leveret \
+         {command} -p VHOST`."
+    ))
+}
+
 pub(crate) fn byte_unit(request: &Request) -> Result<(), Failure> {
     check_unit(request, UNITS)
 }

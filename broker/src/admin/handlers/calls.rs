@@ -53,7 +53,7 @@ pub(super) fn show(node: &Node, request: &Request) -> Result {
     );
     match id {
         _ if !summary.enabled => lines.push(format!("The view of calls is off for vhost {vhost}. Switch it on with `leveret ctl calls_on -p VHOST`.")),
-        Some(_) if summary.recent.is_empty() => lines.push("No recent call has this message id or request id.".to_owned()),
+        Some(_) if summary.recent.is_empty() => lines.push("No recent call has this message id or request id. Without an id, the command lists the calls of all queues.".to_owned()),
         Some(_) => lines.extend(summary.recent.iter().flat_map(describe)),
         None if request.flag("watch") => lines.extend(overview(&summary, WATCHED_MAX)),
         None => lines.extend(overview(&summary, (usize::MAX, RECENT_MAX))),

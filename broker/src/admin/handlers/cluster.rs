@@ -147,7 +147,16 @@ pub fn status(node: &Node) -> Result {
     let groups = view.groups();
     let mut waiting = view.group_conditions();
     waiting.retain(|group| !group.has_majority && group.queues > 0);
-    let lost = Vec::from_iter(nodes.iter().filter(|n| n.partitioned).map(|n| &n.name));
+    let absent = nodes.iter().filter(|n| !view.is_reachable(n.id));
+    let (unreachable, down): (Vec<_>, Vec<_>) = absent.partition(|n| view.may_be_running(n.id));
+    // A member whose process has exited is down, also before the cluster has marked it so.
+    let lost = Vec::from_iter(
+        unreachable
+            .iter()
+            .filter(|n| n.partitioned)
+            .map(|n| &n.name),
+    );
+    let is_among = |all: &[&NodeStatus], id: u64| all.iter().any(|n| n.id == id);
     let minority = view.missing_majority();
     // A node that does not answer has an empty report.
     let reports = crate::status::queries::nodes(node);
@@ -199,8 +208,14 @@ pub fn status(node: &Node) -> Result {
         let members = g.members.iter().map(|m| {
             let votes = if m.votes { "" } else { ", learns" };
             let lag = m.lag.filter(|_| Some(m.node) != g.leader);
-            let lag = lag.map_or_else(String::new, |lag| format!(", {lag} behind"));
-            format!("{}{votes}{lag}", name_of(m.node))
+            let state = if is_among(&down, m.node) {
+                ", down".to_owned()
+            } else if is_among(&unreachable, m.node) {
+                ", unreachable".to_owned()
+            } else {
+                lag.map_or_else(String::new, |lag| format!(", {lag} behind"))
+            };
+            format!("{}{votes}{state}", name_of(m.node))
         });
         let members: Vec<String> = members.collect();
         format!(
@@ -268,6 +283,8 @@ pub fn status(node: &Node) -> Result {
         "disk_nodes": nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
         "ram_nodes": [],
         "running_nodes": running().map(|n| n.name.as_str()).collect::<Vec<_>>(),
+        "down_nodes": down.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
+        "unreachable_nodes": unreachable.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
         "partitions": map(partitions),
         "minority": minority,
         "alarms": this_node::alarms_value(node),

@@ -53,6 +53,7 @@ pub(super) const LOGS: &[Command] = &[
         .usage("[--vhost <vhost>] [--watch] [<id>]")
         .args(0, 1)
         .switches(&[flag("watch")])
+        .validate(validate::call_id)
         .tools(&[])
         .properties(&[Monitoring, OfVhost])
         .banner("Listing calls in vhost \"{vhost}\" ...")

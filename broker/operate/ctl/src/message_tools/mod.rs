@@ -110,7 +110,9 @@ impl Tool<'_> {
         };
         match self.remote.call(request, REQUEST_TIMEOUT) {
             Ok((_, Output::Report { value, .. })) => Ok(value),
-            Err(failure) if failure.code != exit::USAGE => Err(failure),
+            Err(failure) if failure.code != exit::USAGE => {
+                Err(crate::explain::with_advice(failure, &text("vhost")))
+            }
             _ => Err(Failure::new(
                 exit::UNAVAILABLE,
                 "the node runs a release without the message tools",

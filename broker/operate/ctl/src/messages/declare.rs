@@ -1,11 +1,15 @@
 //! `leveret declare`: declares a queue, an exchange, or both and a binding between them.
 
+use std::io::Write;
+
 use clap::{Arg, ArgMatches, Command};
-use leveret_protocol::Method;
 use leveret_protocol::method::{ExchangeDeclare, QueueBind, QueueDeclare};
+use leveret_protocol::{FieldTable, Method};
 use leveret_topology::internal::setting;
 
 use super::{Error, Result, connect, counted, fields, flag, name, report, table, text};
+use crate::console::printable;
+use crate::suggest::arguments::Declared;
 
 pub(super) fn command() -> Command {
     let option = |name: &'static str| Arg::new(name).long(name);
@@ -46,6 +50,23 @@ pub(super) fn command() -> Command {
         )
 }
 
+/// A broker accepts an argument that it does not know, and ignores it.
+fn warn_of_unknown(arguments: &FieldTable) {
+    for (name, _) in arguments.iter() {
+        let name = name.to_string_lossy();
+        if Declared::Queue.has_argument(&name) {
+            continue;
+        }
+        let meant = Declared::Queue.nearest_argument(&name);
+        if meant.is_some() || name.starts_with("x-") {
+            let tip = meant.map(|meant| format!(" Did you mean '{meant}'?"));
+            let text = format!("the queue argument '{name}' is unknown and has no effect.");
+            let text = text + &tip.unwrap_or_default();
+            let _ = writeln!(std::io::stderr(), "leveret: warning: {}", printable(&text));
+        }
+    }
+}
+
 pub(super) async fn run(matches: &ArgMatches) -> Result {
     let durable = !matches.get_flag("transient");
     let (queue, exchange) = (name(matches, "queue")?, name(matches, "exchange")?);
@@ -69,6 +90,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
         if let Some(kind) = text(matches, "type") {
             arguments.insert(setting::QUEUE_TYPE.argument, kind);
         }
+        warn_of_unknown(&arguments);
         let declare = QueueDeclare {
             queue,
             durable,

@@ -28,7 +28,10 @@ struct Error(String);
 
 impl From<Closed> for Error {
     fn from(closed: Closed) -> Error {
-        Error(closed.to_string())
+        let text = closed.to_string();
+        let is_missing = text.contains("NOT_FOUND - no ");
+        let advice = is_missing.then_some(". Create it with `leveret declare`");
+        Error(text + advice.unwrap_or_default())
     }
 }
 

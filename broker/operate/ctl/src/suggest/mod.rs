@@ -2,6 +2,7 @@
 //!
 //! A suggestion is only printed. No command runs in place of the one that was typed.
 
+pub(crate) mod arguments;
 mod commands;
 mod values;
 
