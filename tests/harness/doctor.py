@@ -37,12 +37,17 @@ def connect(node: Any, user: str = "guest", password: str = "guest", vhost: str 
     return channel
 
 
+def flattened(findings: list[Finding]) -> list[Finding]:
+    """Each finding, followed by its effects."""
+    return [finding for cause in findings for finding in (cause, *cause.get("effects", []))]
+
+
 def poll(node: Any, is_done: Callable[[list[Finding]], object], meanwhile: Action | None) -> list[Finding]:
     deadline = time.monotonic() + DEADLINE_S
     while True:
         done = shell(node, "leveret ctl doctor --window 10 --formatter json")
         if done.stdout:
-            findings: list[Finding] = json.loads(done.stdout).get("findings", [])
+            findings = flattened(json.loads(done.stdout).get("findings", []))
             assert not [it for it in findings if any(word in (it["command"] or "") for word in DESTRUCTIVE)]
             if is_done(findings):
                 return findings

@@ -300,8 +300,11 @@ from celery.contrib.testing.worker import start_worker
 
 app = Celery(broker=sys.argv[1], backend="rpc://", task_track_started=True)
 
-@app.task(name="invert")
-def invert(number):
+@app.task(name="invert", bind=True)
+def invert(self, number):
+    self.update_state(state="UPLOADING", meta={"file": "f" * 1000})
+    if not self.request.retries and not self.request.ignore_result:
+        raise self.retry(countdown=0)
     return 1 / number
 
 with start_worker(app, perform_ping_check=False):

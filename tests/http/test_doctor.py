@@ -12,6 +12,7 @@ import pika
 import pytest
 from harness.authority import Authority
 from harness.cluster import ctl, name_of
+from harness.doctor import flattened
 from harness.management import DEADLINE_S, q, start
 from harness.page import opened
 from harness.servers import free_port
@@ -311,12 +312,13 @@ def test_ten_thousand_queues_give_a_short_report(where, request, name):
     while len(took) < 5:
         before = time.monotonic()
         assert before < deadline
-        stale = [finding for finding in diagnosis(node, "--window", "10")["findings"] if finding["kind"] == "stale_queue"]
-        # A warning needs the history, so the measurement includes reading it.
-        if sum(finding["count"] for finding in stale if finding["severity"] == "warning") == len(queues):
+        found = diagnosis(node, "--window", "10")
+        stale = [finding for finding in flattened(found["findings"]) if finding["kind"] == "stale_queue"]
+        # The measurement includes reading the history.
+        if sum(finding["count"] for finding in stale) == len(queues) and not any("history" in note for note in found["notes"]):
             took.append(round(time.monotonic() - before, 3))
         else:
             time.sleep(1)
-    assert len(stale) == 6
+    assert len(stale) == 7
     print(f"doctor with 10,000 stale queues, {where}: {sorted(took)} s")
     assert api.delete(f"/vhosts/{q(name)}").status == 204

@@ -70,6 +70,34 @@ def test_service_that_takes_calls_and_does_not_answer(launch):
         cure(node, "calls_unanswered", "'ping'", meanwhile=call, by_hand=service.wire.sock.close, client=caller)
 
 
+def test_service_that_answers_with_errors(launch):
+    node, api, _ = start(launch)
+    with node:
+        api.put("/calls/%2F")
+        client, states = connect(node), ["SUCCESS", "FAILURE"]
+        client.declare("service")
+        client.declare("caller")
+
+        def call():
+            for _ in range(5):
+                task = uuid.uuid4().hex
+                client.put("service", b"", reply_to="caller", correlation_id=task)
+                client.get("service")
+                client.put("caller", json.dumps({"status": states[-1]}).encode(), correlation_id=task)
+                client.get("caller")
+
+        cure(node, "calls_failing", "100 % of its recent calls", meanwhile=call, by_hand=states.pop, client=client)
+
+
+def test_misspelled_arguments(node):
+    client = connect(node)
+    client.declare("jobs", arguments={"x-mesage-ttl": 1000, "x-owner": "billing"})
+    client.exchange("events", arguments={"x-alternate-exchange": "rest"})
+    finding = find(node, "unknown_argument", "Did the client mean 'alternate-exchange'?")
+    assert "'events'" in finding["evidence"][0] and "x-owner" not in ctl(node, "doctor", code=None)
+    cure(node, "unknown_argument", "Did the client mean 'x-message-ttl'?", by_hand=lambda: client.delete("jobs"), client=client)
+
+
 def test_node_without_file_descriptors(launch):
     node, api, _ = start(launch)
     with node:

@@ -58,7 +58,7 @@ def test_commands_work(launch, run, tmp_path):
         script = "".join(block for block in shell_blocks(DOCS / page) if OTHER_HOST not in block)
         script = re.sub("|".join(ports), lambda port: ports[port[0]], script).replace("localhost", "127.0.0.1")
         # A slow disk of the test machine is a serious finding, for which `doctor` exits with 69.
-        script = script.replace("leveret ctl doctor", "leveret ctl doctor || [ $? = 69 ]")
+        script = re.sub("leveret (ctl )?doctor", r"\g<0> || [ $? = 69 ]", script)
         return run(script, LEVERET_DATA_DIR=str(node.server.data_dir), LEVERET_URL=node.server.url())
 
     with node.server:

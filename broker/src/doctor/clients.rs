@@ -7,6 +7,7 @@ use leveret_doctor::{Facts, Scope};
 use leveret_management::{ChannelReport, Channels, Counted, Flow, Numbers, Reach, Window};
 use leveret_node::Node;
 use leveret_stats::internal::ConnectionStatus;
+use leveret_stats::{DetailedChannel, ExchangeReport, Exchanges};
 
 use crate::status::queries;
 
@@ -21,8 +22,15 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
     super::settings::gather(node, &reports, more);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
-        for channel in queries::channels(node, Reach::Everywhere, Channels::All, None) {
-            add_unroutable(&mut clients, &channel);
+        let channels = queries::channels(node, Reach::Everywhere, Channels::All, Some(window));
+        for channel in &channels {
+            add_unroutable(&mut clients, channel);
+        }
+        let exchanges = queries::exchanges(node, Reach::Everywhere, Exchanges::All, Some(window));
+        for sum in &facts.unroutable {
+            let is_broadcast = drops_only_broadcasts(sum, &exchanges, &channels);
+            let by_vhost = &mut more.later_mut().drops_only_broadcasts;
+            by_vhost.insert(sum.vhost.clone(), is_broadcast);
         }
     }
     let sessions = more.sessions();
@@ -101,11 +109,50 @@ fn unroutable(node: &Node, scope: &Scope, window: Window) -> Vec<Unroutable> {
     sums.into_iter().map(one).collect()
 }
 
+/// A counter's increase within the window, or its total if it has no samples.
+fn recent(counted: &Counted) -> u64 {
+    increase(counted).unwrap_or(counted.count)
+}
+
+/// Whether all drops of a virtual host were at OpenStack's fanout exchanges.
+///
+/// A channel counts its drops exactly, but takes the count with it when its service restarts. The
+/// counters of the exchanges remain, and show at least how many messages they did not route.
+fn drops_only_broadcasts(
+    sum: &Unroutable,
+    exchanges: &[ExchangeReport],
+    channels: &[DetailedChannel],
+) -> bool {
+    let is_fanout = |name: &str| name.ends_with("_fanout");
+    let (mut has_casts, mut unrouted) = (false, 0);
+    for exchange in exchanges
+        .iter()
+        .filter(|exchange| exchange.vhost == sum.vhost)
+    {
+        if is_fanout(&exchange.name) {
+            has_casts |= recent(&exchange.incoming) > 0;
+        } else {
+            unrouted += recent(&exchange.incoming).saturating_sub(recent(&exchange.outgoing));
+        }
+    }
+    let channels = channels.iter().filter(|channel| channel.vhost == sum.vhost);
+    for (exchange, numbers) in channels.flat_map(|channel| &channel.publishes) {
+        if counter(numbers, "drop_unroutable").is_some_and(|drops| recent(drops) > 0) {
+            if !is_fanout(exchange) {
+                return false;
+            }
+            has_casts = true;
+        }
+    }
+    has_casts && unrouted <= sum.returned
+}
+
+/// Adds the exchanges at which a channel's publishes were unroutable within the window.
 fn add_unroutable(clients: &mut Clients, channel: &ChannelReport) {
     for (exchange, numbers) in &channel.publishes {
         let counters = ["drop_unroutable", "return_unroutable"].map(|name| counter(numbers, name));
         let count: u64 = counters.iter().flatten().map(|c| c.count).sum();
-        if count > 0
+        if counters.iter().flatten().any(|counted| recent(counted) > 0)
             && let Some(client) = client_of(clients, channel)
         {
             client.unroutable.push((exchange.clone(), count));

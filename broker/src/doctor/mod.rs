@@ -3,6 +3,8 @@
 //! Only `message_keys`, `probe`, `service`, `symptoms` and the view of calls use requests that
 //! release 0.1.0 lacks.
 
+mod absence;
+mod arguments;
 mod clients;
 mod deployment;
 mod message_keys;
@@ -22,13 +24,18 @@ use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
 use leveret_topology::{Overflow, QueueInfo, QueueType};
-pub(crate) use probe::sample_disk;
 
 use crate::status::queries;
 use crate::status::query::StatusQuery;
 
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Records the facts that need a history. Call every five seconds.
+pub(crate) fn sample(node: &Node) {
+    probe::sample_disk(node);
+    absence::sample(node);
+}
 
 /// Diagnoses the cluster over the last `window_s` seconds. Blocks. With `is_remote`, the commands
 /// of the advice have no paths of this host. With `shows_keys`, findings name message keys.
@@ -48,6 +55,10 @@ pub(crate) fn diagnose(
         probe::own(node, window_s),
     );
     let tls = tls(node, &probes);
+    let starved = probes.iter();
+    let starved =
+        starved.filter_map(|(name, answer)| Some((name.clone(), answer.starved_of_bytes?)));
+    let starved_journals = starved.collect();
     let mut facts = Facts {
         window_s,
         not_started: node.base().readiness().not_ready_reason(),
@@ -80,11 +91,14 @@ pub(crate) fn diagnose(
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
+    more.later_mut().starved_journals = starved_journals;
+    absence::gather(node, more.later_mut());
+    arguments::gather(node, scope, more.later_mut());
     startup::gather(node, more.later_mut());
     moves::gather(&node.topology(), more.later_mut());
     symptoms::gather(node, &facts, more.later_mut());
     if scope.nodes && facts.not_started.is_none() {
-        more.later_mut().stalled_calls = node.calls().stalls(window_s);
+        more.later_mut().troubled_services = node.calls().troubles(window_s);
     }
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
@@ -216,7 +230,7 @@ fn clock_offset(node: &Node, peer: &str) -> Option<ClockOffset> {
     Some(ClockOffset { ahead_ms, error_ms })
 }
 
-fn sample(ready: u64, unacked: u64, stats: &MessageStats) -> Sample {
+fn queue_sample(ready: u64, unacked: u64, stats: &MessageStats) -> Sample {
     Sample {
         ready,
         unacked,
@@ -240,7 +254,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         let report = reports.get(&id);
         let [start, middle] = past.map(|past| {
             let then = past.queues.get(&id)?;
-            Some(sample(then.ready, then.unacked, &then.stats))
+            Some(queue_sample(then.ready, then.unacked, &then.stats))
         });
         let length_limits = (settings.max_length, settings.max_length_bytes);
         let consumers = report.map_or(0, |now| now.consumers);
@@ -266,7 +280,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             has_leader: *has_leader
                 .entry(info.group)
                 .or_insert_with(|| node.admin().overview().place(info.group).leader.is_some()),
-            now: report.map(|now| sample(now.ready, now.unacked, &now.stats)),
+            now: report.map(|now| queue_sample(now.ready, now.unacked, &now.stats)),
             past: start.zip(middle).map(<[Sample; 2]>::from),
             ready_bytes: report.map_or(0, |now| now.ready_bytes),
             unacked_bytes: report.map_or(0, |now| now.unacked_bytes),

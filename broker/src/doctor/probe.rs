@@ -25,6 +25,8 @@ pub(crate) struct Answer {
     /// What is wrong with the node's certificate and cookie files.
     #[serde(default)]
     pub file_problems: Vec<String>,
+    /// The size of a segment, while the journal lacks the space for one or is on its reserve.
+    pub starved_of_bytes: Option<u64>,
 }
 
 /// The recent history of a node's journal syncs and writes.
@@ -59,7 +61,7 @@ pub(super) fn written_bytes_per_s(node: &Node, window_s: u64) -> Option<u64> {
 }
 
 /// Records the journal's progress. Call every five seconds.
-pub(crate) fn sample_disk(node: &Node) {
+pub(super) fn sample_disk(node: &Node) {
     let (journal, now_ms) = (node.store().journal(), node.now_ms());
     let (durable, end, totals) = (journal.durable(), journal.end(), sync_totals(node));
     let written = written_bytes(node);
@@ -106,9 +108,11 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Answer {
         failing_backends: failing.collect(),
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
     };
+    let is_starved = node.store().journal().is_starved();
     Answer {
         probe,
         file_problems: leveret_tls::status().problems,
+        starved_of_bytes: is_starved.then_some(config.journal.segment_size_bytes),
     }
 }
 

@@ -485,7 +485,7 @@ impl Traffic for NodeSubjects {
         self.node.connections().sample_vhosts(look, &topology);
         drop(topology);
         activity::own(&self.node).sample();
-        crate::doctor::sample_disk(&self.node);
+        crate::doctor::sample(&self.node);
     }
 
     fn forget_samples(&self, node: Option<&str>) {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::SECOND;
 use crate::durations::in_ms;
 use crate::observation::Client;
+use crate::rates::is_routine;
 use crate::reader::Status;
 use crate::table::RowName;
 
@@ -268,7 +269,14 @@ impl Call {
         }
     }
 
-    fn error(&self) -> Option<&str> {
+    /// Whether the reply carries an error that is not routine.
+    pub(crate) fn has_fault(&self) -> bool {
+        let reply = self.progress.reply.as_ref();
+        reply.is_some_and(|reply| reply.status != Status::Done)
+            && !self.error().is_some_and(is_routine)
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
         match &self.progress.reply.as_ref()?.status {
             Status::Failed(class) => class.as_deref(),
             _ => None,

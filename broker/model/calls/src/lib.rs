@@ -22,10 +22,12 @@ mod feed;
 mod fuzzing;
 mod gaps;
 mod observation;
+mod rates;
 mod reader;
 mod report;
 mod table;
 mod text;
+mod troubles;
 mod view;
 
 /// One second, in microseconds.
@@ -44,5 +46,6 @@ pub mod internal {
     pub use crate::reader::Message;
     pub use crate::report::{Metrics, NodeReport, Sample, Stall, Summary, SummaryRow};
     pub use crate::table::{Counts, Series};
+    pub use crate::troubles::{NodeTroubles, ServiceTrouble, TroublesAnswer};
     pub use crate::view::View;
 }

@@ -42,6 +42,13 @@ impl Client {
     pub(crate) fn key(&self) -> u64 {
         hash(self.connected_at, self.connection.as_bytes())
     }
+
+    /// A key that the connections of one process share. oslo.messaging listens and calls on
+    /// different connections, which it names `PROGRAM:PID:UUID`.
+    pub(crate) fn process_key(&self) -> u64 {
+        let (process, _) = self.name.rsplit_once(':').unwrap_or((&self.name, ""));
+        hash(hash(0, self.user.as_bytes()), process.as_bytes())
+    }
 }
 
 /// Where a published message went.
@@ -84,6 +91,7 @@ impl Observation {
         let mut inflated = Vec::new();
         Some(Observation(
             match read(message, Depth::Full, &mut inflated) {
+                Reading::Request(request) if request.is_retry => return None,
                 Reading::Request(request) => {
                     let address = address_key(&request.reply_to);
                     Step::Request(Box::new(Call {

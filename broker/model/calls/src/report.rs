@@ -9,22 +9,23 @@ use crate::call::{CallReport, Outcome};
 use crate::durations::{Quantiles, Sketch, in_ms};
 use crate::gaps::Gap;
 use crate::observation::Client;
+use crate::rates::{RECENT_MS, Rates, is_routine};
 use crate::table::{Counts, INTERVAL_MS, INTERVALS_MAX, Interval, Series};
 
 /// The most single calls in a report.
 pub(crate) const LISTED_MAX: usize = 200;
-/// A call that began longer ago is not recent. Last week's outage must not hide today's.
-pub(crate) const RECENT_MS: u64 = 3_600_000;
 
-/// Orders a list of calls, so that routine errors do not push the timeouts out of it.
-pub(crate) fn rank(outcome: Outcome) -> u8 {
+/// Orders a list of calls, so that errors do not push the timeouts out of it, nor routine errors
+/// the others.
+pub(crate) fn rank(outcome: Outcome, error: Option<&str>) -> u8 {
     match outcome {
         Outcome::NotRouted
         | Outcome::ExpiredUnread
         | Outcome::DeliveredWithoutReply
         | Outcome::CallerGone => 0,
+        Outcome::Failed if error.is_some_and(is_routine) => 2,
         Outcome::Queued | Outcome::InService | Outcome::Answered | Outcome::Failed => 1,
-        Outcome::Unknown => 2,
+        Outcome::Unknown => 3,
     }
 }
 
@@ -47,6 +48,21 @@ pub(crate) struct NodeRow {
     pub wait: Sketch,
     pub service: Sketch,
     pub last_problem: Option<CallReport>,
+    /// A node of release 0.5.0 does not send this.
+    pub rates: Option<Rates>,
+}
+
+impl NodeRow {
+    /// The row's rates, or else its totals in their place.
+    fn rates(&self, wall_ms: u64) -> Rates {
+        let last_problem = self.last_problem.as_ref();
+        self.rates.unwrap_or_else(|| Rates {
+            ended: self.counts.calls as f64,
+            failed: self.counts.failures as f64,
+            unanswered: self.counts.unanswered as f64,
+            harm_age_ms: last_problem.map(|call| wall_ms.saturating_sub(call.timestamp)),
+        })
+    }
 }
 
 /// The calls of a virtual host in the whole cluster. The default is that of a view that is off.
@@ -119,9 +135,12 @@ impl Summary {
             rows.extend(report.rows);
             intervals.extend(report.history);
         }
-        summary
-            .recent
-            .sort_by_key(|call| (rank(call.outcome), Reverse(call.timestamp)));
+        summary.recent.sort_by_key(|call| {
+            (
+                rank(call.outcome, call.error.as_deref()),
+                Reverse(call.timestamp),
+            )
+        });
         summary.recent.truncate(LISTED_MAX);
         Summary {
             since: Some(since_ms),
@@ -136,33 +155,34 @@ impl Summary {
 fn sum_rows(parts: Vec<NodeRow>, wall_ms: u64) -> Vec<SummaryRow> {
     let mut sums: BTreeMap<(String, String), NodeRow> = BTreeMap::new();
     for part in parts {
+        let rates = part.rates(wall_ms);
         let sum = sums.entry((part.queue, part.method)).or_default();
+        sum.rates.get_or_insert_default().add(&rates);
         sum.counts.add(&part.counts);
         sum.wait.merge(&part.wait);
         sum.service.merge(&part.service);
         let problems = sum.last_problem.take().into_iter().chain(part.last_problem);
         sum.last_problem = problems.max_by_key(|call| call.timestamp);
     }
-    let mut rows = Vec::from_iter(sums.into_iter().map(|((queue, method), sum)| SummaryRow {
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by_cached_key(|(_, sum)| {
+        let last_problem = sum.last_problem.as_ref();
+        let has_errors =
+            last_problem.is_some_and(|call| wall_ms.saturating_sub(call.timestamp) < RECENT_MS);
+        (
+            sum.rates(wall_ms).rank(),
+            Reverse((has_errors, sum.counts.calls)),
+        )
+    });
+    let rows = sums.into_iter().map(|((queue, method), sum)| SummaryRow {
         queue,
         method,
         counts: sum.counts,
         wait_ms: sum.wait.quantiles(),
         service_ms: sum.service.quantiles(),
         last_problem: sum.last_problem,
-    }));
-    rows.sort_by_key(|row| {
-        let recent = row
-            .last_problem
-            .as_ref()
-            .filter(|call| wall_ms.saturating_sub(call.timestamp) < RECENT_MS);
-        let totals = (row.counts.unanswered, row.counts.failures, row.counts.calls);
-        (
-            recent.map_or(u8::MAX, |call| rank(call.outcome)),
-            Reverse(totals),
-        )
     });
-    rows
+    rows.collect()
 }
 
 fn history(parts: &[(u64, Interval)], since_ms: u64, wall_ms: u64) -> Vec<Sample> {
@@ -215,7 +235,8 @@ impl Metrics {
     }
 }
 
-/// The calls that the consumers of one queue took and did not answer in time.
+/// The calls that the consumers of one queue took and did not answer in time. Nodes of release
+/// 0.5.0 exchange this in place of [`NodeTroubles`](crate::troubles::NodeTroubles).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stall {
     /// The queue.
@@ -234,7 +255,7 @@ pub struct Stall {
 
 impl Stall {
     /// Adds up the parts of each queue.
-    pub fn by_queue(parts: impl Iterator<Item = Stall>) -> Vec<Stall> {
+    pub(crate) fn by_queue(parts: impl Iterator<Item = Stall>) -> Vec<Stall> {
         let mut stalls = Vec::from_iter(parts);
         stalls.sort_by(|a, b| (&a.queue, a.age_us).cmp(&(&b.queue, b.age_us)));
         stalls.dedup_by(|older, latest| {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::SECOND;
-use crate::call::Call;
+use crate::call::{Call, Verdict};
 use crate::durations::{Buckets, Recent};
+use crate::rates::{End, RateMeter};
 use crate::text::{bounded, hash};
 
 /// The most rows, apart from [`OTHER`].
@@ -82,6 +83,7 @@ pub(crate) struct Row {
     pub counts: Counts,
     pub wait: Recent,
     pub service: Recent,
+    pub rates: RateMeter,
     /// The latest call that has failed or is unanswered.
     pub last_problem: Option<Box<Call>>,
     /// The index of the row's series, from its first call on.
@@ -179,7 +181,18 @@ impl Table {
 
     /// Counts a step of a call.
     pub(crate) fn count_step(&mut self, call: &Call, change: &Change, now_us: u64) {
-        let last = &mut self.count(&call.name, change, now_us).last_problem;
+        let row = self.count(&call.name, change, now_us);
+        if change.counts.unanswered > 0 {
+            row.rates.record(End::Unanswered, now_us);
+        } else if change.counts.replies > 0 && call.progress.verdict != Some(Verdict::Unanswered) {
+            let end = if call.has_fault() {
+                End::Failed
+            } else {
+                End::Served
+            };
+            row.rates.record(end, now_us);
+        }
+        let last = &mut row.last_problem;
         if call.is_problem()
             && last
                 .as_ref()

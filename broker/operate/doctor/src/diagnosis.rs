@@ -1,15 +1,13 @@
-//! The result of a diagnosis: its order, its size limit and its text form.
+//! The result of a diagnosis, and its text form.
 
-use std::cmp::Reverse;
 use std::fmt;
 
 use serde::Serialize;
 
+use crate::causes::Suspect;
 use crate::deployment::Deployment;
-use crate::text::{counted, some_of};
-
-/// Limit on the findings of one kind that are listed in full. One more finding stands for the rest.
-pub(crate) const LISTED_MAX: usize = 5;
+use crate::rank::Harm;
+use crate::text::counted;
 
 /// How urgent a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -23,7 +21,7 @@ pub enum Severity {
     Serious,
 }
 
-/// The type of a finding. Among findings of equal severity, causes come before their effects.
+/// The type of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -124,10 +122,14 @@ pub enum Kind {
 pub(crate) enum LaterKind {
     /// A service takes calls and does not answer them in time.
     CallsUnanswered,
+    /// A service answers most calls with an error.
+    CallsFailing,
     /// An OpenStack agent no longer consumes from the queues of its host.
     AgentDeparted,
     /// A queue expires or drops messages, and no dead-letter exchange gets them.
     MessagesDiscarded,
+    /// Queues or exchanges have a misspelled argument.
+    UnknownArgument,
     /// The cluster has two nodes, so it survives the loss of neither.
     TwoNodes,
 }
@@ -157,7 +159,10 @@ impl AnyKind {
     fn released(self) -> Kind {
         match self {
             AnyKind::Released(kind) => kind,
-            AnyKind::Later(LaterKind::CallsUnanswered) => Kind::ConsumerStuck,
+            AnyKind::Later(LaterKind::CallsUnanswered | LaterKind::CallsFailing) => {
+                Kind::ConsumerStuck
+            }
+            AnyKind::Later(LaterKind::UnknownArgument) => Kind::ClientsRefused,
             AnyKind::Later(LaterKind::AgentDeparted) => Kind::StaleQueue,
             AnyKind::Later(LaterKind::MessagesDiscarded) => Kind::QueueFull,
             AnyKind::Later(LaterKind::TwoNodes) => Kind::TooFewReplicas,
@@ -183,7 +188,7 @@ pub struct Finding {
     #[serde(skip)]
     pub kind: Kind,
     #[serde(rename = "kind")]
-    exact_kind: AnyKind,
+    pub(crate) exact_kind: AnyKind,
     /// How urgent it is.
     pub severity: Severity,
     /// What is wrong, in one line.
@@ -212,6 +217,24 @@ pub struct Finding {
     /// The connection that it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection: Option<String>,
+    /// The host of the client that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) host: Option<String>,
+    /// The findings that this one has caused, worst first. They have no effects of their own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) effects: Vec<Finding>,
+    /// The further queues that it is about.
+    #[serde(skip)]
+    pub(crate) further_queues: Vec<String>,
+    /// The findings that may have caused it, the likeliest first.
+    #[serde(skip)]
+    pub(crate) suspects: Vec<Suspect>,
+    /// Whom it harms now.
+    #[serde(skip)]
+    pub(crate) harm: Harm,
+    /// The calls that went wrong within the window because of it.
+    #[serde(skip)]
+    pub(crate) calls: u64,
     /// A command that [`Finding::locate`] puts before `command`.
     #[serde(skip)]
     prelude: Option<String>,
@@ -249,6 +272,12 @@ impl Finding {
             vhost: None,
             queue: None,
             connection: None,
+            host: None,
+            effects: Vec::new(),
+            further_queues: Vec::new(),
+            suspects: Vec::new(),
+            harm: Harm::of(exact_kind),
+            calls: 0,
             prelude: None,
             further_resorts: Vec::new(),
             subject,
@@ -275,6 +304,9 @@ impl Finding {
 
     /// Completes the commands for the place where the node runs.
     pub(crate) fn locate(&mut self, deployment: &Deployment) {
+        for effect in &mut self.effects {
+            effect.locate(deployment);
+        }
         if let Some(command) = &mut self.command {
             *command = deployment.locate(command);
             if let Some(prelude) = self.prelude.take() {
@@ -301,21 +333,33 @@ impl Finding {
         Finding { weight, ..self }
     }
 
-    /// One finding that stands for `rest`, which are of one kind and sorted worst first.
-    fn group(rest: &[Finding]) -> Option<Finding> {
-        let worst = rest.first()?;
-        let subjects = some_of(rest.iter().map(|finding| finding.subject.clone()));
-        let more = format!("{} more", rest.len());
-        let group = Finding::new(worst.exact_kind, worst.severity, more, "of the same kind")
-            .because(subjects)
-            .fix(
-                "Fix the findings above, and run the command again to see the next ones.",
-                Some("leveret ctl doctor".to_owned()),
-            );
-        Some(Finding {
-            count: rest.len(),
-            ..group
-        })
+    /// Names a finding that may have caused this one.
+    pub(crate) fn suspecting(mut self, suspect: impl Into<Option<Suspect>>) -> Finding {
+        self.suspects.extend(suspect.into());
+        self
+    }
+
+    /// Whether the finding is of exactly this type.
+    pub(crate) fn is(&self, kind: impl Into<AnyKind>) -> bool {
+        self.exact_kind == kind.into()
+    }
+
+    /// The names of all queues that the finding is about.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &String> {
+        self.queue.iter().chain(&self.further_queues)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>, indent: &str) -> fmt::Result {
+        for line in self.evidence.iter().chain([&self.advice]) {
+            writeln!(f, "{indent}{line}")?;
+        }
+        if let Some(command) = &self.command {
+            writeln!(f, "{indent}$ {command}")?;
+        }
+        if let Some(LastResort { warning, command }) = &self.last_resort {
+            writeln!(f, "{indent}{warning}\n{indent}$ {command}")?;
+        }
+        Ok(())
     }
 }
 
@@ -344,24 +388,12 @@ impl Severity {
 }
 
 impl Diagnosis {
-    pub(crate) fn new(mut all: Vec<Finding>, window_seconds: u64, notes: Vec<String>) -> Diagnosis {
-        all.sort_by(|a, b| {
-            let rank = |f: &Finding| (f.exact_kind, Reverse((f.severity, f.weight)));
-            (rank(a), &a.subject).cmp(&(rank(b), &b.subject))
-        });
-        let mut findings = Vec::new();
-        for of_kind in all.chunk_by(|a, b| a.exact_kind == b.exact_kind) {
-            // A group of one would hide a finding and save nothing.
-            let listed = match of_kind.len() > LISTED_MAX + 1 {
-                true => LISTED_MAX,
-                false => of_kind.len(),
-            };
-            let (listed, rest) = of_kind.split_at(listed);
-            findings.extend_from_slice(listed);
-            findings.extend(Finding::group(rest));
-        }
-        // A rejected peer is the cause of a missing majority, but released kinds keep their numbers.
-        findings.sort_by_key(|it| (Reverse(it.severity), it.kind != Kind::PeerRejected));
+    /// `findings` are sorted worst first.
+    pub(crate) fn new(
+        findings: Vec<Finding>,
+        window_seconds: u64,
+        notes: Vec<String>,
+    ) -> Diagnosis {
         Diagnosis {
             result: findings.first().map_or("ok", |f| f.severity.as_str()),
             window_seconds,
@@ -376,14 +408,15 @@ impl fmt::Display for Diagnosis {
         for finding in &self.findings {
             let severity = finding.severity.as_str().to_uppercase();
             writeln!(f, "{severity:<8} {}", finding.summary)?;
-            for line in finding.evidence.iter().chain([&finding.advice]) {
-                writeln!(f, "         {line}")?;
-            }
-            if let Some(command) = &finding.command {
-                writeln!(f, "         $ {command}")?;
-            }
-            if let Some(LastResort { warning, command }) = &finding.last_resort {
-                writeln!(f, "         {warning}\n         $ {command}")?;
+            finding.write(f, "         ")?;
+            for effect in &finding.effects {
+                writeln!(f, "         Effect: {}", effect.summary)?;
+                // Only a remedy that the cause does not offer is worth further lines.
+                let has_remedy = effect.last_resort.is_some()
+                    || effect.connection.is_some() && effect.command.is_some();
+                if has_remedy && !effect.is(finding.exact_kind) {
+                    effect.write(f, "                 ")?;
+                }
             }
             writeln!(f)?;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_calls::internal::Stall;
+use leveret_calls::internal::ServiceTrouble;
 use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +13,16 @@ pub struct LaterFacts {
     pub start_obstacle: Option<StartObstacle>,
     /// The members that run with another disk than the cluster knows.
     pub wiped_nodes: Vec<String>,
-    /// The calls that timed out in a service within the window, with their virtual hosts.
-    pub stalled_calls: Vec<(Name, Stall)>,
+    /// The services whose calls went wrong within the window, with their virtual hosts.
+    pub troubled_services: Vec<(Name, ServiceTrouble)>,
+    /// For how long each absent node has been seen to be absent. This can be 5 s too short.
+    pub absent_ms: BTreeMap<String, u64>,
+    /// The nodes whose journals lack the space to go on, with the size of their segments.
+    pub starved_journals: BTreeMap<String, u64>,
+    /// By virtual host: whether only OpenStack's fanout exchanges dropped messages in the window.
+    pub drops_only_broadcasts: BTreeMap<String, bool>,
+    /// The misspelled arguments of queues and exchanges.
+    pub unknown_arguments: Vec<UnknownArgument>,
     /// The queues that have any symptom.
     pub symptoms: BTreeMap<u64, Symptoms>,
     /// The peers were not asked for symptoms, because an upgrade is not finalized.
@@ -33,6 +41,21 @@ pub struct LaterFacts {
     pub oversized_queues: BTreeSet<u64>,
     /// The queues whose move was aborted, with the reason.
     pub move_obstacles: BTreeMap<u64, String>,
+}
+
+/// An argument that has no effect, and that resembles one which has.
+#[derive(Debug, Clone)]
+pub struct UnknownArgument {
+    /// The virtual host.
+    pub vhost: String,
+    /// The argument's name.
+    pub name: String,
+    /// The name that was probably meant.
+    pub meant: &'static str,
+    /// Whether `objects` are exchanges and not queues.
+    pub is_of_exchanges: bool,
+    /// The names of the queues or exchanges that were declared with it.
+    pub objects: Vec<String>,
 }
 
 /// A reason for not starting that other nodes' starts do not remove.

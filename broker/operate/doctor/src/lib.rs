@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod causes;
 mod checks;
 mod deployment;
 mod diagnosis;
@@ -16,6 +17,9 @@ pub mod facts;
 #[doc(hidden)]
 pub mod internal;
 mod later;
+#[cfg(test)]
+mod outages;
+mod rank;
 pub mod service;
 mod shell;
 #[cfg(test)]
@@ -28,7 +32,7 @@ pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
 pub use tls::TlsFacts;
 
-/// Lists what is wrong, worst first. The result reveals nothing outside `scope`.
+/// Lists what is wrong, worst first, with each effect under its cause. The result reveals nothing outside `scope`.
 pub fn diagnose(facts: Facts, scope: &Scope) -> Diagnosis {
     diagnose_with(facts, &facts::MoreFacts::default(), scope)
 }
@@ -39,6 +43,7 @@ pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -
     let mut findings = checks::run(&facts, more, scope);
     tls::check(&more.tls, scope, &mut findings);
     let notes = checks::notes(&facts, more, scope);
+    let findings = rank::arrange(causes::nest(findings, &facts, more));
     let mut diagnosis = Diagnosis::new(findings, facts.window_s, notes);
     // Paths are facts about a node.
     let unknown = Deployment::default();

@@ -1,8 +1,8 @@
 //! Each test changes one thing in a busy, healthy cluster.
 
 use crate::Severity::{Notice, Serious, Warning};
-use crate::diagnosis::LISTED_MAX;
 use crate::facts::*;
+use crate::rank::LISTED_MAX;
 use crate::service::{Refusal, Step, Tier};
 use crate::{Finding, Kind, Severity, diagnose, diagnose_with};
 
@@ -15,7 +15,7 @@ fn level(now: u64, limit: u64) -> Level {
     Level { now, limit, alarm }
 }
 
-fn node(name: &str) -> Node {
+pub(crate) fn node(name: &str) -> Node {
     Node {
         name: name.to_owned(),
         memory: level(GIB, 4 * GIB),
@@ -38,7 +38,7 @@ fn node(name: &str) -> Node {
 
 /// A queue with one consumer and these lengths at the start, middle and end of the window. It
 /// consumes `flow` messages of 1 KiB in each half.
-fn queue(name: &str, ready: [u64; 3], flow: u64) -> Queue {
+pub(crate) fn queue(name: &str, ready: [u64; 3], flow: u64) -> Queue {
     let [start, middle, now] = [0, 1, 2].map(|half| Sample {
         ready: ready[half],
         published: ready[half] + flow * half as u64,
@@ -318,7 +318,12 @@ fn openstack_queues_get_their_own_advice() {
             "Start its consumer",
         ),
     ] {
-        one(kind, Warning, &[part], |facts| {
+        let severity = if kind == Kind::NoConsumer {
+            Warning
+        } else {
+            Notice
+        };
+        one(kind, severity, &[part], |facts| {
             facts.queues = vec![abandoned(name, [7; 3])]
         });
     }
@@ -326,7 +331,7 @@ fn openstack_queues_get_their_own_advice() {
 
 #[test]
 fn stale_queue_that_expires_is_not_also_reported_as_growing() {
-    one(Kind::StaleQueue, Warning, &["delete_queue"], |facts| {
+    one(Kind::StaleQueue, Notice, &["delete_queue"], |facts| {
         facts.queues = vec![Queue {
             bounded: true,
             ..abandoned("scheduler_fanout_0f3a", [10, 1 << 20, 1 << 21])
@@ -479,6 +484,46 @@ fn blocked_publishers_come_with_the_reason() {
 }
 
 #[test]
+fn figures_of_an_alarm_explain_each_of_its_conditions() {
+    let text = |change: &dyn Fn(&mut Facts, &mut MoreFacts)| {
+        let (mut facts, mut more) = (healthy(), MoreFacts::default());
+        change(&mut facts, &mut more);
+        diagnose_with(facts, &more, &Scope::ALL).to_string()
+    };
+    let starved = text(&|facts, more| {
+        facts.nodes[0].disk_free.alarm = true;
+        more.later
+            .starved_journals
+            .insert("a@h".to_owned(), 64 << 20);
+    });
+    assert!(starved.contains("next segment of 64.0 MiB"), "{starved}");
+    assert!(starved.contains("cluster.alarm_scope"), "{starved}");
+    assert!(!starved.contains("set_disk_free_limit"), "{starved}");
+    for (limit, part) in [(0, "watermark of 0"), (4 * GIB, "at the node's last check")] {
+        let found = text(&|facts, _| {
+            facts.nodes[0].memory = Level {
+                alarm: true,
+                ..level(GIB, limit)
+            };
+            facts.nodes[1].presence = Presence::Down;
+        });
+        assert!(
+            found.contains(part) && found.contains("1 of 3, which is no majority"),
+            "{found}"
+        );
+    }
+    let of_five = text(&|facts, _| {
+        facts.nodes.extend(["d@h", "e@h"].map(node));
+        facts.nodes[0].disk_free = Level {
+            alarm: true,
+            ..level(1, GIB)
+        };
+        facts.nodes[0].replicas_paused = true;
+    });
+    assert!(of_five.contains("If 2 of them fail"), "{of_five}");
+}
+
+#[test]
 fn paused_and_slow_nodes_are_not_said_to_block_publishers() {
     let parts = ["c@h is low on disk space", "without it"];
     one(Kind::ReplicasPaused, Serious, &parts, |facts| {
@@ -623,6 +668,7 @@ fn causes_come_before_effects_and_serious_before_the_rest() {
         facts.nodes[0].minority = true;
         facts.nodes[0].descriptors.now = 1000;
         facts.nodes[1].presence = Presence::Down;
+        facts.nodes[2].presence = Presence::Down;
         (facts.queues[0].now, facts.queues[0].has_leader) = (None, false);
     });
     let kinds: Vec<Kind> = found.iter().map(|finding| finding.kind).collect();
@@ -630,8 +676,9 @@ fn causes_come_before_effects_and_serious_before_the_rest() {
     assert_eq!(
         kinds,
         [
-            NoMajority,
             NodeDown,
+            NodeDown,
+            NoMajority,
             QueuesUnavailable,
             NearLimit,
             FinalizeDue

@@ -23,6 +23,13 @@ pub(crate) fn quoted(name: &str) -> String {
     out + "'"
 }
 
+/// The client's address in a connection's name, `HOST:PORT -> LOCAL`.
+pub(crate) fn host_of(connection: &str) -> &str {
+    let peer = connection.split(' ').next().unwrap_or_default();
+    let (host, _) = peer.rsplit_once(':').unwrap_or((peer, ""));
+    host.trim_matches(['[', ']'])
+}
+
 /// A number with a noun whose plural ends in `s`.
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_calls::internal::{Cursor, Feed, Gap, Metrics, NodeReport, Stall, Summary};
+use leveret_calls::internal::{
+    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, TroublesAnswer,
+};
 use leveret_topology::{Name, NodeInfo};
 use litemap::LiteMap;
 use serde::de::DeserializeOwned;
@@ -21,6 +23,10 @@ use crate::replicas::rpc::{AdminRequest, CallQuery, NodeQuery, PeerRequest};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A poll that times out loses nothing: the next one asks for the same sightings.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+fn in_us(seconds: u64) -> u64 {
+    seconds.saturating_mul(1_000_000)
+}
 
 /// The view of calls of a node.
 pub struct Calls {
@@ -78,21 +84,22 @@ impl Calls {
         Summary::of(reports, wall_ms())
     }
 
-    /// The queues whose consumers let calls time out in the last `window_s` seconds, on all nodes,
-    /// with their virtual hosts. Blocks.
-    pub fn stalls(&self, window_s: u64) -> Vec<(Name, Stall)> {
-        let mut stalls = Vec::new();
+    /// The services whose calls went wrong in the last `window_s` seconds, on all nodes, with their
+    /// virtual hosts. Blocks.
+    pub fn troubles(&self, window_s: u64) -> Vec<(Name, ServiceTrouble)> {
+        let mut troubles = Vec::new();
         for vhost in self.base.call_views.all().into_keys() {
-            let own = self.own_stalls(&vhost, window_s);
-            let others = self.ask_all::<Vec<Stall>>(CallQuery::Stalls {
+            let own = self.own_troubles(&vhost, window_s);
+            let others = self.ask_all::<TroublesAnswer>(CallQuery::Stalls {
                 vhost: vhost.clone(),
                 window_s,
+                lists_calls: true,
             });
-            let others = others.into_iter().map(|(_, stalls)| stalls);
-            let sums = Stall::by_queue(others.chain(own).flatten());
-            stalls.extend(sums.into_iter().map(|stall| (vhost.clone(), stall)));
+            let parts = others.into_iter().map(|(_, answer)| answer.into());
+            let sums = ServiceTrouble::of(parts.chain(own).collect(), in_us(window_s));
+            troubles.extend(sums.into_iter().map(|trouble| (vhost.clone(), trouble)));
         }
-        stalls
+        troubles
     }
 
     /// This node's metrics, by virtual host.
@@ -119,7 +126,20 @@ impl Calls {
                 to_vec(&BTreeMap::from_iter(cursors.into_iter().filter_map(feed)))
             }
             CallQuery::Report { vhost, id } => to_vec(&self.own_report(&vhost, id.as_deref())?),
-            CallQuery::Stalls { vhost, window_s } => to_vec(&self.own_stalls(&vhost, window_s)?),
+            CallQuery::Stalls {
+                vhost,
+                window_s,
+                lists_calls: true,
+            } => to_vec(&self.own_troubles(&vhost, window_s)?),
+            CallQuery::Stalls {
+                vhost, window_s, ..
+            } => {
+                let stalls = self
+                    .updated(&vhost)?
+                    .lock()
+                    .stalls(in_us(window_s), self.now_us());
+                to_vec(&stalls)
+            }
         };
         answer.ok()
     }
@@ -132,11 +152,12 @@ impl Calls {
         )
     }
 
-    fn own_stalls(&self, vhost: &str, window_s: u64) -> Option<Vec<Stall>> {
+    fn own_troubles(&self, vhost: &str, window_s: u64) -> Option<NodeTroubles> {
         let view = self.updated(vhost)?;
+        let stepped_ms = self.base.clock.stepped_ms();
         Some(
             view.lock()
-                .stalls(window_s.saturating_mul(1_000_000), self.now_us()),
+                .troubles(in_us(window_s), stepped_ms, self.now_us()),
         )
     }
 

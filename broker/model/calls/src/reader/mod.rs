@@ -1,5 +1,6 @@
 //! Recognises requests and replies: by oslo.messaging's envelope, or else by their properties.
 
+mod celery;
 mod json;
 mod oslo;
 mod properties;
@@ -75,6 +76,8 @@ pub(crate) struct Request<'a> {
     pub has_unique_id: bool,
     /// The result may bypass the broker, as with most of Celery's result backends.
     pub may_reply_elsewhere: bool,
+    /// A worker has published the request again. The call is followed where it began.
+    pub is_retry: bool,
 }
 
 /// The content of a reply.

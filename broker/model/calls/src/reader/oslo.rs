@@ -93,6 +93,7 @@ fn read_members<'a>(
             heartbeat_timeout_us,
             has_unique_id: true,
             may_reply_elsewhere: false,
+            is_retry: false,
         }),
         (None, _, Some(method)) => Reading::Cast { method },
         (Some(id), None, None) => {

@@ -2,12 +2,7 @@
 
 use leveret_protocol::{FieldValue, PropertiesRef};
 
-use super::json::{Object, Value};
-use super::{Reading, Request, Status, error_class, reply_key, text_header, timeout_us};
-use crate::text::prefix;
-
-/// Celery's status and the class of its exception are within this start of a result.
-const RESULT_BYTES_MAX: usize = 256;
+use super::{Reading, Request, Status, celery, reply_key, text_header, timeout_us};
 
 /// Returns `None` if the message has no `correlation_id`.
 pub(super) fn read<'a>(
@@ -22,7 +17,7 @@ pub(super) fn read<'a>(
     let reply_to = properties.reply_to().filter(is_other_address);
     let task = text_header(properties, b"task");
     let Some(reply_to) = reply_to else {
-        let status = celery_status(prefix(body, RESULT_BYTES_MAX)).unwrap_or(Status::Done);
+        let status = celery::status(body).unwrap_or(Status::Done);
         return Some(Reading::Reply { id, status });
     };
     let method = task
@@ -41,6 +36,7 @@ pub(super) fn read<'a>(
         timeout_us: timeout_us(properties).filter(|_| has_timeout),
         has_unique_id: task.is_some(),
         may_reply_elsewhere: task.is_some(),
+        is_retry: task.is_some() && is_retry(properties),
         ..Request::default()
     }))
 }
@@ -52,17 +48,9 @@ fn ignores_result(properties: &PropertiesRef<'_>) -> bool {
     header.is_some_and(|header| matches!(header.value(), Ok(FieldValue::Bool(true))))
 }
 
-fn celery_status(body: &[u8]) -> Option<Status> {
-    let mut result = Object::open(body, 0)?.seek(b"status")?;
-    match result.value()? {
-        Value::Text(b"FAILURE" | b"REVOKED") => {
-            let exception = result.seek(b"result").and_then(Object::enter);
-            Some(Status::Failed(error_class(exception, b"exc_type")))
-        }
-        // Another service may have such a status in its only reply.
-        Value::Text(b"STARTED" | b"RETRY" | b"PROGRESS") => Object::open(body, 0)?
-            .seek(b"task_id")
-            .map(|_| Status::Heartbeat),
-        _ => None,
-    }
+fn is_retry(properties: &PropertiesRef<'_>) -> bool {
+    let header = properties
+        .headers()
+        .and_then(|headers| headers.get(b"retries"));
+    header.and_then(|header| header.value().ok()?.as_integer()) > Some(0)
 }

@@ -19,6 +19,7 @@ pub(crate) fn properties(members: Json) -> Vec<u8> {
             ("reply_to", _) => all.reply_to = text,
             ("expiration", _) => all.expiration = text,
             (name, Json::Bool(flag)) => headers.insert(name, FieldValue::Bool(*flag)),
+            (name, Json::Number(n)) => headers.insert(name, n.as_i64().unwrap()),
             (name, value) => headers.insert(name, value.as_str().unwrap()),
         }
     }
@@ -104,6 +105,7 @@ fn oslo_call_is_read_from_the_top_level_also_if_compressed() {
             heartbeat_timeout_us: Some(2_500_000),
             has_unique_id: true,
             may_reply_elsewhere: false,
+            is_retry: false,
         };
         assert_reads(&encoded, Reading::Request(request));
     }
@@ -168,6 +170,35 @@ fn celery_tasks_and_results_are_read() {
         &celery_result("FAILURE"),
         reply(Status::Failed(Some("KeyError".into()))),
     );
+}
+
+#[test]
+fn only_a_final_state_ends_a_celery_task() {
+    let read = |body: Vec<u8>, status| {
+        let properties = properties(json!({"correlation_id": "id"}));
+        assert_reads(&(properties, body), reply(status));
+    };
+    for state in [r#""RETRY""#, r#""PROGRESS""#, r#""UPLOADING""#, "null"] {
+        for bytes in [0, 1000, BODY_BYTES_MAX] {
+            let meta = "f".repeat(bytes);
+            let body = format!(
+                r#"{{"status": {state}, "result": "{meta}", "traceback": null, "task_id": "id"}}"#
+            );
+            read(body.into_bytes(), Status::Heartbeat);
+        }
+    }
+    read(br#"{"status": "ok", "task_id": 1}"#.to_vec(), Status::Done);
+    for (state, status) in [
+        ("SUCCESS", Status::Done),
+        ("FAILURE", Status::Failed(None)),
+        ("WORKING", Status::Heartbeat),
+    ] {
+        let pickle: &[u8] = b"\x80\x04}\x94(\x8c\x06status\x94\x8c\x07";
+        for start in [pickle, b"\x86\xa6status\xa7"] {
+            let body = [start, state.as_bytes(), b"result traceback task_id"].concat();
+            read(body, status.clone());
+        }
+    }
 }
 
 #[test]

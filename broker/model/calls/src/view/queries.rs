@@ -1,11 +1,17 @@
 //! Reads a view for the operator, for Prometheus and for `doctor`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::View;
 use crate::call::{Call, Context, Outcome, Verdict};
-use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, RECENT_MS, Stall, rank};
+use crate::rates::RECENT_MS;
+use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, Stall, rank};
 use crate::table::Row;
+use crate::troubles::{NodeTroubles, TroubledCall};
+
+/// The most calls in one node's [`NodeTroubles`].
+const TROUBLED_MAX: usize = 4000;
 
 impl View {
     /// This node's part of the summary. It lists the calls with the message id or request id `id`,
@@ -40,7 +46,7 @@ impl View {
             .collect();
         if listed.len() > LISTED_MAX {
             listed.select_nth_unstable_by_key(LISTED_MAX, |(outcome, call)| {
-                (rank(*outcome), Reverse(call.progress.sent_us))
+                (rank(*outcome, call.error()), Reverse(call.progress.sent_us))
             });
             listed.truncate(LISTED_MAX);
         }
@@ -51,6 +57,7 @@ impl View {
             wait: row.wait.sketch(),
             service: row.service.sketch(),
             last_problem: row.last_problem.as_ref().map(|call| call.report(&context)),
+            rates: Some(row.rates.read(now_us)),
         };
         NodeReport {
             since_ms: wall_ms(self.started_us / 1000),
@@ -76,6 +83,39 @@ impl View {
             series: self.table.series.clone(),
             unreadable: self.unreadable,
             is_incomplete: !self.gaps.sentences().is_empty(),
+        }
+    }
+
+    /// The calls that went wrong within the last `window_us`, and the slow ones that they may have
+    /// waited for.
+    pub fn troubles(&self, window_us: u64, stepped_ms: i64, now_us: u64) -> NodeTroubles {
+        let all = self.calls.values().map(Box::as_ref).chain(&self.notable);
+        let mut found = Vec::from_iter(all.filter_map(|call| {
+            let (fate, end_us) = call.fate(now_us)?;
+            let age_us = now_us.saturating_sub(end_us);
+            // A call that another one waited for can have ended long before that one's timeout.
+            let may_matter = age_us <= window_us.saturating_mul(2);
+            may_matter.then_some((fate, end_us, call))
+        }));
+        if found.len() > TROUBLED_MAX {
+            found.select_nth_unstable_by_key(TROUBLED_MAX, |(fate, end_us, _)| {
+                (!fate.is_harmful(), Reverse(*end_us))
+            });
+            found.truncate(TROUBLED_MAX);
+        }
+        let context = Context {
+            now_us,
+            stepped_ms,
+            closed: self.closed.iter().copied().collect(),
+        };
+        let queues = BTreeSet::from_iter(found.iter().map(|(.., call)| &call.name.queue));
+        let rows = self.table.rows.values();
+        let rows = rows.filter(|row| queues.contains(&row.name.queue));
+        let rates = rows.map(|row| (row.name.queue.clone(), row.rates.read(now_us)));
+        let describe = |&(fate, end_us, call)| TroubledCall::new(call, fate, end_us, &context);
+        NodeTroubles {
+            calls: found.iter().map(describe).collect(),
+            rates: rates.collect(),
         }
     }
 

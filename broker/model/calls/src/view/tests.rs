@@ -10,6 +10,7 @@ use crate::observation::{Client, Destination};
 use crate::reader::tests::{Encoded, envelope, message, properties};
 use crate::report::Summary;
 use crate::table::{ROWS_MAX, SERIES_MAX};
+use crate::troubles::{ServiceTrouble, TroublesAnswer};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -359,4 +360,133 @@ fn quantiles_are_close_and_forget_old_periods() {
     let quantiles = recent.sketch().quantiles().unwrap();
     assert!((500.0..563.0).contains(&quantiles.p50), "{quantiles:?}");
     assert_eq!(quantiles.max, 1000.0);
+}
+
+fn failure(id: &str, class: &str) -> Encoded {
+    envelope(json!({"_msg_id": id, "failure": {"class": class}, "ending": true}))
+}
+
+#[test]
+fn rows_are_ordered_by_their_recent_rate_of_failures() {
+    let mut cluster = Cluster::new();
+    let run = |cluster: &mut Cluster, queue: &str, ends: &[(usize, Option<&str>)]| {
+        let classes = ends.iter().flat_map(|(count, class)| vec![*class; *count]);
+        for (at, class) in classes.enumerate() {
+            let id = format!("{queue}{at}");
+            let answer = class.map_or_else(|| reply(&id), |class| failure(&id, class));
+            cluster.publish(0, queue, &request(&id));
+            cluster.deliver(0, queue, &request(&id));
+            cluster.publish(0, "replies", &answer);
+            cluster.deliver(0, "replies", &answer);
+        }
+    };
+    for at in 0..50 {
+        cluster.publish(0, "missing", &request(&at.to_string()));
+    }
+    cluster.pass(300);
+    run(&mut cluster, "healthy", &[(500, None)]);
+    run(&mut cluster, "routine", &[(300, Some("InstanceNotFound"))]);
+    run(
+        &mut cluster,
+        "flaky",
+        &[(20, Some("KeyError")), (200, None)],
+    );
+    run(&mut cluster, "broken", &[(4, Some("DBError"))]);
+    let summary = cluster.summary(None);
+    let queues = Vec::from_iter(summary.rows.iter().map(|row| row.queue.as_str()));
+    assert_eq!(queues, ["broken", "flaky", "missing", "routine", "healthy"]);
+    let errors = summary
+        .recent
+        .iter()
+        .filter_map(|call| call.error.as_deref());
+    assert_eq!(errors.filter(|class| *class == "KeyError").count(), 20);
+}
+
+#[test]
+fn retry_of_a_celery_task_through_another_node_is_no_further_call() {
+    let observe = |retries: u64| {
+        let members =
+            json!({"correlation_id": "1", "reply_to": "r", "task": "t", "retries": retries});
+        let task = (properties(members), Vec::new());
+        Observation::of_publish(
+            message("q", &task),
+            Destination::Queue("q"),
+            false,
+            &client(1),
+        )
+    };
+    assert!(observe(0).is_some() && observe(1).is_none());
+}
+
+/// Makes the calls of one request, a second apart and through different nodes. Each is `CALLER
+/// QUEUE`, and goes to the process that has the queue's name. No call is answered. Returns each
+/// queue with the queue that it waits for.
+fn chain(calls: &[&str]) -> Vec<String> {
+    let mut views = [0, 1].map(|_| View::new(false, 0));
+    for (at, call) in calls.iter().enumerate() {
+        let (caller, queue) = call.split_once(' ').unwrap();
+        let connection = |process: &str, role: &str| {
+            let name = format!("{process}:7:{role}");
+            Arc::new(Client::new(&name, &name, "nova", "a", 0))
+        };
+        let request = envelope(
+            json!({"method": "m", "_msg_id": call, "_reply_q": "r", "_context_request_id": "req"}),
+        );
+        let message = message(queue, &request);
+        let sender = connection(caller, "sender");
+        let steps = [
+            Observation::of_publish(message, Destination::Queue(queue), false, &sender),
+            Observation::of_delivery(message, queue, &connection(queue, "listener")),
+        ];
+        for step in steps {
+            views[at % 2].record(step.unwrap(), at as u64 * SECOND);
+        }
+    }
+    // Only the first call has timed out.
+    let now_us = 60 * SECOND + 1;
+    let parts = views.map(|mut view| {
+        view.tick(&[], false, now_us);
+        let json = serde_json::to_string(&view.troubles(10 * SECOND, 0, now_us)).unwrap();
+        serde_json::from_str::<TroublesAnswer>(&json)
+            .unwrap()
+            .into()
+    });
+    let troubles = ServiceTrouble::of(parts.into(), 10 * SECOND).into_iter();
+    troubles
+        .map(|trouble| {
+            format!(
+                "{} {}",
+                trouble.queue,
+                trouble.waits_for.unwrap_or_default()
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn request_id_leads_to_the_service_at_the_end_of_a_chain() {
+    assert_eq!(
+        chain(&["api compute", "compute conductor", "conductor scheduler"]),
+        ["compute conductor", "conductor scheduler", "scheduler "]
+    );
+    assert_eq!(
+        chain(&["api conductor", "conductor compute", "compute conductor"]),
+        ["compute conductor", "conductor "]
+    );
+    // A further call of the same caller is no part of the chain.
+    assert_eq!(chain(&["api compute", "api conductor"]), ["compute "]);
+}
+
+#[test]
+fn stalls_of_an_earlier_release_are_troubles() {
+    let mut cluster = Cluster::new();
+    cluster.call(&request("1"));
+    cluster.pass(62);
+    let stalls = cluster.views[0].stalls(10 * SECOND, cluster.now_us);
+    let answer: TroublesAnswer = serde_json::from_value(json!(stalls)).unwrap();
+    let troubles = ServiceTrouble::of(vec![answer.into()], 10 * SECOND);
+    assert_eq!(
+        (&*troubles[0].queue, troubles[0].unanswered),
+        ("service", 1)
+    );
 }

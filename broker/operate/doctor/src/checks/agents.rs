@@ -5,18 +5,27 @@
 
 use std::collections::BTreeMap;
 
-use super::queues::within;
-use crate::diagnosis::Severity::{Notice, Warning};
+use super::queues::{has_publishes, within};
+use crate::causes::Suspect;
+use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, LaterKind};
 use crate::facts::{Facts, MoreFacts, Queue};
+use crate::rank::Harm;
 use crate::service::LONG_MS;
 use crate::text::{counted, duration, quoted, some_of};
 
 /// The most queues that one last resort deletes.
 const DELETED_MAX: usize = 20;
 
-/// The host of the server that has left this queue, and the milliseconds since then.
-pub(super) fn departure<'a>(more: &MoreFacts, queue: &'a Queue) -> Option<(&'a str, u64)> {
+/// A server that has left its queue.
+pub(super) struct Departure<'a> {
+    topic: &'a str,
+    host: &'a str,
+    unused_ms: u64,
+}
+
+/// The departure of this queue's server, if it has left.
+pub(super) fn departure<'a>(more: &MoreFacts, queue: &'a Queue) -> Option<Departure<'a>> {
     let unused_ms = more.later.symptoms.get(&queue.id)?.unused_ms?;
     let (topics, name) = (more.later.rpc_topics.get(&queue.vhost)?, &queue.name);
     if unused_ms < LONG_MS || name.contains("_fanout") {
@@ -26,25 +35,56 @@ pub(super) fn departure<'a>(more: &MoreFacts, queue: &'a Queue) -> Option<(&'a s
     let (at, _) = name
         .match_indices('.')
         .find(|(at, _)| topics.contains(&name[..*at]))?;
-    Some((&name[at + 1..], unused_ms))
+    Some(Departure {
+        topic: &name[..at],
+        host: &name[at + 1..],
+        unused_ms,
+    })
+}
+
+/// Whether all servers of an RPC topic share this queue.
+pub(super) fn is_topic(more: &MoreFacts, queue: &Queue) -> bool {
+    let topics = more.later.rpc_topics.get(&queue.vhost);
+    topics.is_some_and(|topics| topics.contains(&queue.name))
 }
 
 pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
-    let mut hosts: BTreeMap<(&str, &str), (u64, Vec<&Queue>)> = BTreeMap::new();
-    for queue in facts
-        .queues
-        .iter()
-        .filter(|queue| !more.held_vhosts.contains(&queue.vhost))
-    {
-        if let Some((host, unused_ms)) = departure(more, queue) {
-            let (longest_ms, queues) = hosts.entry((&queue.vhost, host)).or_default();
-            *longest_ms = unused_ms.max(*longest_ms);
-            queues.push(queue);
+    let mut hosts = BTreeMap::<(&str, &str), Vec<(&Queue, Departure<'_>)>>::new();
+    // The topics that have no server left, with the number of their departed hosts.
+    let mut dead_topics = BTreeMap::<(&str, &str), usize>::new();
+    for queue in &facts.queues {
+        if queue.consumers == 0 && is_topic(more, queue) {
+            dead_topics.insert((&queue.vhost, &queue.name), 0);
         }
     }
-    for ((_, host), (unused_ms, mut queues)) in hosts {
-        queues.sort_by_key(|queue| &queue.name);
-        findings.extend(departed(facts, host, unused_ms / 1000, &queues));
+    for queue in &facts.queues {
+        if !more.held_vhosts.contains(&queue.vhost)
+            && let Some(departure) = departure(more, queue)
+        {
+            let topic = dead_topics.entry((&queue.vhost, departure.topic));
+            topic.and_modify(|hosts| *hosts += 1);
+            let of_host = hosts.entry((&queue.vhost, departure.host)).or_default();
+            of_host.push((queue, departure));
+        }
+    }
+    for ((vhost, host), mut left) in hosts {
+        left.sort_by_key(|(queue, _)| &queue.name);
+        let unused_ms = left.iter().map(|(_, departure)| departure.unused_ms).max();
+        let queues = Vec::from_iter(left.iter().map(|(queue, _)| *queue));
+        let Some(mut finding) = departed(facts, host, unused_ms.unwrap_or(0) / 1000, &queues)
+        else {
+            continue;
+        };
+        for (_, Departure { topic, .. }) in &left {
+            // If several services have left one host, the host is the cause. If one service has
+            // left all of its hosts, the service is.
+            match dead_topics.get(&(vhost, *topic)) {
+                Some(1) if left.len() > 1 => finding.further_queues.push((*topic).to_owned()),
+                Some(_) => finding.suspects.push(Suspect::Queue((*topic).to_owned())),
+                None => {}
+            }
+        }
+        findings.push(finding);
     }
 }
 
@@ -54,10 +94,13 @@ fn departed(facts: &Facts, host: &str, unused_s: u64, queues: &[&Queue]) -> Opti
         .iter()
         .filter_map(|queue| Some(queue.now?.ready))
         .sum();
-    let severity = if unused_s >= facts.window_s {
-        Warning
-    } else {
+    let is_wanted = queues.iter().any(|queue| has_publishes(queue));
+    let severity = if unused_s < facts.window_s {
         Notice
+    } else if is_wanted {
+        Serious
+    } else {
+        Warning
     };
     let subject = format!(
         "An OpenStack agent of host {} in vhost {}",
@@ -65,7 +108,7 @@ fn departed(facts: &Facts, host: &str, unused_s: u64, queues: &[&Queue]) -> Opti
         quoted(&first.vhost)
     );
     let evidence = format!(
-        "No consumer for {}: {}. Waiting: {}. Calls to the agent time out.",
+        "No consumer for {}: {}. Waiting: {}.",
         duration(unused_s),
         some_of(queues.iter().map(|queue| quoted(&queue.name))),
         counted(ready, "message")
@@ -90,5 +133,10 @@ fn departed(facts: &Facts, host: &str, unused_s: u64, queues: &[&Queue]) -> Opti
     finding.further_resorts = deletes.collect();
     finding.vhost = Some(first.vhost.clone());
     finding.queue = Some(first.name.clone());
+    finding.further_queues = queues[1..].iter().map(|queue| queue.name.clone()).collect();
+    finding.host = Some(host.to_owned());
+    if is_wanted {
+        finding.harm = Harm::SomeClients;
+    }
     Some(finding)
 }

@@ -1,65 +1,278 @@
-//! Finds the services that take calls and do not answer. The facts come from the view of calls.
+//! Findings about the services whose calls go wrong. The facts come from the view of calls.
 
-use leveret_calls::internal::Stall;
+use std::collections::{BTreeSet, HashMap};
 
-use crate::diagnosis::Severity::Warning;
-use crate::diagnosis::{Finding, LaterKind};
-use crate::facts::{Facts, MoreFacts, Scope};
+use leveret_calls::internal::ServiceTrouble;
+
+use crate::causes::{self, Suspect};
+use crate::diagnosis::Severity::{Notice, Serious, Warning};
+use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
+use crate::facts::{Facts, MoreFacts, Queue, Scope};
+use crate::rank::Harm;
 use crate::shell::ctl;
-use crate::text::{counted, duration, quoted};
+use crate::text::{counted, duration, host_of, quoted, some_of};
 
+/// From this many lost calls on, a service's trouble is serious.
+const SERIOUS_CALLS: u64 = 3;
+
+/// Adds a finding for each troubled service, or adds its calls to the finding that explains them.
+/// The findings about queues and consumers must exist.
 pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    for (vhost, stall) in &more.later.stalled_calls {
-        // As in the view, only a user who may monitor the virtual host sees its calls.
-        if scope.nodes && scope.has(vhost) {
-            findings.push(unanswered(vhost, stall, facts.window_s));
+    // As in the view, only a user who may monitor the virtual host sees its calls.
+    let troubles = more.later.troubled_services.iter();
+    let troubles = Vec::from_iter(troubles.filter(|(vhost, _)| scope.nodes && scope.has(vhost)));
+    if troubles.is_empty() {
+        return;
+    }
+    let queues = facts.queues.iter();
+    let queues: HashMap<_, _> = queues.map(|q| ((&*q.vhost, &*q.name), q)).collect();
+    let by_queue = causes::by_queue(findings);
+    let explained = troubles.iter().map(|(vhost, trouble)| {
+        by_queue
+            .get(&(vhost.as_str(), trouble.queue.as_str()))
+            .copied()
+    });
+    for ((vhost, trouble), known) in troubles.iter().zip(Vec::from_iter(explained)) {
+        let queue = queues
+            .get(&(vhost.as_str(), trouble.queue.as_str()))
+            .copied();
+        let state = State::of(trouble, queue);
+        let known = known.filter(|at| state.is_explained_by(&findings[*at]));
+        let at = known.unwrap_or_else(|| {
+            findings.push(about(vhost, trouble, state));
+            findings.len() - 1
+        });
+        add_calls(&mut findings[at], trouble, state, facts.window_s);
+    }
+    let unrouted = troubles.iter().filter(|(_, trouble)| trouble.unrouted > 0);
+    let unrouted: HashMap<_, _> = unrouted.map(|(v, t)| (v.as_str(), &t.queue)).collect();
+    for finding in findings
+        .iter_mut()
+        .filter(|f| f.is(Kind::Unroutable) && f.queue.is_none())
+    {
+        let key = finding
+            .vhost
+            .as_deref()
+            .and_then(|vhost| unrouted.get(vhost));
+        finding
+            .suspects
+            .extend(key.map(|key| Suspect::Queue((*key).clone())));
+    }
+}
+
+/// What is wrong with a service.
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    /// No queue has its routing key.
+    Unrouted,
+    /// Its queue has no consumer.
+    Absent,
+    /// Its consumers wait for another service.
+    Waiting,
+    /// The process that took the calls has ended.
+    Disconnected,
+    /// Its consumers take calls and do not answer.
+    Hung,
+    /// Its replies come late.
+    Slow,
+    /// Its consumers leave calls in the queue.
+    Backlogged,
+    /// It replies with errors.
+    Failing,
+    /// It was absent, and takes calls again.
+    Returned,
+}
+
+impl State {
+    fn of(trouble: &ServiceTrouble, queue: Option<&Queue>) -> State {
+        let consumers = queue.map_or(0, |queue| queue.consumers);
+        let ready = queue.and_then(|queue| queue.now).map_or(0, |now| now.ready);
+        let ignored = trouble.unanswered - trouble.late_replies;
+        let missed = trouble.unread + trouble.unrouted;
+        if trouble.unrouted > 0 && consumers == 0 {
+            State::Unrouted
+        } else if trouble.unread > 0 && consumers == 0 {
+            State::Absent
+        } else if trouble.waits_for.is_some() {
+            State::Waiting
+        } else if ignored > 0 && trouble.have_consumers_closed {
+            State::Disconnected
+        } else if trouble.failed > trouble.unanswered + trouble.slow + missed {
+            State::Failing
+        } else if ignored > 0 {
+            State::Hung
+        } else if trouble.late_replies + trouble.slow > 0 {
+            State::Slow
+        } else if ready > 0 {
+            State::Backlogged
+        } else {
+            State::Returned
+        }
+    }
+
+    /// Whether a finding about the service's queue already says why its calls are not taken.
+    fn is_explained_by(self, finding: &Finding) -> bool {
+        let is_absent = finding.is(Kind::NoConsumer) || finding.is(LaterKind::AgentDeparted);
+        let held_up = [Kind::ConsumerStuck, Kind::QueueStalled, Kind::QueuePaused];
+        match self {
+            State::Absent => is_absent,
+            State::Backlogged => held_up.into_iter().any(|kind| finding.is(kind)),
+            _ => false,
+        }
+    }
+
+    fn severity(self, calls: u64) -> Severity {
+        match self {
+            State::Returned => Notice,
+            // After a restart, the calls that the former process had taken time out.
+            State::Disconnected => Warning,
+            _ if calls >= SERIOUS_CALLS => Serious,
+            _ => Warning,
         }
     }
 }
 
-fn unanswered(vhost: &str, stall: &Stall, window_s: u64) -> Finding {
-    let subject = format!(
-        "The service of queue {} in vhost {}",
-        quoted(&stall.queue),
-        quoted(vhost)
-    );
-    let (predicate, advice) = match stall.late_replies == stall.calls {
-        true => (
-            "answers calls after their timeout",
-            "Give the service more workers, or its callers a longer timeout.",
+fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
+    let awaited = quoted(trouble.waits_for.as_deref().unwrap_or_default());
+    let waits = format!("waits for the service of queue {awaited}");
+    let (predicate, advice) = match state {
+        State::Unrouted => (
+            "cannot be reached, because its calls reach no queue",
+            "Check the name, and that the service has started in this virtual host.",
         ),
-        false => (
+        State::Absent => (
+            "has no consumer, and calls to it time out",
+            "Start the service.",
+        ),
+        State::Waiting => (&*waits, "Find out why these services wait for each other."),
+        State::Disconnected => (
+            "took calls, and disconnected without an answer",
+            "Unless it was stopped on purpose, read in its log why it ended.",
+        ),
+        State::Hung => (
             "takes calls and does not answer",
             "Read the service's log, and restart it if it hangs.",
         ),
+        State::Slow if trouble.late_replies > 0 => (
+            "answers calls after their timeout",
+            "Give the service more workers, or its callers a longer timeout.",
+        ),
+        State::Slow => (
+            "keeps its callers waiting",
+            "Read the service's log. If it does not hang, give it more workers.",
+        ),
+        State::Backlogged => (
+            "does not take calls before their timeout",
+            "Give the service more workers, or its callers a longer timeout.",
+        ),
+        State::Failing => (
+            "answers calls with errors",
+            "Search the service's log for the error, and check what it depends on, such as its database.",
+        ),
+        State::Returned => ("missed calls, and takes them again", "No action is needed."),
     };
-    let consumer = &stall.consumer;
-    let mut finding = Finding::new(LaterKind::CallsUnanswered, Warning, subject, predicate)
-        .because(format!(
-            "{} timed out after delivery in the last {}.",
-            counted(stall.calls, "call"),
-            duration(window_s)
-        ))
-        .because(format!(
-            "The latest went to connection {} of user {}.",
-            quoted(&consumer.connection),
-            quoted(&consumer.user)
-        ))
-        .because(
-            (!consumer.name.is_empty())
-                .then(|| format!("That client's name is {}.", quoted(&consumer.name))),
-        )
-        .because(
-            (!stall.method.is_empty())
-                .then(|| format!("The method was {}.", quoted(&stall.method))),
-        )
+    let has_timeouts = trouble.unanswered + trouble.unread + trouble.slow > 0;
+    let kind: AnyKind = match state {
+        State::Unrouted => Kind::Unroutable.into(),
+        State::Absent => Kind::NoConsumer.into(),
+        State::Failing => LaterKind::CallsFailing.into(),
+        State::Waiting if !has_timeouts => LaterKind::CallsFailing.into(),
+        _ => LaterKind::CallsUnanswered.into(),
+    };
+    let queue = &trouble.queue;
+    let subject = format!(
+        "The service of queue {} in vhost {}",
+        quoted(queue),
+        quoted(vhost)
+    );
+    let awaited = trouble
+        .waits_for
+        .clone()
+        .filter(|_| state == State::Waiting);
+    // A hung node holds the replies of its clients.
+    let nodes = BTreeSet::from_iter(trouble.consumers.iter().map(|consumer| &consumer.node));
+    let node = nodes
+        .first()
+        .filter(|_| nodes.len() == 1 && state != State::Failing);
+    let mut finding = Finding::new(kind, Notice, subject, predicate)
         .fix(
             format!("{advice} This command lists the calls with their ids and times."),
             ctl("calls", Some(("vhost", vhost)), &[]),
         )
-        .weighing(stall.calls);
+        .suspecting(awaited.map(Suspect::Awaited))
+        .suspecting(node.map(|node| Suspect::OnNode(Kind::NodeDown, (*node).clone())));
     finding.vhost = Some(vhost.to_owned());
-    finding.queue = Some(stall.queue.clone());
-    finding.connection = Some(consumer.connection.clone());
+    finding.queue = Some(queue.clone());
     finding
+}
+
+/// Adds the figures of a trouble to a finding about its queue.
+fn add_calls(finding: &mut Finding, trouble: &ServiceTrouble, state: State, window_s: u64) {
+    let error = trouble
+        .error
+        .as_deref()
+        .map_or("an error".to_owned(), quoted);
+    let share = format!("which is {} % of its recent calls", trouble.failed_percent);
+    let figures = [
+        (trouble.unanswered, "timed out after delivery".to_owned()),
+        (
+            trouble.unread,
+            format!("to {} timed out unread", quoted(&trouble.queue)),
+        ),
+        (trouble.unrouted, "reached no queue".to_owned()),
+        (
+            trouble.failed,
+            format!("failed, {share}, the latest with {error},"),
+        ),
+        (
+            trouble.slow,
+            "delayed other services beyond their timeout".to_owned(),
+        ),
+    ];
+    let mut calls = 0;
+    for (count, what) in figures.iter().filter(|(count, _)| *count > 0) {
+        calls += count;
+        let line = format!(
+            "{} {what} in the last {}.",
+            counted(*count, "call"),
+            duration(window_s)
+        );
+        finding.evidence.push(line);
+    }
+    finding.severity = finding.severity.max(state.severity(calls));
+    if state == State::Returned {
+        finding.harm = Harm::Routine;
+    } else {
+        finding.harm = finding.harm.min(Harm::SomeClients);
+        finding.calls += calls;
+    }
+    if let Some(latest) = trouble.consumers.first() {
+        let name = (!latest.name.is_empty()).then(|| format!(", named {}", quoted(&latest.name)));
+        finding.evidence.push(format!(
+            "The latest went to connection {} of user {}{}.",
+            quoted(&latest.connection),
+            quoted(&latest.user),
+            name.unwrap_or_default()
+        ));
+        let hosts = trouble
+            .consumers
+            .iter()
+            .map(|consumer| host_of(&consumer.connection));
+        let hosts = BTreeSet::from_iter(hosts);
+        let hosts = some_of(hosts.into_iter().map(quoted));
+        finding
+            .evidence
+            .push(format!("The service runs on {hosts}."));
+        finding
+            .connection
+            .get_or_insert_with(|| latest.connection.clone());
+        finding
+            .host
+            .get_or_insert_with(|| host_of(&latest.connection).to_owned());
+    }
+    if !trouble.method.is_empty() {
+        finding
+            .evidence
+            .push(format!("The method was {}.", quoted(&trouble.method)));
+    }
 }

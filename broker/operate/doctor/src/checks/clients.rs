@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
-use super::nodes::about;
+use super::nodes::{about, can_store};
 use super::resources::{low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, MoreFacts, Publishing, Scope, Unroutable};
+use crate::facts::{Connection, Facts, MoreFacts, Node, Publishing, Scope, Unroutable};
+use crate::rank::Harm;
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
@@ -17,7 +18,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
         facts
             .unroutable
             .iter()
-            .filter_map(|sum| unroutable(facts, sum)),
+            .filter_map(|sum| unroutable(facts, more, sum)),
     );
 }
 
@@ -63,14 +64,32 @@ fn blocked(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Fi
                 false => "is low on memory and blocks all publishers",
             };
             let finding = about(node, kind, Serious, predicate);
-            findings.push(low_on_memory(finding, more, node).because(waiting.clone()));
+            let finding = low_on_memory(finding, more, node).because(waiting.clone());
+            findings.push(finding.because(why_uncontained(facts, node)));
         }
         if node.disk_free.alarm && !node.replicas_paused {
             let predicate = "is low on disk space and blocks all publishers";
             let finding = about(node, kind, Serious, predicate);
-            findings.push(low_on_disk(finding, facts, node).because(waiting.clone()));
+            let finding = low_on_disk(finding, facts, more, node).because(waiting.clone());
+            findings.push(finding.because(why_uncontained(facts, node)));
         }
     }
+}
+
+/// Why the other nodes do not go on without a node that has an alarm.
+fn why_uncontained(facts: &Facts, node: &Node) -> Option<String> {
+    let members = facts.nodes.len();
+    if members == 1 || node.replicas_paused {
+        return None;
+    }
+    let healthy = facts.nodes.iter().filter(|node| can_store(node)).count();
+    Some(if healthy * 2 <= members {
+        format!("Nodes that run without an alarm: {healthy} of {members}, which is no majority.")
+    } else {
+        "The other nodes cannot go on without it: cluster.alarm_scope is cluster, an upgrade is \
+         not finalized, or publishers have overrun the queues that need this node."
+            .to_owned()
+    })
 }
 
 fn throttled(facts: &Facts) -> Option<Finding> {
@@ -87,7 +106,7 @@ fn throttled(facts: &Facts) -> Option<Finding> {
     Some(finding)
 }
 
-fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
+fn unroutable(facts: &Facts, more: &MoreFacts, sum: &Unroutable) -> Option<Finding> {
     if sum.dropped == 0 && sum.returned == 0 {
         return None;
     }
@@ -98,20 +117,29 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
     // oslo.messaging casts to `TOPIC_fanout` whether or not any service listens to the topic.
     let mut exchanges = sources.iter().map(|(_, (exchange, _))| exchange);
     let is_broadcast = !sources.is_empty() && exchanges.all(|name| name.ends_with("_fanout"));
+    let measured = more.later.drops_only_broadcasts.get(&sum.vhost).copied();
+    let is_broadcast = sum.dropped > 0 && measured.unwrap_or(is_broadcast);
     let is_expected = sum.dropped == 0 || is_broadcast;
     let severity = if is_expected { Notice } else { Warning };
     // The default exchange has neither bindings nor an alternate exchange.
     let is_direct = !sources.is_empty() && sources.iter().all(|(_, (name, _))| name.is_empty());
-    let (advice, list) = match is_direct {
-        true => (
+    let (advice, list) = if is_broadcast {
+        (
+            "That is normal for OpenStack, which casts to a fanout exchange whether or not a \
+             service listens.",
+            "list_bindings",
+        )
+    } else if is_direct {
+        (
             "Their routing keys name queues that do not exist. Correct them, or declare the queues.",
             "list_queues name",
-        ),
-        false => (
+        )
+    } else {
+        (
             "Compare the publishers' routing keys with the bindings. An alternate exchange would \
              keep such messages.",
             "list_bindings",
-        ),
+        )
     };
     sources.sort_by_key(|(_, (_, count))| Reverse(*count));
     let sources = some_of(sources.iter().map(|(client, (exchange, count))| {
@@ -131,5 +159,8 @@ fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
         .fix(advice, ctl(list, Some(("vhost", &sum.vhost)), &[]))
         .weighing(sum.dropped + sum.returned);
     finding.vhost = Some(sum.vhost.clone());
+    if is_broadcast {
+        finding.harm = Harm::Routine;
+    }
     Some(finding)
 }

@@ -4,12 +4,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::clients::name;
 use super::queues::{about, within};
+use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, MoreFacts, Queue};
+use crate::facts::{Connection, Facts, MoreFacts, Publishing, Queue};
 use crate::service::Session;
 use crate::shell::{ctl, leveret};
-use crate::text::{counted, quoted, some_of};
+use crate::text::{counted, host_of, quoted, some_of};
 
 pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
     let queues: HashMap<u64, &Queue> = facts.queues.iter().map(|q| (q.id, q)).collect();
@@ -55,6 +56,12 @@ fn close(
     reason: &str,
 ) -> Finding {
     finding.connection = Some(client.name.clone());
+    finding.host = Some(host_of(&client.name).to_owned());
+    // The acks of a blocked connection wait behind its publishes.
+    if client.publishing == Publishing::Blocked {
+        let blocks = [Kind::PublishersBlocked, Kind::LimitReached];
+        finding.suspects.extend(blocks.map(Suspect::Serious));
+    }
     let (connection, user, node) = (&client.name, quoted(&client.user), &client.node);
     let finding = finding.because(format!("Connection {connection} of user {user} on {node}."));
     let command = ctl("close_connection", None, &[&client.pid, reason]);
@@ -153,5 +160,6 @@ fn stuck(facts: &Facts, queues: &HashMap<u64, &Queue>, client: &Connection) -> O
         .weighing(held);
     finding.vhost = Some(client.vhost.clone());
     finding.queue = Some(first.name.clone());
+    finding.further_queues = from[1..].iter().map(|queue| queue.name.clone()).collect();
     Some(finding)
 }

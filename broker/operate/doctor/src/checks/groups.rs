@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::queues::{name, within};
+use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
 use crate::facts::{Facts, Group, Presence, Queue, Scope};
@@ -43,6 +44,7 @@ fn blocked(facts: &Facts, scope: &Scope) -> Option<Finding> {
     let alarmed = nodes.filter(|node| node.memory.alarm || node.disk_free.alarm);
     let alarmed = some_of(alarmed.map(|node| node.name.clone()));
     let finding = finding
+        .suspecting(Suspect::Any(Kind::ReplicasPaused))
         .because("Their majority needs a node that has a resource alarm.".to_owned())
         .because(
             scope

@@ -1,6 +1,7 @@
 //! The rules that turn facts into findings.
 
 mod agents;
+mod arguments;
 mod calls;
 mod clients;
 mod consumers;
@@ -12,7 +13,7 @@ mod limits;
 mod membership;
 mod message_keys;
 mod moves;
-mod nodes;
+pub(crate) mod nodes;
 mod policy;
 mod queues;
 mod refusals;
@@ -34,11 +35,12 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     groups::check(facts, scope, &mut findings);
     queues::check(facts, more, scope, &mut findings);
     agents::check(facts, more, &mut findings);
-    calls::check(facts, more, scope, &mut findings);
+    arguments::check(more, scope, &mut findings);
     clients::check(facts, more, scope, &mut findings);
     consumers::check(facts, more, &mut findings);
     dead_letters::check(facts, more, &mut findings);
     message_keys::check(facts, more, &mut findings);
+    calls::check(facts, more, scope, &mut findings);
     federation::check_shovels(more, scope, &mut findings);
     limits::check(more, scope, &mut findings);
     refusals::check(facts, more, scope, &mut findings);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::membership::{not_started, peers_advice, two_nodes, wiped};
 use super::resources::{low_on_descriptors, low_on_disk, low_on_memory};
+use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
 use crate::facts::{Facts, Guest, Level, MoreFacts, Node, Presence, Probe};
@@ -90,6 +91,27 @@ pub(super) fn on(node: &Node, command: &str) -> Option<String> {
     ctl(command, Some(("node", &node.name)), &[])
 }
 
+/// The nodes that do not answer.
+pub(crate) fn absent(facts: &Facts) -> impl Iterator<Item = &Node> {
+    facts
+        .nodes
+        .iter()
+        .filter(|node| node.presence != Presence::Running)
+}
+
+/// Whether the nodes that answer are a minority, and several others have gone silent without
+/// exiting. The likely cause is then the network of those that answer.
+pub(crate) fn is_cut_off(facts: &Facts) -> bool {
+    let mut nodes = facts.nodes.iter();
+    absent(facts).count() >= 2
+        && nodes.all(|node| node.minority || node.presence == Presence::Unreachable)
+}
+
+/// Whether a node runs and has no resource alarm.
+pub(super) fn can_store(node: &Node) -> bool {
+    node.presence == Presence::Running && !node.memory.alarm && !node.disk_free.alarm
+}
+
 fn answering(facts: &Facts) -> String {
     let nodes = facts.nodes.iter();
     let running = nodes.filter(|n| n.presence == Presence::Running).count();
@@ -151,11 +173,19 @@ fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
 fn minority(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
     let effect = "It confirms no publishes, and its queues' lengths are unknown. Stored messages \
                   are kept.";
+    let missing = some_of(absent(facts).map(|node| node.name.clone()));
+    let advice = if is_cut_off(facts) && more.starting_nodes.is_empty() {
+        "The other nodes may be healthy. Run doctor on one of them: if it answers, repair this \
+         node's network. Otherwise check their hosts."
+    } else {
+        peers_advice(more)
+    };
     (node.minority && more.later.start_obstacle.is_none()).then(|| {
         about(node, Kind::NoMajority, Serious, "cannot reach a majority")
             .because(answering(facts))
+            .because((!missing.is_empty()).then(|| format!("It does not reach {missing}.")))
             .because(effect.to_owned())
-            .fix(peers_advice(more), on(node, "cluster_status"))
+            .fix(advice, on(node, "cluster_status"))
     })
 }
 
@@ -181,7 +211,7 @@ fn near_limits(facts: &Facts, more: &MoreFacts, node: &Node) -> impl Iterator<It
         .then(|| low_on_memory(near("is close to its memory limit"), more, node));
     let free = node.disk_free;
     let disk = (!free.alarm && free.now < free.limit.saturating_mul(2))
-        .then(|| low_on_disk(near("is low on disk space"), facts, node));
+        .then(|| low_on_disk(near("is low on disk space"), facts, more, node));
     let mut open = node.descriptors;
     if let Some(service) = more.services.get(&node.name) {
         open.limit = service.client_descriptors;
@@ -197,13 +227,23 @@ fn paused(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
         let predicate = format!("is low on {resource} and has paused its replicas");
         about(node, Kind::ReplicasPaused, Serious, &predicate)
     };
-    let effect = "The other nodes store new messages without it. If one of them fails, all \
-                  publishers are blocked.";
-    let finding = node.replicas_paused.then(|| match node.disk_free.alarm {
-        true => low_on_disk(finding("disk space"), facts, node),
-        false => low_on_memory(finding("memory"), more, node),
-    });
-    Some(finding?.because(effect.to_owned()))
+    if !node.replicas_paused {
+        return None;
+    }
+    let finding = if node.disk_free.alarm {
+        low_on_disk(finding("disk space"), facts, more, node)
+    } else {
+        let alarm = Suspect::OnNode(Kind::PublishersBlocked, node.name.clone());
+        low_on_memory(finding("memory"), more, node).suspecting(alarm)
+    };
+    let healthy = facts.nodes.iter().filter(|node| can_store(node)).count();
+    let failures = match healthy.saturating_sub(facts.nodes.len() / 2) {
+        0 | 1 => "one of them fails".to_owned(),
+        count => format!("{count} of them fail"),
+    };
+    Some(finding.because(format!(
+        "The other nodes store new messages without it. If {failures}, all publishers are blocked."
+    )))
 }
 
 fn mean_sync_ms(probe: &Probe) -> u64 {
@@ -240,7 +280,16 @@ fn slow_node(facts: &Facts, node: &Node) -> Option<Finding> {
         (false, false) => return None,
     };
     let effect = "It hands over its leaderships, and gets them back once it is well.";
-    let finding = about(node, Kind::SlowNode, Warning, predicate).because(effect.to_owned());
+    let probes = facts
+        .nodes
+        .iter()
+        .filter_map(|node| Some((node, node.probe.as_ref()?)));
+    let syncs = probes.filter(|(_, probe)| node.slow_disk && probe.syncs > 0);
+    let syncs =
+        some_of(syncs.map(|(of, probe)| format!("{} ms on {}", mean_sync_ms(probe), of.name)));
+    let finding = about(node, Kind::SlowNode, Warning, predicate)
+        .because((!syncs.is_empty()).then(|| format!("A sync took on average {syncs}.")))
+        .because(effect.to_owned());
     Some(relieve(finding, facts, node))
 }
 

@@ -6,6 +6,7 @@ use super::{agents, policy};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
 use crate::facts::{Facts, MoreFacts, Node, Presence, Queue, Sample, Scope};
+use crate::rank::{Harm, per_hour};
 use crate::service::{Step, Tier};
 use crate::shell::ctl;
 use crate::text::{bytes, counted, duration, quoted, rate, some_of};
@@ -51,14 +52,28 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
         }
         let growing = growing(facts, more, queue, forecast.as_ref());
         findings.extend(discarding(more, queue).map(blame));
-        let unread = unread(facts, queue, now).filter(|_| agents::departure(more, queue).is_none());
+        let unread = unread(facts, more, queue, now);
+        let unread = unread.filter(|_| agents::departure(more, queue).is_none());
         // Every restart of an OpenStack service leaves queues that grow until they expire.
         let is_stale = unread.as_ref().is_some_and(|f| f.kind == Kind::StaleQueue);
         let growing = growing.filter(|_| !(is_stale && queue.bounded));
-        // The finding about growth already says that the queue has no consumer.
-        findings.extend(unread.filter(|f| growing.is_none() || f.kind != Kind::NoConsumer));
+        // The finding about growth already says that the queue has no consumer. The absence of an
+        // RPC service is more than growth.
+        let is_said = growing.is_some() && !agents::is_topic(more, queue);
+        findings.extend(unread.filter(|f| !is_said || f.kind != Kind::NoConsumer));
         findings.extend(growing.map(blame));
     }
+}
+
+/// Whether the queue got messages within the window.
+pub(super) fn has_publishes(queue: &Queue) -> bool {
+    let samples = queue.past.zip(queue.now);
+    samples.is_some_and(|([start, _], now)| now.published > start.published)
+}
+
+/// Whether it is normal for OpenStack that nothing reads this queue.
+fn is_routinely_unread(queue: &Queue) -> bool {
+    queue.consumers == 0 && (is_for_notifications(&queue.name) || is_per_process(&queue.name))
 }
 
 pub(super) fn name(queue: &Queue) -> String {
@@ -140,15 +155,23 @@ fn discarding(more: &MoreFacts, queue: &Queue) -> Option<Finding> {
         counted(queue.consumers.into(), "consumer")
     );
     let advice = format!("{advice} A dead-letter exchange would keep such messages.");
-    let finding = about(
+    let is_routine = is_routinely_unread(queue);
+    let mut finding = about(
         queue,
         LaterKind::MessagesDiscarded,
-        Warning,
+        if is_routine { Notice } else { Warning },
         "discards messages unread",
     )
     .because(evidence)
     .fix(advice, within(queue, "queue_activity", &[&queue.name]));
-    Some(finding.weighing(discards.expired + discards.dropped))
+    if is_routine {
+        finding.harm = Harm::Routine;
+    }
+    // A run can have lasted for days, so its rate ranks it and not its total.
+    Some(finding.weighing(per_hour(
+        discards.expired + discards.dropped,
+        discards.age_ms,
+    )))
 }
 
 fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
@@ -256,7 +279,15 @@ fn growing(
     if queue.stream && !is_urgent {
         return None;
     }
-    let severity = if is_urgent { Serious } else { Warning };
+    // A trickle of notifications is not what fills the disk.
+    let is_minor = forecast.is_some_and(|forecast| bytes_per_s < forecast.bytes_per_s / 10.0);
+    let severity = if is_routinely_unread(queue) && (!is_urgent || is_minor) {
+        Notice
+    } else if is_urgent {
+        Serious
+    } else {
+        Warning
+    };
     let finding = about(queue, Kind::QueueGrowing, severity, "keeps growing")
         .because(format!(
             "It went from {} to {} messages in {} s ({}): {} published, {} consumed, {}.",
@@ -322,7 +353,7 @@ fn is_for_notifications(name: &str) -> bool {
     parts.is_some_and(|(topic, end)| topic.contains("notifications") && PRIORITIES.contains(&end))
 }
 
-fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
+fn unread(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
     if queue.stream || queue.consumers > 0 || now.ready == 0 {
         return None;
     }
@@ -332,7 +363,14 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         return None;
     }
     let has_lasted = start.is_some_and(|start| start.ready > 0);
-    let severity = if has_lasted { Warning } else { Notice };
+    let is_wanted = has_publishes(queue) && !is_routinely_unread(queue);
+    let severity = if !has_lasted || is_routinely_unread(queue) {
+        Notice
+    } else if is_wanted && agents::is_topic(more, queue) {
+        Serious
+    } else {
+        Warning
+    };
     let (kind, predicate, advice) = if is_for_notifications(&queue.name) {
         (
             Kind::UnreadNotifications,
@@ -343,7 +381,7 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         (
             Kind::StaleQueue,
             "belongs to an OpenStack process that has disconnected",
-            "Check whether that process reconnects.",
+            "That is normal after a restart. Otherwise check whether that process reconnects.",
         )
     } else {
         (
@@ -361,12 +399,15 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
         ),
         _ => (format!("deletes the queue's {messages}"), "purge_queue"),
     };
-    let finding = about(queue, kind, severity, predicate)
+    let mut finding = about(queue, kind, severity, predicate)
         .fix(
             advice,
             within(queue, "list_queues name messages consumers", &[]),
         )
         .or_destroy(&loss, within(queue, verb, &[&queue.name]));
+    if is_wanted {
+        finding.harm = Harm::SomeClients;
+    }
     let waiting = format!(
         "Waiting: {} ({}), with no consumer.",
         counted(now.ready, "message"),

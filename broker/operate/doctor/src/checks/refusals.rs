@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::clients::name;
 use super::nodes::{about, on};
 use super::resources::low_on_descriptors;
-use crate::diagnosis::Severity::{Serious, Warning};
+use crate::causes::Suspect;
+use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Connection, Facts, MoreFacts, Node, Scope};
+use crate::rank::{Harm, per_hour};
 use crate::service::{Barrier, LONG_MS, Refusal, Step};
 use crate::shell::ctl;
-use crate::text::{counted, duration, quoted, some_of};
+use crate::text::{counted, duration, host_of, quoted, some_of};
 
 /// Fewer refusals than this are a typing error.
 const REFUSALS_MIN: u64 = 3;
@@ -38,7 +40,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
                 .push(it);
         }
     }
-    findings.extend(runs.values().filter_map(|runs| refused(runs)));
+    findings.extend(runs.values().filter_map(|runs| refused(facts, runs)));
     waiting(facts, more, findings);
 }
 
@@ -46,8 +48,9 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
 fn busiest(facts: &Facts, node: &Node) -> Option<String> {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for client in facts.connections.iter().filter(|it| it.node == node.name) {
-        let (host, _) = client.name.split(' ').next()?.rsplit_once(':')?;
-        *counts.entry((&client.user, host)).or_default() += 1;
+        *counts
+            .entry((&client.user, host_of(&client.name)))
+            .or_default() += 1;
     }
     let ((user, host), count) = counts.into_iter().max_by_key(|it| it.1)?;
     Some(format!(
@@ -109,7 +112,7 @@ fn barred(facts: &Facts, more: &MoreFacts, node: &Node, barrier: &Barrier) -> Op
 }
 
 /// `runs` have the same step, user and virtual host.
-fn refused(runs: &[&Refusal]) -> Option<Finding> {
+fn refused(facts: &Facts, runs: &[&Refusal]) -> Option<Finding> {
     let count: u64 = runs.iter().map(|it| it.count).sum();
     let longest = runs
         .iter()
@@ -168,8 +171,18 @@ fn refused(runs: &[&Refusal]) -> Option<Finding> {
         _ => format!("{what} of user {} in vhost {}", quoted(user), quoted(vhost)),
     };
     // An RPC server gets 404 for each reply to a caller that has left.
-    let is_serious = *lasted_ms >= LONG_MS && *step != Step::Request(NOT_FOUND);
-    let severity = if is_serious { Serious } else { Warning };
+    let is_missing = *step == Step::Request(NOT_FOUND);
+    // The same holds for a cast after the last listener has taken its fanout exchange with it.
+    let is_routine = |run: &&Refusal| {
+        run.reason.contains("exchange 'reply_") || run.reason.contains("_fanout' ")
+    };
+    let severity = if is_missing && runs.iter().all(is_routine) {
+        Notice
+    } else if !is_missing && *lasted_ms >= LONG_MS {
+        Serious
+    } else {
+        Warning
+    };
     let hosts = some_of(
         runs.iter()
             .map(|it| it.host.clone())
@@ -184,7 +197,47 @@ fn refused(runs: &[&Refusal]) -> Option<Finding> {
         .because((!hosts.is_empty()).then(|| format!("The clients are at {hosts}.")))
         .fix(advice, command);
     finding.vhost = Some(vhost.clone()).filter(|it| !it.is_empty());
-    Some(finding.weighing(count))
+    if is_missing {
+        finding.harm = Harm::Routine;
+    }
+    let cause = match step {
+        Step::Handshake => has_expired_certificate(facts).then_some(Kind::Certificate),
+        Step::Login => Some(Kind::AuthBackendFailing),
+        Step::Open => Some(Kind::RestoreUnfinished),
+        Step::Request(_) => None,
+        Step::Publish => Some(Kind::QueueFull),
+    };
+    // A run can have lasted for days, so its rate ranks it and not its total.
+    Some(
+        finding
+            .suspecting(cause.map(Suspect::Serious))
+            .weighing(per_hour(count, *lasted_ms)),
+    )
+}
+
+fn has_expired_certificate(facts: &Facts) -> bool {
+    let probes = facts.nodes.iter().filter_map(|node| node.probe.as_ref());
+    let mut certificates = probes.flat_map(|probe| &probe.certificates);
+    certificates.any(|(_, expires_ms)| expires_ms.is_some_and(|ms| ms < facts.now_ms))
+}
+
+/// The findings that can make the clients of `node` wait for `what`.
+fn delays(node: &str, what: &str) -> Vec<Suspect> {
+    let own_disk = Suspect::OnNode(Kind::SlowDisk, node.to_owned());
+    if what.contains("disk") {
+        return vec![own_disk];
+    }
+    if what.contains("memory") {
+        return vec![Suspect::OnNode(Kind::PublishersBlocked, node.to_owned())];
+    }
+    let causes = [
+        Kind::NoMajority,
+        Kind::QueuesUnavailable,
+        Kind::SlowDisk,
+        Kind::NodeDown,
+        Kind::PublishersBlocked,
+    ];
+    Vec::from_iter(causes.map(Suspect::Any))
 }
 
 fn waiting(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
@@ -205,7 +258,7 @@ fn waiting(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
             duration(longest_ms / 1000),
             some_of(clients.into_iter().map(name)),
         );
-        let finding = Finding::new(Kind::ClientsWaiting, Serious, subject, &predicate)
+        let mut finding = Finding::new(Kind::ClientsWaiting, Serious, subject, &predicate)
             .because(format!(
                 "{count} made no progress for up to {time}: {names}."
             ))
@@ -213,6 +266,7 @@ fn waiting(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
                 "Fix the findings above first. Then check the disks and links of the leaders.",
                 ctl("cluster_status", Some(("node", node)), &[]),
             );
+        finding.suspects = delays(node, what);
         findings.push(finding.weighing(longest_ms));
     }
 }

@@ -13,9 +13,23 @@ const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> Finding {
     let (used, limit) = (bytes(node.memory.now), bytes(node.memory.limit));
-    let finding = finding.because(format!(
-        "Memory in use: {used}. Publishers are blocked above {limit}."
-    ));
+    let Level {
+        now,
+        limit: most,
+        alarm,
+    } = node.memory;
+    let reason = if most == 0 {
+        Some("A watermark of 0 blocks publishers whatever is in use. An operator has set it.")
+    } else if alarm && now <= most {
+        Some("The use was above that at the node's last check. If it stays below, the alarm ends.")
+    } else {
+        (!alarm).then_some("This warning begins at 90 % of that.")
+    };
+    let finding = finding
+        .because(format!(
+            "Memory in use: {used}. Publishers are blocked above {limit}."
+        ))
+        .because(reason.map(str::to_owned));
     let machine = more
         .services
         .get(&node.name)
@@ -40,11 +54,32 @@ pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> 
     )
 }
 
-pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Finding {
+pub(super) fn low_on_disk(
+    finding: Finding,
+    facts: &Facts,
+    more: &MoreFacts,
+    node: &Node,
+) -> Finding {
     let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
     let finding = finding.because(format!(
         "Free disk space: {free}. The alarm is raised below {limit}."
     ));
+    let starved = more.later.starved_journals.get(&node.name);
+    let reason = match starved {
+        Some(segment_bytes) => Some(format!(
+            "It is also raised while the journal cannot allocate its next segment of {}, or has \
+             used its reserve. That is the case now. The node's log has the file system's error, \
+             which can also be a quota or a lack of inodes.",
+            bytes(*segment_bytes)
+        )),
+        None if !node.disk_free.alarm => Some("This warning begins at twice that.".to_owned()),
+        None if node.disk_free.now >= node.disk_free.limit => Some(
+            "At the node's last check less was free, or its journal could not allocate a segment."
+                .to_owned(),
+        ),
+        None => None,
+    };
+    let finding = finding.because(reason);
     let sizes = facts
         .queues
         .iter()
@@ -62,10 +97,13 @@ pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Findi
     let vhost = largest.map(|(_, queue)| ("vhost", queue.vhost.as_str()));
     let advice = "Free space on its disk, or consume the largest queues.";
     match node.disk_free.now / 4 {
-        lowered @ DISK_LIMIT_MIN.. => finding.fix(
-            format!("{advice} Meanwhile, this lowers the limit until the node restarts."),
-            on(node, &format!("set_disk_free_limit {lowered}")),
-        ),
+        // A lower limit gives the journal no space.
+        lowered @ DISK_LIMIT_MIN.. if starved.is_none() && lowered < node.disk_free.limit => {
+            finding.fix(
+                format!("{advice} Meanwhile, this lowers the limit until the node restarts."),
+                on(node, &format!("set_disk_free_limit {lowered}")),
+            )
+        }
         _ => finding.fix(advice, ctl("list_queues name message_bytes", vhost, &[])),
     }
 }
@@ -75,10 +113,15 @@ pub(super) fn low_on_descriptors(finding: Finding, more: &MoreFacts, node: &Node
     let finding = finding.because(format!(
         "Open: {now} of {limit}, of which some are reserved."
     ));
+    let service = more.services.get(&node.name);
+    let refusing = service
+        .map(|service| service.client_descriptors)
+        .filter(|count| *count > 0);
+    let finding =
+        finding.because(refusing.map(|count| format!("New clients are refused from {count} on.")));
     let setting = more.deployment.descriptor_setting();
     let advice = format!("Look for a client that leaks connections, or raise {setting}.");
     let raised = limit.max(now).max(512).saturating_mul(2);
-    let service = more.services.get(&node.name);
     match service.filter(|_| !more.deployment.is_in_container()) {
         Some(service) => finding.fix(
             format!("{advice} To raise the limit at once, run this as root where the node runs."),

@@ -148,6 +148,9 @@ pub enum CallQuery {
         vhost: Name,
         /// The age of the oldest timeout that counts.
         window_s: u64,
+        /// Asks for `NodeTroubles` instead. A node of release 0.5.0 ignores this.
+        #[serde(default)]
+        lists_calls: bool,
     },
 }
 
