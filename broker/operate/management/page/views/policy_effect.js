@@ -13,9 +13,9 @@ import { plainTable } from "../table.js";
  * @typedef {object} Effect
  * @property {{name: string, policy_before: ?string, policy_after: ?string}[]} queues
  * @property {{queue: string, from: string[], to: string[], bytes: number, waits_for: ?string}[]} moves
- * @property {{name: string, bytes_needed: number, bytes_available: ?number}[]} nodes
- * @property {{queue: string, messages: number, bytes: number, reason: string}[]} drops
- * @property {{queues: number, moves: number, dropped_messages: number}} totals
+ * @property {{name: string, bytes_needed: number, bytes_available: ?number, reachable?: boolean}[]} nodes
+ * @property {{queue: string, messages: number, bytes: number, reason: string, dead_lettered?: boolean, estimated?: boolean}[]} drops
+ * @property {{queues: number, moves: number, dropped_messages: number, uncounted_queues?: number}} totals
  */
 
 /** @param {?string} name */
@@ -39,14 +39,14 @@ const MOVES = [
 const NODES = [
   { name: "Node", cell: (node) => node.name },
   { name: "Needed", number: true, cell: (node) => h(node.bytes_needed > (node.bytes_available ?? Infinity) ? "b.bad" : "span", {}, bytes(node.bytes_needed)) },
-  { name: "Available", number: true, cell: (node) => bytes(node.bytes_available) || "unknown" },
+  { name: "Available", number: true, cell: (node) => node.reachable === false ? h("span.warn", {}, "unreachable") : bytes(node.bytes_available) || "unknown" },
 ];
 /** @type {Columns<Effect["drops"][number]>} */
 const DROPS = [
   { name: "Queue", class: "wrap", cell: (drop) => drop.queue },
-  { name: "Messages", number: true, cell: (drop) => count(drop.messages) },
+  { name: "Messages", number: true, cell: (drop) => `${drop.estimated ? "about " : ""}${count(drop.messages)}` },
   { name: "Size", number: true, cell: (drop) => bytes(drop.bytes) },
-  { name: "Reason", class: "wrap", cell: (drop) => drop.reason },
+  { name: "Reason", class: "wrap", cell: (drop) => [drop.reason, drop.dead_lettered && " (dead-lettered)"] },
 ];
 
 /** @type {(caption: string, columns: unknown[], rows: unknown[], total?: number) => unknown} */
@@ -56,13 +56,14 @@ function table(caption, columns, rows, total = rows.length) {
 }
 
 /** @param {Effect} effect */
-export const needsConsent = ({ totals }) => totals.dropped_messages > 0 || totals.moves > 0;
+export const needsConsent = ({ totals }) => totals.dropped_messages > 0 || totals.moves > 0 || Boolean(totals.uncounted_queues);
 
 /** @param {Effect} effect */
 export function effectView({ queues, moves, nodes, drops, totals }) {
   return h(".effect", {},
     h("p", {}, `This affects ${counted(totals.queues, "queue")}, moves ${count(totals.moves)}, and `,
       h(totals.dropped_messages > 0 ? "b.bad" : "span", {}, `drops ${counted(totals.dropped_messages, "message")}`), "."),
+    totals.uncounted_queues ? h("p.warn", {}, `These figures leave out ${counted(totals.uncounted_queues, "queue")} without a leader.`) : null,
     table("Dropped messages", DROPS, drops),
     table("Moves", MOVES, moves, totals.moves),
     totals.moves > 0 && table("Disk space for the moves", NODES, nodes),
