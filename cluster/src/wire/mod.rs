@@ -22,6 +22,7 @@ pub(crate) mod repeats;
 mod rotation;
 pub mod sender;
 pub mod tls;
+mod tls_stream;
 mod yielding;
 
 /// The read half of a connection.

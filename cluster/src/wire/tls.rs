@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{ReadHalf, WriteHalf};
+use super::{ReadHalf, WriteHalf, tls_stream};
 
 /// The PEM files of TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,8 +160,7 @@ impl Tls {
     ) -> io::Result<(ReadHalf, WriteHalf)> {
         let config = Arc::clone(&self.0.current().server);
         let stream = TlsAcceptor::from(config).accept(socket).await;
-        let (read, write) = tokio::io::split(stream.map_err(explained)?);
-        Ok((Box::new(read), Box::new(write)))
+        Ok(tls_stream::split(stream.map_err(explained)?.into()))
     }
 
     async fn connect(
@@ -173,8 +172,7 @@ impl Tls {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let config = Arc::clone(&self.0.current().client);
         let stream = TlsConnector::from(config).connect(name, stream).await;
-        let (read, write) = tokio::io::split(stream.map_err(explained)?);
-        Ok((Box::new(read), Box::new(write)))
+        Ok(tls_stream::split(stream.map_err(explained)?.into()))
     }
 }
 

@@ -24,6 +24,7 @@ mod expiry;
 pub mod internal;
 mod key;
 mod pem;
+mod read;
 mod revocation;
 mod verifier;
 mod view;

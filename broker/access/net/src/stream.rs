@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use leveret_tls::internal::poll_read_tls;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -25,7 +26,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buf),
+            Self::Tls(stream) => {
+                let (socket, session) = stream.get_mut();
+                let read = poll_read_tls(socket, session, cx, buf);
+                if let Poll::Ready(Err(_)) = read {
+                    // Sends the alert, if the socket takes it at once.
+                    let _ = Pin::new(stream.as_mut()).poll_flush(cx);
+                }
+                read
+            }
         }
     }
 }
