@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use leveret_node::Node;
 
-/// Logs the version, as the first line of a start.
-pub(super) fn starting() {
+/// Logs the version and the number of workers, as the first line of a start.
+pub(super) fn starting(workers: usize) {
     tracing::info!(
         version = %env!("CARGO_PKG_VERSION"),
         pid = std::process::id(),
+        workers,
         "starting Leveret"
     );
 }

@@ -95,7 +95,7 @@ pub(crate) fn run_loaded_as(
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
     logging::start_all(&config)?;
-    announce::starting();
+    announce::starting(leveret_node::internal::worker_threads(&config));
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
