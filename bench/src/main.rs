@@ -87,7 +87,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         }
         "amqp10" | "mqtt" | "mqtt-sessions" | "stream" => stop::listen(Second::Exits)?,
         // Brokers that it has started are not left behind.
-        "compare" => stop::listen(Second::Hurries)?,
+        "compare" | "latency" => stop::listen(Second::Hurries)?,
         _ => {}
     }
     match command {
@@ -100,6 +100,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "stream" => stream::stream(flags),
         "backlog" => scenario::backlog(flags),
         "compare" => compare::compare(flags),
+        "latency" => compare::latency(flags),
         "limit" => compare::limit(flags),
         "relay" => relay::relay(flags),
         "churn" => scenario::churn(flags),

@@ -1,6 +1,7 @@
-//! `amqp://user:password@host:port/vhost` as RabbitMQ's URI specification has it.
+//! `amqp[s]://user:password@host:port/vhost?query` as RabbitMQ's URI specification has it.
 
 use crate::error::{Error, Result};
+use crate::net::TlsOptions;
 
 /// Where a broker is and who we are to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,10 +12,12 @@ pub struct Uri {
     pub password: String,
     /// Name or address, without brackets.
     pub host: String,
-    /// 5672 if absent.
+    /// 5672 if absent, or 5671 with TLS.
     pub port: u16,
     /// Percent-decoded; "/" if absent.
     pub vhost: String,
+    /// The options of an `amqps://` URI.
+    pub tls: Option<TlsOptions>,
 }
 
 impl Uri {
@@ -39,13 +42,32 @@ impl Uri {
         Ok(uris)
     }
 
+    /// The host and port, for a command that has no TLS.
+    ///
     /// # Errors
-    /// The text is not of the form, or asks for TLS.
+    /// The URI asks for TLS.
+    pub fn plain_address(&self) -> Result<(&str, u16)> {
+        if self.tls.is_some() {
+            return Err(Error::Usage(
+                "this command has no TLS; use a URI without amqps://".into(),
+            ));
+        }
+        Ok((&self.host, self.port))
+    }
+
+    /// # Errors
+    /// The text is not of the form.
     pub fn parse(text: &str) -> Result<Uri> {
         let bad = |why: &str| Error::Usage(format!("{text:?} is no AMQP URI: {why}"));
-        let rest = text
-            .strip_prefix("amqp://")
-            .ok_or_else(|| bad("it must start amqp://"))?;
+        let (rest, tls) = match text.split_once("://") {
+            Some(("amqp", rest)) => (rest, None),
+            Some(("amqps", rest)) => {
+                let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+                (rest, Some(tls_options(query).map_err(|why| bad(&why))?))
+            }
+            _ => return Err(bad("it must start with amqp:// or amqps://")),
+        };
+        let default_port = if tls.is_some() { 5671 } else { 5672 };
         let (authority, vhost) = match rest.split_once('/') {
             None => (rest, "/".to_owned()),
             Some((a, v)) => (a, decode(v).ok_or_else(|| bad("bad % escape"))?),
@@ -73,11 +95,23 @@ impl Uri {
                 host.to_owned()
             },
             port: port
-                .map_or(Ok(5672), str::parse)
+                .map_or(Ok(default_port), str::parse)
                 .map_err(|_| bad("bad port"))?,
             vhost: if vhost.is_empty() { "/".into() } else { vhost },
+            tls,
         })
     }
+}
+
+fn tls_options(query: &str) -> std::result::Result<TlsOptions, String> {
+    let mut options = TlsOptions::default();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if !decode(value).is_some_and(|value| options.set(name, value)) {
+            return Err(format!("{pair:?} is no TLS option; see leveret-bench help"));
+        }
+    }
+    Ok(options)
 }
 
 fn decode(text: &str) -> Option<String> {
@@ -113,9 +147,14 @@ mod tests {
             ("guest", "::1", 5672, "/")
         );
         assert_eq!(Uri::parse_list("amqp://a,amqp://b:1/").unwrap().len(), 2);
+        let u = Uri::parse("amqps://h/v?cacertfile=/a/b@c.pem&verify=verify_peer").unwrap();
+        assert_eq!((&*u.host, u.port, &*u.vhost), ("h", 5671, "v"));
+        assert!(u.plain_address().is_err());
         for bad in [
             "host",
-            "amqps://h",
+            "http://h",
+            "amqps://h?verify=no",
+            "amqps://h?cacert=ca.pem",
             "amqp://h:x",
             "amqp://h/%2",
             "amqp://h/%zz",

@@ -48,7 +48,7 @@ pub struct Client {
 
 impl Client {
     pub fn open(uri: &Uri) -> Result<Client> {
-        let socket = TcpStream::connect((uri.host.as_str(), uri.port)).context("connecting")?;
+        let socket = TcpStream::connect(uri.plain_address()?).context("connecting")?;
         let timeouts = socket
             .set_read_timeout(Some(TIMEOUT))
             .and(socket.set_write_timeout(Some(TIMEOUT)));

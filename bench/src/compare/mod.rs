@@ -7,6 +7,7 @@
 mod bare;
 mod broker;
 mod child;
+mod latency;
 mod limit;
 mod limits;
 mod plot;
@@ -28,6 +29,7 @@ use crate::load::bounded;
 use crate::stop;
 use broker::Candidate;
 use child::run_self;
+pub use latency::latency;
 pub use limit::limit;
 use limits::Limits;
 pub(crate) use plot::{Chart, Line, Scale};
@@ -101,13 +103,7 @@ pub fn compare(mut flags: Flags) -> Result<bool> {
         }
         return write_report(&out, &record::once(records)).map(|()| true);
     }
-    let parent = flags
-        .text("work")?
-        .map_or_else(std::env::temp_dir, PathBuf::from);
-    let folder = tempfile::Builder::new()
-        .prefix("leveret-bench-")
-        .tempdir_in(&parent)
-        .context("temporary folder")?;
+    let folder = work_folder(&mut flags)?;
     let mut brokers = Candidate::take(&mut flags, folder.path())?;
     let text = match flags.text("scenarios")? {
         None if brokers.iter().any(Candidate::is_cluster) => THREE_NODES.to_owned(),
@@ -132,11 +128,7 @@ pub fn compare(mut flags: Flags) -> Result<bool> {
         records: Vec::new(),
     };
     flags.finish()?;
-    if brokers.is_empty() {
-        return Err(Error::Usage(
-            "compare needs --leveret, --rabbitmq, --leveret-cluster, --rabbitmq-mirrored, --rabbitmq-quorum, --command or --address".into(),
-        ));
-    }
+    Candidate::require_one(&brokers)?;
     let outcome = compare.run(&mut brokers);
     for broker in &mut brokers {
         broker.stop();
@@ -144,6 +136,17 @@ pub fn compare(mut flags: Flags) -> Result<bool> {
     outcome?;
     write_report(&out, &compare.records)?;
     verdict(&compare.records)
+}
+
+/// A new folder under `--work`, for the brokers' data.
+fn work_folder(flags: &mut Flags) -> Result<tempfile::TempDir> {
+    let parent = flags
+        .text("work")?
+        .map_or_else(std::env::temp_dir, PathBuf::from);
+    tempfile::Builder::new()
+        .prefix("leveret-bench-")
+        .tempdir_in(&parent)
+        .context("temporary folder")
 }
 
 /// False if a load had a fault. What `--within` has left out is in the report, and no failure.

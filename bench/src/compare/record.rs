@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::scenario::Scenario;
 use crate::error::{Context, Error, Result};
 use crate::integrity::Verdict;
+use crate::load::Busy;
 
 /// One measurement, or one fact about a broker or the machine.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -153,6 +154,14 @@ impl Record {
         (!verdicts.is_empty()).then(|| found.copied().collect())
     }
 
+    /// The warning of a load that the generator limited.
+    pub fn generator_warning(&self) -> Option<String> {
+        ["outcome", "fill", "drain"].iter().find_map(|load| {
+            let busy = self.value(&format!("{load}.generator_busy"))?;
+            Busy::deserialize(busy).ok()?.warning()
+        })
+    }
+
     /// One line for people.
     pub fn line(&self) -> String {
         let what = format!(
@@ -181,9 +190,14 @@ impl Record {
                 Some(faults) if !faults.is_empty() => "  FAULTY",
                 _ => "",
             };
+            let cpu = cpu.map(|cpu| format!(" {cpu:>8.2} CPU s/million"));
+            let limit = self
+                .generator_warning()
+                .map(|_| "  the generator was the limit");
             return format!(
-                "{what} {rate:>10.0}/s {:>8.2} CPU s/million{verdict}",
-                cpu.unwrap_or(0.0)
+                "{what} {rate:>10.0}/s{}{verdict}{}",
+                cpu.unwrap_or_default(),
+                limit.unwrap_or_default()
             );
         }
         let figures = [("KiB each", "rss_kib_each"), ("s until ready", "ready_s")];

@@ -139,7 +139,18 @@ mod tests {
         let cliffs = include_str!("../../scenarios/cliffs.txt");
         let generator = include_str!("../../scenarios/generator.txt");
         let everyday = include_str!("../../scenarios/everyday.txt");
-        let all = [SINGLE_NODE, THREE_NODES, cliffs, generator, everyday].concat();
+        let servers = include_str!("../../scenarios/servers.txt");
+        let latency = crate::compare::latency::LOADS;
+        let all = [
+            SINGLE_NODE,
+            THREE_NODES,
+            cliffs,
+            generator,
+            everyday,
+            servers,
+            latency,
+        ]
+        .concat();
         for scenario in parse(&all, None).unwrap() {
             let words = scenario.words();
             let mut flags = Flags::new(words.iter().skip(1).cloned());

@@ -93,8 +93,12 @@ fn handshake(uri: &Uri, heartbeat_s: u16) -> Vec<Step> {
 
 impl Plan {
     pub(super) fn take(flags: &mut Flags) -> Result<Plan> {
+        let uris = take_uris(flags)?;
+        for uri in &uris {
+            uri.plain_address()?;
+        }
         let plan = Plan {
-            uris: take_uris(flags)?,
+            uris,
             conductors: bounded(flags, "conductors", 8, 1000)?.max(1),
             agents: bounded(flags, "agents", 2000, 1_000_000)?.max(1),
             queues: match flags.text("queues")?.as_deref() {

@@ -140,17 +140,14 @@ impl<'a> LoadThread<'a> {
             blocked: 0,
         };
         for (n, link) in links.iter_mut().enumerate() {
-            let source = match link {
-                Link::Producer(p) => p.socket().source(),
+            let socket = match link {
+                Link::Producer(p) => p.socket(),
                 Link::Consumer(c) => {
                     c.take_in(shared, &mut local)?;
-                    c.socket().source()
+                    c.socket()
                 }
             };
-            let interest = Interest::READABLE | Interest::WRITABLE;
-            poll.registry()
-                .register(source, Token(n), interest)
-                .context("epoll")?;
+            socket.register(&poll, Token(n))?;
         }
         Ok(LoadThread {
             shared,

@@ -1,5 +1,6 @@
 //! The measured loop: producers and consumers on non-blocking sockets, a few threads for all.
 
+mod busy;
 mod consumer;
 mod counters;
 mod driver;
@@ -13,6 +14,7 @@ mod session_tests;
 mod topology;
 mod watch;
 
+pub use busy::Busy;
 pub use counters::{Counts, Shared};
 pub use driver::Schedule;
 pub use pace::Pace;

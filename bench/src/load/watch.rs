@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::busy::{Busy, ThreadTime};
 use super::counters::{Counts, Shared};
 use super::quiet_client::QuietOutcome;
 use crate::clock::{now_ns, seconds};
@@ -75,6 +76,9 @@ pub struct Outcome {
     pub generator_cpu_per_million: f64,
     /// Of the CPU time that generator and broker used together; `None` if the broker's is unknown.
     pub generator_share: Option<f64>,
+    /// How busy the generator was, and whether it was the limit.
+    #[serde(default)]
+    pub generator_busy: Busy,
     /// Seconds that the machine's host took from its processors, all together, over `elapsed_s`: no broker's fault, and in every latency.
     pub stolen_s: f64,
     /// Seconds in which the broker had at least one connection blocked.
@@ -142,6 +146,7 @@ pub struct Watched {
     copies: u64,
     goal: Goal,
     interrupted: bool,
+    busy: Busy,
 }
 
 #[derive(Clone, Copy)]
@@ -176,19 +181,26 @@ impl Watch<'_> {
         parts: Vec<P>,
         work: impl Fn(usize, P) -> Result<E> + Sync,
     ) -> Result<(Watched, Vec<E>)> {
-        let work = &work;
+        let work = &|number, part| {
+            let first = ThreadTime::now();
+            work(number, part).map(|end| (end, (first, ThreadTime::now())))
+        };
         thread::scope(|scope| {
             let parts = parts.into_iter().enumerate();
             let threads: Vec<_> = parts
                 .map(|(n, part)| scope.spawn(move || work(n, part)))
                 .collect();
-            let watched = self.run(shared, || threads.iter().any(|t| t.is_finished()));
+            let mut watched = self.run(shared, || threads.iter().any(|t| t.is_finished()));
             shared.finish();
-            let join = |thread: thread::ScopedJoinHandle<'_, Result<E>>| {
+            let mut ends = Vec::new();
+            let mut times = Vec::new();
+            for thread in threads {
                 let panicked = |_| Error::Failed("a load thread panicked".into());
-                thread.join().map_err(panicked)?
-            };
-            let ends = threads.into_iter().map(join).collect::<Result<_>>()?;
+                let (end, time) = thread.join().map_err(panicked)??;
+                ends.push(end);
+                times.push(time);
+            }
+            watched.busy = Busy::of(&times, watched.end.at_ns);
             Ok((watched, ends))
         })
     }
@@ -247,6 +259,7 @@ impl Watch<'_> {
             copies: self.copies,
             goal: self.goal,
             interrupted,
+            busy: Busy::default(),
         }
     }
 
@@ -403,6 +416,7 @@ impl Watched {
                     generator_cpu.total_s() / (generator_cpu.total_s() + broker.total_s())
                 })
                 .filter(|share| share.is_finite()),
+            generator_busy: self.busy,
             stolen_s: end.stolen_s - measured.stolen_s,
             blocked_s: self.blocked_s,
             series: self.series,
@@ -445,6 +459,20 @@ mod tests {
         let outcome = watched.outcome(counts, Latency::new(), Latency::new(), None);
         assert_eq!(outcome.counts.sent, 100);
         assert_eq!(outcome.consumed_percent, Some(40.0));
+    }
+
+    #[test]
+    fn load_thread_that_never_sleeps_is_reported_as_the_limit() {
+        let shared = Shared::new(1, now_ns(), 0, u64::MAX);
+        let spin = |_, ()| {
+            let end_ns = now_ns() + 500_000_000;
+            while now_ns() < end_ns {}
+            shared.thread(0).store(&Counts::default(), end_ns, 1, 0);
+            Ok(())
+        };
+        let broker = Broker::default();
+        let (watched, _) = watch(&broker).over(&shared, vec![()], spin).unwrap();
+        assert!(watched.busy.is_limit, "{:?}", watched.busy);
     }
 
     #[test]

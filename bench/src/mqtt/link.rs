@@ -33,7 +33,7 @@ fn body_of(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
 
 impl Link {
     pub fn open(uri: &Uri, client_id: &str, is_clean: bool) -> Result<Link> {
-        let socket = TcpStream::connect((uri.host.as_str(), uri.port)).context("connect")?;
+        let socket = TcpStream::connect(uri.plain_address()?).context("connect")?;
         socket.set_nodelay(true).context("set TCP_NODELAY")?;
         socket
             .set_read_timeout(Some(TIMEOUT))

@@ -4,9 +4,9 @@
 //! over to [`super::Socket`] with whatever arrived early.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
+use super::Stream;
 use crate::error::{Context, Error, Result};
 use crate::uri::Uri;
 use crate::wire::{
@@ -40,7 +40,7 @@ pub struct QueueOptions {
 
 /// A connection that waits for each answer.
 pub struct Client {
-    stream: TcpStream,
+    stream: Stream,
     inbox: Vec<u8>,
     parsed: usize,
     early: Vec<u8>,
@@ -57,15 +57,8 @@ impl Client {
     /// # Errors
     /// No connection, no protocol, or a refusal by the broker.
     pub fn connect(uri: &Uri) -> Result<Client> {
-        let address = format!("{}:{}", uri.host, uri.port);
-        let stream = TcpStream::connect((uri.host.as_str(), uri.port))
-            .context(format!("connecting to {address}"))?;
-        stream.set_nodelay(true).context("TCP_NODELAY")?;
-        stream
-            .set_read_timeout(Some(ANSWER_TIMEOUT))
-            .context("SO_RCVTIMEO")?;
         let mut client = Client {
-            stream,
+            stream: Stream::connect(uri, ANSWER_TIMEOUT)?,
             inbox: Vec::new(),
             parsed: 0,
             early: Vec::new(),
@@ -328,7 +321,7 @@ impl Client {
     }
 
     /// The socket, and what has arrived on it but was not read yet.
-    pub fn into_parts(mut self) -> (TcpStream, Vec<u8>) {
+    pub fn into_parts(mut self) -> (Stream, Vec<u8>) {
         self.early
             .extend_from_slice(self.inbox.get(self.parsed..).unwrap_or_default());
         (self.stream, self.early)

@@ -3,6 +3,10 @@
 
 mod client;
 mod socket;
+mod stream;
+mod tls;
 
 pub use client::{Client, QueueOptions};
 pub use socket::{Other, ReadOutcome, Socket, other_method};
+pub use stream::Stream;
+pub use tls::TlsOptions;

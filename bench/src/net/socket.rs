@@ -1,11 +1,13 @@
 //! A non-blocking socket with its receive buffer and its unsent bytes.
 
 use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
 
-use mio::net::TcpStream;
+use mio::unix::SourceFd;
+use mio::{Interest, Poll, Token};
 
-use super::Client;
 use super::client::closed;
+use super::{Client, Stream};
 use crate::error::{Context, Error, Result};
 use crate::wire::{Cursor, Frame, id, next_frame};
 
@@ -25,7 +27,7 @@ pub enum ReadOutcome {
 
 /// One connection under load.
 pub struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     inbox: Vec<u8>,
     start: usize,
     end: usize,
@@ -43,8 +45,8 @@ impl Socket {
     /// The system refuses to make it non-blocking.
     pub fn new(client: Client) -> Result<Socket> {
         let frame_max = client.frame_max;
-        let (stream, mut inbox) = client.into_parts();
-        stream.set_nonblocking(true).context("O_NONBLOCK")?;
+        let (mut stream, mut inbox) = client.into_parts();
+        stream.set_nonblocking().context("O_NONBLOCK")?;
         let end = inbox.len();
         if end == 0 {
             // A fresh zeroed vector is mapped lazily: idle connections cost no memory for it.
@@ -53,7 +55,7 @@ impl Socket {
             inbox.resize(end.max(frame_max) + READ_BYTES, 0);
         }
         Ok(Socket {
-            stream: TcpStream::from_std(stream),
+            stream,
             inbox,
             start: 0,
             end,
@@ -64,9 +66,15 @@ impl Socket {
         })
     }
 
-    /// For registration with a poller.
-    pub fn source(&mut self) -> &mut TcpStream {
-        &mut self.stream
+    /// Has `poll` report when the socket becomes readable or writable.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn register(&self, poll: &Poll, token: Token) -> Result<()> {
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        poll.registry()
+            .register(&mut SourceFd(&self.stream.as_raw_fd()), token, interest)
+            .context("epoll")
     }
 
     /// Reads once, as much as there is room for.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mio::{Events, Interest, Poll, Token};
+use mio::{Events, Poll, Token};
 
 use super::caller::Caller;
 use super::content::{Assembler, Event};
@@ -75,11 +75,7 @@ impl PeerThread {
         let mut places = Vec::new();
         for (p, peer) in peers.iter_mut().enumerate() {
             for (s, socket) in peer.sockets().iter_mut().enumerate() {
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                let token = Token(places.len());
-                poll.registry()
-                    .register(socket.source(), token, interest)
-                    .context("epoll")?;
+                socket.register(&poll, Token(places.len()))?;
                 places.push((p, s, Assembler::default()));
             }
         }

@@ -83,11 +83,7 @@ fn call(
             }
         }
     }
-    let mut shares = vec![callers, servers];
-    if plan.threads == 1 {
-        let servers = shares.pop().unwrap_or_default();
-        shares[0].extend(servers);
-    }
+    let shares = share_out(callers, servers, plan.threads);
     let shared = Shared::new(
         shares.len(),
         start_ns,
@@ -131,6 +127,21 @@ fn call(
     delete(plan, &mut control)?;
     control.close()?;
     Ok(outcome)
+}
+
+/// Gives the callers to the first half of the threads, and the servers to the others.
+fn share_out(callers: Vec<Peer>, servers: Vec<Peer>, threads: usize) -> Vec<Vec<Peer>> {
+    let mut shares: Vec<Vec<Peer>> = (0..threads).map(|_| Vec::new()).collect();
+    let half = threads.div_ceil(2);
+    let first_server = half % threads;
+    for (n, caller) in callers.into_iter().enumerate() {
+        shares[n % half].push(caller);
+    }
+    for (n, server) in servers.into_iter().enumerate() {
+        shares[first_server + n % (threads - first_server)].push(server);
+    }
+    shares.retain(|peers| !peers.is_empty());
+    shares
 }
 
 fn declare(plan: &RpcPlan, control: &mut Client) -> Result<()> {

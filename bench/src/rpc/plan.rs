@@ -43,7 +43,7 @@ pub struct RpcPlan {
     pub warmup_s: f64,
     /// A call that takes longer counts as lost.
     pub timeout_s: f64,
-    /// 1: all on one thread; 2: callers on one, servers on the other.
+    /// 1: all on one thread; otherwise callers on one half of the threads, servers on the other.
     pub threads: usize,
     #[serde(skip)]
     pub queue_arguments: Table,
@@ -72,7 +72,7 @@ impl RpcPlan {
             time_s: flags.seconds("time", 10.0)?,
             warmup_s: flags.seconds("warmup", 0.0)?,
             timeout_s: flags.seconds("timeout", 60.0)?,
-            threads: bounded(flags, "threads", 2, 2)?,
+            threads: bounded(flags, "threads", 2, 64)?,
             queue_arguments: take_arguments(flags)?,
             prefix: flags.text("prefix")?.unwrap_or_else(|| "bench-rpc".into()),
         };

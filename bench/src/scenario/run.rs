@@ -234,6 +234,7 @@ pub fn table(o: &Outcome) -> String {
             ))
         ),
     ));
+    rows.extend(o.generator_busy.warning().map(|text| ("warning", text)));
     if o.stolen_s > 0.01 * o.elapsed_s {
         rows.push((
             "taken by host",

@@ -1,7 +1,6 @@
 //! Blocking publishers and consumers of numbered messages.
 
 use std::io::{BufReader, Read, Write};
-use std::net::TcpStream;
 
 use crate::error::{Context, Error, Result};
 use crate::net::{Client, other_method};
@@ -18,7 +17,7 @@ const FILLER: u8 = b'x';
 
 /// A connection that reads one frame at a time.
 struct Link {
-    input: BufReader<std::io::Chain<std::io::Cursor<Vec<u8>>, TcpStream>>,
+    input: BufReader<std::io::Chain<std::io::Cursor<Vec<u8>>, crate::net::Stream>>,
     frame: Vec<u8>,
     frame_max: usize,
     out: Vec<u8>,

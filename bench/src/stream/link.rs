@@ -96,7 +96,7 @@ pub struct Link {
 
 impl Link {
     pub fn open(uri: &Uri) -> Result<Link> {
-        let socket = TcpStream::connect((uri.host.as_str(), uri.port))
+        let socket = TcpStream::connect(uri.plain_address()?)
             .context(format!("connect to {}:{}", uri.host, uri.port))?;
         socket.set_nodelay(true).context("set TCP_NODELAY")?;
         socket

@@ -146,6 +146,17 @@ impl Candidate {
         Ok(list)
     }
 
+    /// # Errors
+    /// The flags named no broker.
+    pub fn require_one(brokers: &[Candidate]) -> Result<()> {
+        if brokers.is_empty() {
+            return Err(Error::Usage(
+                "name a broker with --leveret, --rabbitmq, --leveret-cluster, --rabbitmq-mirrored, --rabbitmq-quorum, --command or --address".into(),
+            ));
+        }
+        Ok(())
+    }
+
     fn new(name: &str, kind: &dyn Fn(u16, &Path) -> Kind, port: u16, parent: &Path) -> Candidate {
         let folder = parent.join(name.replace(['/', ' ', ','], "_"));
         let kind = kind(port, &folder);
@@ -260,6 +271,10 @@ impl Candidate {
                 Ok(client) => return client.close(),
                 Err(failure) => failure,
             };
+            if matches!(self.kind, Kind::Address) {
+                let name = &self.name;
+                return Err(Error::Failed(format!("cannot use {name}: {failure}")));
+            }
             let mut ended = false;
             for child in &mut self.children {
                 ended |= child.try_wait().context("waiting for a broker")?.is_some();

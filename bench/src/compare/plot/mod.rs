@@ -79,11 +79,14 @@ pub fn parts(scenario: &str) -> Option<(&str, f64)> {
     Some((name, crate::flags::parse_count(value)? as f64))
 }
 
+/// `name` with hyphens in place of all but letters and digits.
+pub fn file_name(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+}
+
 fn plot(name: &str, kind: &str, chart: Chart) -> Option<Plot> {
-    let safe = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-    let file = name.chars().map(safe).collect::<String>();
     Some(Plot {
-        file: format!("{file}-{kind}.svg"),
+        file: format!("{}-{kind}.svg", file_name(name)),
         svg: chart.svg()?,
         title: chart.title,
     })

@@ -12,6 +12,8 @@ const BOTTOM: f64 = 52.0;
 const COLOURS: [&str; 7] = [
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000",
 ];
+/// The dash patterns of the lines of a group.
+const DASHES: [&str; 3] = ["none", "7 4", "2 3"];
 /// Ticks of a linear axis, about.
 const TICKS: f64 = 6.0;
 
@@ -134,6 +136,11 @@ pub fn short(value: f64) -> String {
 impl Chart {
     /// The document; `None` if there is nothing to show.
     pub fn svg(&self) -> Option<String> {
+        self.grouped_svg(1)
+    }
+
+    /// Like [`Chart::svg`]. Each `size` consecutive lines share a colour, and differ in their dashes.
+    pub fn grouped_svg(&self, size: usize) -> Option<String> {
         let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
         let points = || self.lines.iter().flat_map(|line| &line.points);
         let x = Axis::of(self.x, points().map(|p| p.0), LEFT, right)?;
@@ -189,7 +196,8 @@ impl Chart {
         }
         let _ = writeln!(out, "<path d=\"{rules}\" stroke=\"#ddd\" fill=\"none\"/>");
         for (n, line) in self.lines.iter().enumerate() {
-            let colour = COLOURS[n % COLOURS.len()];
+            let colour = COLOURS[n / size % COLOURS.len()];
+            let dashes = DASHES[n % size % DASHES.len()];
             let places: Vec<(f64, f64)> = line
                 .points
                 .iter()
@@ -202,7 +210,7 @@ impl Chart {
             let at = TOP + 14.0 + 20.0 * n as f64;
             let _ = writeln!(
                 out,
-                "<path d=\"{path}M{} {at}h24\" stroke=\"{colour}\" stroke-width=\"2\" fill=\"none\" stroke-linejoin=\"round\"/>",
+                "<path d=\"{path}M{} {at}h24\" stroke=\"{colour}\" stroke-width=\"2\" stroke-dasharray=\"{dashes}\" fill=\"none\" stroke-linejoin=\"round\"/>",
                 right + 12.0
             );
             if places.len() <= MARKED_MAX {

@@ -65,7 +65,7 @@ impl Report<'_> {
     pub(super) fn head(&mut self) {
         self.line("# Brokers side by side\n");
         self.line(
-            "Broker and load generator share the machine. Figures are medians over the rounds, with \
+            "The machine is the load generator's. Brokers that it started share it. Figures are medians over the rounds, with \
              the lowest and highest in brackets; ratios are of medians, against \
              RabbitMQ, or without it against the last broker; above 1 is better; shares of limits are of their best round. CPU is user and system time of all the broker's processes.\n",
         );

@@ -40,6 +40,7 @@ pub fn markdown(records: &[Record], plots: &[Plot], folder: &str) -> String {
     report.footprint();
     report.churn();
     report.failures();
+    report.generator_limits();
     report.plots(plots, folder);
     report.commands();
     report.out
@@ -165,6 +166,22 @@ impl Report<'_> {
             self.line(&format!(
                 "- FAILED: {scenario} on {broker}, round {round}: {error}"
             ));
+        }
+    }
+
+    fn generator_limits(&mut self) {
+        for record in self
+            .records
+            .iter()
+            .filter(|r| !r.broker.starts_with("limit"))
+        {
+            if let Some(warning) = record.generator_warning() {
+                let (scenario, broker) = (&record.scenario, &record.broker);
+                let round = record.round + 1;
+                self.line(&format!(
+                    "- In {scenario} on {broker}, round {round}, {warning}."
+                ));
+            }
         }
     }
 
