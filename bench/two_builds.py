@@ -2,14 +2,15 @@
 """Compares a build with an earlier one: calls, messages and idle nodes, in alternating rounds on one node and on three.
 
 Each row has both medians, their ratio, and the lowest and highest ratio of two neighbouring rounds.
+With --key-ratios, the rows are durable calls and a lone caller against the earlier build, four workers against one, and TLS against plain TCP.
 Build first: `cargo build --release`, and the same with `-p leveret-bench`. The earlier build should be that of the last release.
 """
 
 import argparse
 import statistics
 import sys
-import time
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -17,9 +18,9 @@ sys.path[:0] = [str(ROOT), str(ROOT / "tests"), str(ROOT / "tests/spec")]
 
 from harness.paths import TARGET  # noqa: E402
 
-from bench.figures.brokers import LEVERET, Broker  # noqa: E402
+from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, LEVERET, ONE_WORKER, WITH_TLS, Broker, Variant  # noqa: E402
 from bench.figures.probes import Probe, Trial, timed  # noqa: E402
-from bench.figures.sections import ACKED, CPU, DURABLE, Figure, rate  # noqa: E402
+from bench.figures.sections import ACKED, CPU, DURABLE, QUORUM, Figure, rate  # noqa: E402
 
 RATE, CALLS = rate("rate_per_s"), rate("rate_per_s", "calls/s")
 LOADS: dict[str, tuple[Probe, Figure]] = {
@@ -32,18 +33,43 @@ LOADS: dict[str, tuple[Probe, Figure]] = {
     "non-durable, 16 B": (timed(f"run --size 16 --under-way 20000 {ACKED}", 1.25), RATE),
     "durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), RATE),
     "durable, 1 MiB": (timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 1.25), RATE),
+    "32 durable callers": (timed(f"rpc --callers 32 --servers 4 {QUORUM}", 1.25), CALLS),
+    "200 durable callers": (timed(f"rpc --callers 200 --servers 4 {QUORUM}", 1.25), CALLS),
+    "cost of durable, 1 KiB": (timed(f"run --size 1024 {DURABLE} --confirm-window 1000", 1.25), CPU),
 }
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Two sets of nodes and their loads. Without a `base`, the first set has the earlier build."""
+
+    nodes: int
+    loads: list[str]
+    base: Variant | None = None
+    new: Variant = DEFAULTS
+
+    def title(self) -> str:
+        return f"{self.new.title} / {self.base.title}" if self.base else "new / earlier build"
+
+
+KEY_RATIOS = [
+    Pair(3, ["32 durable callers", "200 durable callers"]),
+    Pair(3, ["32 callers", "32 durable callers"], ONE_WORKER, FOUR_WORKERS),
+    Pair(1, ["1 caller"]),
+    Pair(1, ["cost of durable, 1 KiB"], ONE_WORKER, WITH_TLS),
+    Pair(3, ["cost of durable, 1 KiB"], ONE_WORKER, WITH_TLS),
+]
 
 
 def compare(brokers: list[Broker], title: str, options: argparse.Namespace) -> str:
     (probe, figure), values = LOADS[title], {broker: list[float]() for broker in brokers}
     for number in range(options.rounds):
         for broker in brokers[:: -1 if number % 2 else 1]:
-            values[broker].append(figure.read(probe(Trial(broker, options.bench, number, False))))
+            values[broker].append(figure.read(probe(Trial(broker, options.bench, number, options.tiny))))
             broker.settle()
     earlier, new = map(statistics.median, values.values())
     ratios = sorted(second / first for first, second in zip(*values.values(), strict=True))
-    return f"| {brokers[0].count} | {title}, {figure.title} | {earlier:,.2f} | {new:,.2f} | {new / earlier:.2f} | {ratios[0]:.2f} to {ratios[-1]:.2f} |"
+    return f"| {title}, {figure.title} | {earlier:,.2f} | {new:,.2f} | {new / earlier:.2f} | {ratios[0]:.2f} to {ratios[-1]:.2f} |"
 
 
 def main() -> None:
@@ -54,16 +80,23 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=(1, 3), action="append")
     parser.add_argument("--load", choices=LOADS, action="append")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--key-ratios", action="store_true", help="measure the key ratios; --nodes and --load select among them")
+    parser.add_argument("--tiny", action="store_true", help="only try each load briefly")
     options = parser.parse_args()
-    print("| nodes | load | earlier | new | ratio | rounds |\n|--:|---|--:|--:|--:|--:|")
-    for count in options.nodes or (1, 3):
-        with closing(Broker(LEVERET, options.earlier, TARGET, count)) as earlier, closing(Broker(LEVERET, options.binary, TARGET, count)) as new:
-            earlier.start()
+    pairs = KEY_RATIOS if options.key_ratios else [Pair(count, list(LOADS)) for count in (1, 3)]
+    print("| nodes | ratio of | load | base | new | ratio | rounds |\n|--:|---|---|--:|--:|--:|--:|")
+    for pair in pairs:
+        loads = [title for title in pair.loads if title in (options.load or LOADS)]
+        if not loads or pair.nodes not in (options.nodes or (1, 3)):
+            continue
+        base = Broker(LEVERET, options.binary if pair.base else options.earlier, TARGET, pair.nodes, variant=pair.base or DEFAULTS)
+        new = Broker(LEVERET, options.binary, TARGET, pair.nodes, variant=pair.new)
+        with closing(base), closing(new):
+            base.start()
             new.start()
-            # A new cluster spends its first seconds on spreading its leaders.
-            time.sleep(20 if count > 1 else 2)
-            for title in options.load or LOADS:
-                print(compare([earlier, new], title, options), flush=True)
+            new.await_start_up(0 if options.tiny else 1)
+            for title in loads:
+                print(f"| {pair.nodes} | {pair.title()} {compare([base, new], title, options)}", flush=True)
 
 
 if __name__ == "__main__":

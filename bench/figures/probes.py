@@ -90,9 +90,8 @@ def timed(line: str, seconds: float = 2) -> Probe:
 
 
 def idle(trial: Trial) -> Report:
-    # A new cluster spends its first seconds on spreading its leaders.
-    time.sleep(trial.seconds(5 if trial.broker.count == 1 else 20))
-    cores = trial.broker.busy_cores(trial.seconds(5))
+    trial.broker.await_start_up(trial.seconds(1))
+    cores = trial.broker.busy_cores(trial.seconds(3))
     return {"cores": cores, "resident": sum(node.rss_bytes() for node in trial.broker.nodes)}
 
 

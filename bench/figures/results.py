@@ -1,4 +1,4 @@
-"""The stored results, which all come from one build on one machine."""
+"""The stored results, with the programs and the machine of each section."""
 
 import hashlib
 import json
@@ -21,9 +21,8 @@ class Refused(Exception):
 
 @dataclass
 class Results:
-    setup: dict[str, str] = field(default_factory=dict)
-    # The exact version of each RabbitMQ.
-    peers: dict[str, str] = field(default_factory=dict)
+    # For each section: the result of `describe_setup`, its workers, and the exact versions of its peers.
+    setups: dict[str, dict[str, str]] = field(default_factory=dict)
     sections: dict[str, Outcomes] = field(default_factory=dict)
 
     @classmethod
@@ -42,15 +41,11 @@ class Results:
         draft.write_text(re.sub(r"\n {5,}|\n {4}(?=})", " ", text) + "\n")
         draft.replace(root / FILE)
 
-    def require_setup(self, setup: dict[str, str]) -> None:
-        changed = [key for key, value in setup.items() if self.setup.get(key) != value]
-        if self.sections and changed:
-            raise Refused(f"the stored figures differ in: {', '.join(changed)}; --new discards them")
-        self.setup = setup
 
-    def require_peer(self, name: str, version: str) -> None:
-        if not version.startswith(f"{name}.") or self.peers.setdefault(name, version) != version:
-            raise Refused(f"{version} started, but the figures need {self.peers.get(name, name)}")
+def require_peer(name: str, version: str) -> None:
+    """Refuses a peer that is not of the release in its column's name."""
+    if not version.startswith((f"{name}.", f"{name} ")):
+        raise Refused(f"{version} started, but the figures need {name}")
 
 
 def describe_setup(binary: Path, generator: Path, work: Path) -> dict[str, str]:

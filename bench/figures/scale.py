@@ -14,6 +14,7 @@ from harness.cluster import Cluster, balance_leaders, name_of, rows
 from harness.distance import at_distance
 from harness.servers import free_port
 
+from bench.figures.brokers import use_tls
 from bench.figures.keys import with_nodes
 from bench.figures.probes import LOAD_TIMEOUT_S, Probe, Report, Trial, idle, longest_confirm, output_of
 
@@ -22,24 +23,14 @@ IMPORTED_AT_ONCE = 15_000
 HEADERS = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}", "Content-Type": "application/json"}
 
 
-def use_tls(cluster: Cluster, authority: Authority) -> list[int]:
-    """Configures TLS for peers and clients. Returns each node's port for clients."""
-    (certificate, key), ports = authority.server(), [free_port() for _ in cluster.nodes]
-    files = {"cacertfile": authority.pem, "certfile": certificate, "keyfile": key}
-    for node, port in zip(cluster.nodes, ports, strict=True):
-        node.settings |= {f"{prefix}ssl_options.{name}": path for prefix in ("", "cluster.") for name, path in files.items()}
-        node.settings["listeners.ssl.1"] = f"127.0.0.1:{port}"
-    return ports
-
-
 def distance(round_trip_ms: int, has_tls: bool, messages: int = 300_000) -> Probe:
-    """Drains a backlog through its leader's node and through another. The generator has no TLS, so a proxy adds it."""
+    """Drains a backlog through its leader's node and through another. A proxy adds the clients' TLS."""
 
     def probe(trial: Trial) -> Report:
         with tempfile.TemporaryDirectory(dir=trial.broker.work) as name:
             folder = Path(name)
             cluster, authority = Cluster(trial.broker.program, folder), Authority(folder / "authority", "bench")
-            ports = use_tls(cluster, authority) if has_tls else [node.port for node in cluster.nodes]
+            ports = use_tls(cluster.nodes, authority) if has_tls else [node.port for node in cluster.nodes]
 
             def run(node: int, line: str) -> Report:
                 uri, report = f"amqp://guest:guest@127.0.0.1:{ports[node]}/%2F", folder / "report.json"
@@ -97,6 +88,7 @@ def many_queues(count: int) -> Probe:
                 queues = [{"name": name, "durable": True, "auto_delete": False, "arguments": {}} for name in part]
                 bindings = [{**binding, "destination": name, "routing_key": name} for name in part]
                 seconds_of("POST", "definitions/cloud", {"queues": queues, "bindings": bindings})
+            time.sleep(trial.seconds(20))
             return {
                 "empty": empty,
                 "idle": idle(started)["cores"],

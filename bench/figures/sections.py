@@ -1,4 +1,4 @@
-"""The loads and figures of each table. Both brokers of a section get the same command."""
+"""The loads and figures of each table. All brokers of a section get the same command."""
 
 import signal
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from bench import threads
 from bench.figures import keys, scale, sustained
-from bench.figures.brokers import MIRRORED, RABBITMQ
+from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, MIRRORED, ONE_WORKER, RABBITMQ, WITH_TLS, Variant
 from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
 
 
@@ -38,8 +38,11 @@ class Load:
     fresh: bool = False
     # The load would take RabbitMQ minutes.
     leveret_only: bool = False
-    # The README has the first figure under this title.
+    # The README has the first figure under this title, once three rounds are stored.
     headline: str = ""
+
+    def is_durable(self) -> bool:
+        return not self.title.startswith("non-durable")
 
 
 @dataclass(frozen=True)
@@ -50,6 +53,11 @@ class Section:
     peer: str | None
     loads: Sequence[Load]
     plugin: str | None = None
+    variants: Sequence[Variant] = (DEFAULTS,)
+    # LavinMQ takes part if the command gets its binary.
+    has_lavinmq: bool = False
+    # The number of workers, if the probes set it.
+    workers: int | None = None
 
 
 def rate(path: str, title: str = "msg/s") -> Figure:
@@ -92,8 +100,9 @@ def bulk(headline: str) -> Load:
     return Load("durable, 1 KiB, window 1,000", probe, [*MESSAGES, quiet], 3, headline=headline)
 
 
-def calls(durability: str, flags: str = "", mixed_headline: str = "") -> list[Load]:
-    return [
+def calls(durability: str, flags: str = "", mixed_headline: str = "") -> tuple[Load, Load, Load, Load]:
+    """One caller, 32 callers, sparse calls, and calls beside a bulk load."""
+    return (
         Load(f"{durability} calls, 1 caller", timed(f"rpc {flags}"), CALLS, 3),
         Load(f"{durability} calls, 32 callers", timed(f"rpc --callers 32 --servers 4 {flags}"), CALLS, 3),
         Load(f"{durability} calls, sparse", timed(f"rpc --handler-ms 20 {flags}", 5), [CPU]),
@@ -101,31 +110,46 @@ def calls(durability: str, flags: str = "", mixed_headline: str = "") -> list[Lo
             f"{durability} calls beside a bulk load",
             timed(f"rpc --callers 4 --rate 100 --bulk 1 {flags}", 5),
             [P99, P50, rate("bulk_per_s", "bulk msg/s")],
+            3 if mixed_headline else 1,
             headline=mixed_headline,
         ),
-    ]
+    )
 
 
+ONE_CALLER, MANY_CALLERS, SPARSE_CALLS, MIXED_CALLS = calls("non-durable")
+ONE_DURABLE_CALLER, MANY_DURABLE_CALLERS, SPARSE_DURABLE_CALLS, MIXED_DURABLE_CALLS = calls(
+    "durable", QUORUM, "three nodes, p99 of calls beside a bulk load, ms"
+)
 ONE_NODE = [
-    Load("idle", idle, IDLE, headline="one idle node, resident MiB"),
+    Load("idle", idle, IDLE, 3, fresh=True, headline="one idle node, resident MiB"),
+    ONE_CALLER,
+    MANY_CALLERS,
+    durable(1, "one node, waiting for each confirm, msg/s"),
+    bulk("one node, 1,000 unconfirmed messages, msg/s"),
+]
+ONE_NODE_MORE = [
     Load("2,000 idle connections", command("idle --connections {count} --hold {seconds}", 2000, 1), [EACH]),
-    *calls("non-durable"),
+    SPARSE_CALLS,
+    MIXED_CALLS,
     Load("non-durable, 16 B", timed(f"run --size 16 --under-way 20000 {ACKED}"), MESSAGES, 3),
     Load(
         "non-durable, 256 B, fanout to 100 queues",
         timed(f"run --size 256 --exchange fanout:100 --consumers 100 --under-way 20000 {ACKED}", 3),
         [rate("rate_per_s", "deliveries/s")],
     ),
-    durable(1, "one node, waiting for each confirm, msg/s"),
-    bulk("one node, 1,000 unconfirmed messages, msg/s"),
     Load("durable, 1 KiB, 2,000 msg/s", timed(f"run --size 1024 {DURABLE} --confirm-window 1000 --rate 2000", 4), [P50, P99]),
     Load("durable, 1 MiB, window 4", timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 3), [rate("rate_per_s")]),
 ]
 THREE_NODES = [
-    Load("idle", idle, IDLE[::-1], headline="three idle nodes, % of a core"),
-    *calls("durable", QUORUM, "three nodes, p99 of calls beside a bulk load, ms"),
-    durable(1),
+    Load("idle", idle, IDLE[::-1], 3, headline="three idle nodes, % of a core"),
+    MANY_DURABLE_CALLERS,
+    MIXED_DURABLE_CALLS,
     bulk("three nodes, 1,000 unconfirmed messages, msg/s"),
+]
+THREE_NODES_MORE = [
+    ONE_DURABLE_CALLER,
+    SPARSE_DURABLE_CALLS,
+    durable(1),
     Load(
         "durable, 100 B, window 10, 30 queues",
         timed(f"run --size 100 {DURABLE} --confirm-window 10 --producers 30 --consumers 30 --queues 30", 4),
@@ -206,12 +230,13 @@ OSLO = [
         "hang, through HAProxy",
         oslo_gap("--fault hang --haproxy"),
         SECONDS,
+        3,
         headline="pause of a hung node's own oslo.messaging clients, set up as above, s",
     ),
-    Load("hang, list of nodes", oslo_gap("--fault hang"), SECONDS, headline="the same without HAProxy or a watchdog, s"),
+    Load("hang, list of nodes", oslo_gap("--fault hang"), SECONDS, 3, headline="the same without HAProxy or a watchdog, s"),
 ]
 FLEETS = [
-    Load("200 agents", fleet(200), FLEET, headline="three nodes, start of 200 OpenStack agents, s"),
+    Load("200 agents", fleet(200), FLEET, 3, headline="three nodes, start of 200 OpenStack agents, s"),
     Load("2,000 agents", fleet(2000), FLEET, leveret_only=True),
 ]
 KEY_RATES = [rate("plain", "without keys, msg/s"), *(Figure(f"`{order}`, %", order, 100, more_is_better=True) for order in ("fifo", "fair"))]
@@ -261,10 +286,17 @@ THREADS = [
     )
     for nodes, size, messages in threads.LOADS
 ]
+VARIANTS = (ONE_WORKER, FOUR_WORKERS, WITH_TLS)
 
 SECTIONS = {
-    "one-node": Section(1, RABBITMQ, ONE_NODE),
+    "one-node": Section(1, RABBITMQ, ONE_NODE, has_lavinmq=True),
+    "one-node-more": Section(1, RABBITMQ, ONE_NODE_MORE, has_lavinmq=True),
     "three-nodes": Section(3, RABBITMQ, THREE_NODES),
+    "three-nodes-more": Section(3, RABBITMQ, THREE_NODES_MORE),
+    "variants-one-node": Section(1, None, [MANY_CALLERS, durable(1000)], variants=VARIANTS),
+    "variants-three-nodes": Section(3, None, [MANY_CALLERS, MANY_DURABLE_CALLERS, durable(1000)], variants=VARIANTS),
+    # latency.py measures this section.
+    "latency": Section(1, RABBITMQ, []),
     "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),
     "backlogs": Section(1, RABBITMQ, BACKLOGS),
     "protocols": Section(1, RABBITMQ, PROTOCOLS, plugin="mqtt"),
@@ -276,5 +308,5 @@ SECTIONS = {
     "keys": Section(0, None, KEYS),
     "scale": Section(0, None, SCALE),
     "sustained": Section(0, None, SUSTAINED),
-    "threads": Section(0, None, THREADS),
+    "threads": Section(0, None, THREADS, workers=4),
 }

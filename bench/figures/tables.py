@@ -6,16 +6,18 @@ from pathlib import Path
 from statistics import median
 
 from bench import threads
-from bench.figures.brokers import LEVERET, RABBITMQ
+from bench.figures.brokers import LAVINMQ, LEVERET, RABBITMQ
+from bench.figures.latency import GENERATOR_LIMIT, LOADS, SATURATION, chart_path
 from bench.figures.results import Outcome, Outcomes, Refused, Results
 from bench.figures.sections import SECTIONS, THREADS, Figure, Section
 
 PAGES = {
     "README.md": ["headline"],
-    "docs/reference/benchmarks.md": ["setup", *(name for name in SECTIONS if name != "threads")],
+    "docs/reference/benchmarks.md": [name for name in SECTIONS if name != "threads"],
     "docs/operate/sizing.md": ["threads"],
 }
 PLACE = re.compile(r"<!-- figures: (\S+) -->\n(?:(?!<!-- figures).*\n)*?<!-- end -->")
+HEADLINE_ROUNDS = 3
 
 
 def number(value: float) -> str:
@@ -62,14 +64,42 @@ def failures(outcomes: Outcomes) -> list[str]:
 
 
 def comparison(section: Section, outcomes: Outcomes) -> str:
+    variants = [variant.title for variant in section.variants]
+    peers = [section.peer] if section.peer else []
+    if any(LAVINMQ in brokers for brokers in outcomes.values()):
+        peers.append(LAVINMQ)
     rows = []
     for load in section.loads:
-        ours, theirs = (outcomes.get(load.title, {}).get(name or "") for name in (LEVERET, section.peer))
+        of_load = outcomes.get(load.title, {})
         for index, figure in enumerate(load.figures):
-            factor = advantage(ours, theirs, figure)
-            peer = [cell(theirs, figure), marked(number(factor), factor) if factor else ""] if section.peer else []
-            rows.append(["" if index else load.title, figure.title, cell(ours, figure), *peer])
-    return table(["load", "figure"], [LEVERET, section.peer, "advantage"] if section.peer else [LEVERET], rows)
+            row = ["" if index else load.title, figure.title, *(cell(of_load.get(variant), figure) for variant in variants)]
+            for peer in peers:
+                factor = advantage(of_load.get(LEVERET), of_load.get(peer), figure)
+                row += [cell(of_load.get(peer), figure), marked(number(factor), factor) if factor else ""]
+            rows.append(row)
+    return table(["load", "figure"], [*variants, *(column for peer in peers for column in (peer, "advantage"))], rows)
+
+
+def latency(outcomes: Outcomes) -> str:
+    """The charts, and the saturation of each load."""
+
+    def saturation(outcome: Outcome | None) -> str:
+        is_bound = rounds(outcome, Figure(GENERATOR_LIMIT, ""))[-1:] == [1]
+        return cell(outcome, Figure(SATURATION, "")) + " or more (generator)" * is_bound
+
+    brokers = [LEVERET, RABBITMQ]
+    rows = [[load, *(saturation(outcomes.get(load, {}).get(broker)) for broker in brokers)] for load in LOADS]
+    charts = [f"![{load}: p50, p99 and p99.9 by offered rate](../{chart_path(load).relative_to('docs')})" for load in outcomes]
+    return "\n\n".join([*charts, table([SATURATION], brokers, rows)])
+
+
+def caption(setup: dict[str, str]) -> str:
+    """The versions, the workers and the machine of a section."""
+    release = re.match(r"\S+ ([^\s,]+)(?: \((commit \w+))?", setup["broker"])
+    version = " at ".join(filter(None, release.groups())) if release else setup["broker"]
+    workers = f"{setup['workers']} worker{'s' * (setup['workers'] != '1')} on each node"
+    peers = f", beside {setup['peers']}" if setup["peers"] else ""
+    return f"Leveret {version} with {workers}{peers}. Machine: {setup['machine']}."
 
 
 def ceilings(outcomes: Outcomes) -> str:
@@ -84,25 +114,37 @@ def ceilings(outcomes: Outcomes) -> str:
 
 
 def headline(results: Results) -> str:
-    rows, brokers = [], [LEVERET, RABBITMQ]
+    """The README's rows. A figure of fewer than three rounds is left out."""
+    rows = []
+    row_numbers: dict[str, list[str]] = {}
     for name, section in SECTIONS.items():
         for load in section.loads:
-            if load.headline:
-                outcomes = results.sections.get(name, {}).get(load.title, {})
-                ours, theirs = (cell(outcomes.get(it), load.figures[0], with_range=False) for it in brokers)
-                factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), load.figures[0])
-                rows.append([load.headline, ours, marked(theirs, factor)])
-    return table([""], brokers, rows)
+            figure = load.figures[0]
+            outcomes = results.sections.get(name, {}).get(load.title, {})
+            counts = [len(rounds(outcome, figure)) for outcome in outcomes.values() if isinstance(outcome, dict)]
+            if not load.headline or not outcomes or any(count < HEADLINE_ROUNDS for count in counts):
+                continue
+            ours, theirs = (cell(outcomes.get(broker), figure, with_range=False) for broker in (LEVERET, RABBITMQ))
+            factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), figure)
+            rows.append([load.headline, ours, marked(theirs, factor)])
+            setup = results.setups[name]
+            row_numbers.setdefault(caption(setup | {"peers": setup["peers"].partition(" and ")[0]}), []).append(str(len(rows)))
+    if len(row_numbers) > 1:
+        captions = [f"- Row{'s' * (len(numbers) > 1)} {', '.join(numbers)}: {text}" for text, numbers in row_numbers.items()]
+    else:
+        captions = list(row_numbers)
+    return "\n".join([table(["median of three rounds"], [LEVERET, RABBITMQ], rows), "", *captions])
 
 
 def block(name: str, results: Results) -> str:
     if name == "headline":
         return headline(results)
-    if name == "setup":
-        return table(["setup", ""], [], [*results.setup.items(), ("peers", ", ".join(results.peers.values()))])
-    outcomes = results.sections.get(name, {})
-    text = ceilings(outcomes) if name == "threads" else comparison(SECTIONS[name], outcomes)
-    return "\n\n".join([text, *failures(outcomes)])
+    if name not in results.sections:
+        return f"This table is not measured. `bench/measure figures {name}` writes it."
+    outcomes = results.sections[name]
+    special = {"threads": ceilings, "latency": latency}.get(name)
+    text = special(outcomes) if special else comparison(SECTIONS[name], outcomes)
+    return "\n\n".join([text, caption(results.setups[name]), *failures(outcomes)])
 
 
 def render(root: Path, results: Results) -> dict[str, str]:

@@ -1,0 +1,83 @@
+"""`leveret-bench` over TLS, and the script that compares builds."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from harness.authority import Authority
+from harness.paths import ROOT
+from harness.servers import Leveret, free_port
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.fixture(scope="module")
+def binary(pytestconfig):
+    return Path(pytestconfig.getoption("--binary")).resolve()
+
+
+@pytest.fixture(scope="module")
+def tls(binary, tmp_path_factory):
+    """The URI of a node that requires a client certificate, and the queries with the CA and with such a certificate."""
+    folder = tmp_path_factory.mktemp("generator")
+    authority = Authority(folder / "authority", "bench")
+    certificate, key = authority.server()
+    port = free_port()
+    options = {"cacertfile": authority.pem, "certfile": certificate, "keyfile": key, "verify": "verify_peer", "fail_if_no_peer_cert": "true"}
+    settings = {"listeners.ssl.1": f"127.0.0.1:{port}", **{f"ssl_options.{name}": value for name, value in options.items()}}
+    with Leveret(binary, folder / "node", settings=settings).start():
+        yield f"amqps://127.0.0.1:{port}", f"cacertfile={authority.pem}", "certfile={}&keyfile={}".format(*authority.sign("/CN=client"))
+
+
+def generate(binary, line):
+    return subprocess.run([binary.with_name("leveret-bench"), *line.split()], capture_output=True, text=True, timeout=100)
+
+
+@pytest.mark.parametrize(
+    "load",
+    [
+        "run --size 100 --messages 5000 --confirm-window 100 --ack-every 1 --verify-body",
+        # These messages fill the socket, so that writes are partial.
+        "run --size 8Mi --messages 3 --verify-body",
+        "rpc --callers 5 --servers 3 --threads 4 --size 40000 --time 1",
+    ],
+)
+def test_load_over_tls_is_clean(binary, tls, tmp_path, load):
+    uri, trust, identity = tls
+    done = generate(binary, f"{load} --uri {uri}?{trust}&{identity} --json {tmp_path}/report.json")
+    assert done.returncode == 0 and "CLEAN" in done.stdout, done
+    totals = json.loads((tmp_path / "report.json").read_text())["outcome"]["totals"]
+    assert totals["received"] == totals["sent"] > 0
+
+
+def test_compare_takes_a_tls_address(binary, tls, tmp_path):
+    uri, _, identity = tls
+    (tmp_path / "loads").write_text("small | run --messages 100\n")
+    line = f"compare --rounds 1 --no-limits --scenarios {tmp_path}/loads --out {tmp_path}/out.md"
+    done = generate(binary, f"{line} --address A={uri}?verify=verify_none&{identity}")
+    assert done.returncode == 0 and "| clean |" in (tmp_path / "out.md").read_text(), done
+
+
+def test_tls_failures_name_their_cause(binary, tls, tmp_path):
+    uri, trust, identity = tls
+    for line, cause in [
+        (f"run --uri {uri}?cacertfile={Authority(tmp_path, 'other').pem}&{identity}", "UnknownIssuer"),
+        (f"run --uri {uri}?{trust}&{identity}&server_name_indication=other", 'not valid for name "other"'),
+        (f"latency --out {tmp_path}/out.md --address A={uri}?cacertfile={tmp_path}/missing", f"cannot use {tmp_path}/missing for TLS"),
+        (f"fleet --uri {uri}?{trust}", "this command has no TLS"),
+        (f"mqtt --uri {uri}?{trust}", "this command has no TLS"),
+    ]:
+        done = generate(binary, line)
+        assert done.returncode in (1, 2) and cause in done.stderr, done
+
+
+@pytest.mark.timeout(600)
+def test_key_ratios_are_measured_in_one_run(binary):
+    programs = [binary, f"--binary={binary}", f"--bench={binary.with_name('leveret-bench')}"]
+    table = subprocess.check_output([sys.executable, ROOT / "bench/two_builds.py", *programs, "--key-ratios", "--tiny", "--rounds=1"], text=True)
+    rows = [line.split(" | ") for line in table.splitlines()[2:]]
+    earlier, workers, tls = "new / earlier build", "4 workers / 1 worker", "1 worker, TLS / 1 worker"
+    assert [row[1] for row in rows] == [earlier, earlier, workers, workers, earlier, tls, tls]
+    assert all(float(row[5]) > 0 for row in rows)
