@@ -35,7 +35,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PeerStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = match &mut self.0 {
+        match &mut self.0 {
             TlsStream::Client(stream) => {
                 let (socket, session) = stream.get_mut();
                 poll_read_tls(socket, session, cx, buf)
@@ -44,12 +44,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PeerStream<S> {
                 let (socket, session) = stream.get_mut();
                 poll_read_tls(socket, session, cx, buf)
             }
-        };
-        if let Poll::Ready(Err(_)) = read {
-            // Sends the alert, if the socket takes it at once.
-            let _ = self.poll_flush(cx);
         }
-        read
     }
 }
 

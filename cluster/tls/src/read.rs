@@ -4,12 +4,12 @@
 //! caller's buffer instead, and overwrites it with the plaintext, so a connection needs no further
 //! buffer.
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, Read, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use rustls::ConnectionCommon;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// For a smaller buffer, rustls reads the socket itself.
 const BULK_BYTES_MIN: usize = 8 << 10;
@@ -18,9 +18,9 @@ const BULK_BYTES_MIN: usize = 8 << 10;
 ///
 /// # Errors
 /// Those of the socket; `UnexpectedEof` if the peer closed it without `close_notify`; `InvalidData`
-/// for a bad record. After an error, the caller flushes the stream to send a pending alert.
+/// for a bad record.
 pub fn poll_read_tls<Side>(
-    socket: &mut (dyn AsyncRead + Unpin),
+    socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     session: &mut ConnectionCommon<Side>,
     cx: &mut Context<'_>,
     buf: &mut ReadBuf<'_>,
@@ -33,7 +33,12 @@ pub fn poll_read_tls<Side>(
         if buf.filled().len() > start {
             return Poll::Ready(Ok(()));
         }
-        processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        if let Err(error) = processed {
+            // The alert leaves if the socket takes it at once. A failed session refuses a flush.
+            let mut socket = Polled { socket, cx };
+            while session.write_tls(&mut socket).is_ok_and(|count| count > 0) {}
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
+        }
         if !drained.as_ref().is_err_and(would_block) {
             return Poll::Ready(drained);
         }
@@ -69,7 +74,7 @@ fn drain<Side>(session: &mut ConnectionCommon<Side>, buf: &mut ReadBuf<'_>) -> i
 
 /// Reads the socket once, and leaves only plaintext in `buf`. The session must hold no plaintext.
 fn read_bulk<Side>(
-    socket: &mut (dyn AsyncRead + Unpin),
+    socket: &mut (impl AsyncRead + Unpin),
     session: &mut ConnectionCommon<Side>,
     cx: &mut Context<'_>,
     buf: &mut ReadBuf<'_>,
@@ -109,19 +114,32 @@ fn decrypt_in_place<Side>(
     }
 }
 
-/// Presents one poll of a socket as a non-blocking read.
-struct Polled<'a, 'b> {
-    socket: &'a mut (dyn AsyncRead + Unpin),
+/// Presents one poll of a socket as a non-blocking read or write.
+struct Polled<'a, 'b, S> {
+    socket: &'a mut S,
     cx: &'a mut Context<'b>,
 }
 
-impl Read for Polled<'_, '_> {
+impl<S: AsyncRead + Unpin> Read for Polled<'_, '_, S> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buf = ReadBuf::new(bytes);
         match Pin::new(&mut *self.socket).poll_read(self.cx, &mut buf) {
             Poll::Ready(result) => result.map(|()| buf.filled().len()),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
         }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Write for Polled<'_, '_, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match Pin::new(&mut *self.socket).poll_write(self.cx, bytes) {
+            Poll::Ready(result) => result,
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -28,12 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
             Self::Tls(stream) => {
                 let (socket, session) = stream.get_mut();
-                let read = poll_read_tls(socket, session, cx, buf);
-                if let Poll::Ready(Err(_)) = read {
-                    // Sends the alert, if the socket takes it at once.
-                    let _ = Pin::new(stream.as_mut()).poll_flush(cx);
-                }
-                read
+                poll_read_tls(socket, session, cx, buf)
             }
         }
     }

@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 
-use crate::support::Authority;
+use crate::support::{Authority, within};
 
 const TOTAL_BYTES: usize = 1 << 20;
 
@@ -140,7 +140,7 @@ async fn data_before_a_bad_record_arrives_and_the_peer_gets_an_alert() {
     let (bytes, end) = read_all(&mut server, &[128 << 10]).await;
     assert!(bytes == pattern()[..50_000]);
     assert_eq!(end.unwrap_err().kind(), io::ErrorKind::InvalidData);
-    let alert = client.read(&mut [0]).await.unwrap_err();
+    let alert = within(client.read(&mut [0])).await.unwrap_err();
     assert!(alert.to_string().contains("BadRecordMac"), "{alert}");
 }
 
