@@ -16,11 +16,12 @@ def test_published_pages_and_anchors_exist():
 
 
 def test_only_the_upgrade_page_names_earlier_releases():
-    # The benchmarks name the build that they have measured.
-    pages = [page for page in DOCS.glob("*/*.md") if page.parent.name != "internals" and page.name != "benchmarks.md"]
+    # A table of figures names the build that it has measured.
+    figures = re.compile(r"<!-- figures: .*?<!-- end -->", re.DOTALL)
+    pages = [page for page in DOCS.glob("*/*.md") if page.parent.name != "internals"]
     versions = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     release = re.compile(rf"(?<![\w.])({'|'.join(map(re.escape, versions[1:]))})(?!\.?\d)")
-    assert [page for page in pages if release.search(page.read_text())] == [DOCS / "operate/upgrade.md"]
+    assert [page for page in pages if release.search(figures.sub("", page.read_text()))] == [DOCS / "operate/upgrade.md"]
 
 
 def test_each_release_begins_with_a_summary_of_at_most_ten_lines():
