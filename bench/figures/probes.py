@@ -214,11 +214,11 @@ def oslo_gap(flags: str) -> Probe:
     return probe
 
 
-def thread_costs(nodes: int, size: int, messages: int) -> Probe:
+def thread_costs(load: threads.Load) -> Probe:
     """One row of `bench/threads.py`, which starts its own nodes."""
 
     def probe(trial: Trial) -> Report:
         options = argparse.Namespace(binary=trial.broker.program, bench=trial.generator, work=trial.broker.work, workers=4)
-        return threads.measure(options, nodes, size, trial.count(messages))
+        return threads.measure(options, load._replace(messages=trial.count(load.messages)))
 
     return probe

@@ -278,14 +278,7 @@ SUSTAINED = [
     Load("durable backlog of 2 GiB", sustained.large_backlog(DURABLE, 2 << 20), LARGE_BACKLOG),
     Load("non-durable backlog of 2 GiB", sustained.large_backlog(ACKED, 2 << 20), LARGE_BACKLOG),
 ]
-THREADS = [
-    Load(
-        f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
-        thread_costs(nodes, size, messages),
-        [Figure(name, name) for name in (threads.WORKERS, *threads.SERIAL)],
-    )
-    for nodes, size, messages in threads.LOADS
-]
+THREADS = [Load(load.title, thread_costs(load), [Figure(name, name) for name in (threads.TOTAL, *threads.SERIAL)]) for load in threads.LOADS]
 VARIANTS = (ONE_WORKER, FOUR_WORKERS, WITH_TLS)
 
 SECTIONS = {
