@@ -237,6 +237,24 @@ fn new_journal_on_a_suddenly_full_disk_admits_only_what_fits() {
 }
 
 #[test]
+fn preallocation_does_not_take_the_last_bytes_of_the_disk() {
+    let sim = SimDisk::new();
+    sim.set_capacity(17 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    assert_eq!(settled_bytes(&journal), 16 * MIB);
+    // A real file system takes all that it has before an allocation fails, so none may be tried.
+    let operations = sim.operations();
+    assert_eq!(settled_bytes(&journal), 16 * MIB);
+    assert_eq!(sim.operations(), operations);
+    sim.set_capacity(32 * MIB + (64 << 10));
+    assert_eq!(settled_bytes(&journal), 16 * MIB);
+    assert!(journal.is_starved());
+    sim.set_capacity(34 * MIB);
+    assert_eq!(settled_bytes(&journal), 32 * MIB);
+    assert!(!journal.is_starved());
+}
+
+#[test]
 fn failed_oversize_allocation_leaves_space_for_a_restart() {
     let sim = SimDisk::new();
     let opened = open_sim(&sim, Location::ZERO).unwrap();

@@ -8,8 +8,9 @@
 //! synced under a spare name; then the file is renamed and the directory is synced.
 //!
 //! The writer takes files from the [`Supply`], the journal returns removed ones, and a background
-//! thread prepares them. Without that thread the work runs inline. On a full disk the attempt is
-//! retried, and the writer fails only when an append needs the file. The owner thus has the rest of
+//! thread prepares them. Without that thread the work runs inline. While the disk lacks the space,
+//! the thread allocates nothing, and the writer fails only when an append needs the file.
+//! The owner thus has the rest of
 //! the current segment to block publishers. It learns of the state through [`Supply::is_starved`]
 //! and a hook that runs after each attempt.
 //!
@@ -53,6 +54,9 @@ const PAGER_FIRST_BYTES: u64 = 64 << 10;
 /// The fallback segment size if start-up finds no space for a full one. It is enough for consumers
 /// to free some space.
 const START_BYTES: u64 = 1 << 20;
+/// A preallocation leaves 1/`LEFT_SHARE` of its size free, or [`LEFT_BYTES_MAX`] if that is less.
+const LEFT_SHARE: u64 = 16;
+const LEFT_BYTES_MAX: u64 = 4 << 20;
 /// The delay before a failed preallocation is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -379,7 +383,7 @@ impl Supply {
             );
         }
         let Some(id) = wanted else { return };
-        let prepared = self.prepare(id);
+        let prepared = self.check_space(id).and_then(|()| self.prepare(id));
         let starved_before = self.starved.swap(prepared.is_err(), Ordering::AcqRel);
         let mut state = self.state.lock();
         match prepared {
@@ -403,6 +407,20 @@ impl Supply {
         drop(state);
         if let Some(hook) = self.hook.get() {
             hook();
+        }
+    }
+
+    /// Fails if a new file for segment `id` would not leave space for a checkpoint. An allocation
+    /// that fails has first taken all free space, and other writes would fail meanwhile.
+    fn check_space(&self, id: u32) -> io::Result<()> {
+        if !self.state.lock().spares.is_empty() {
+            return Ok(());
+        }
+        let bytes = self.size_of(id);
+        let needed = bytes + LEFT_BYTES_MAX.min(bytes / LEFT_SHARE);
+        match self.disk.space(&self.dir) {
+            Ok(space) if space.available_bytes < needed => Err(Errno::NOSPC.into()),
+            _ => Ok(()),
         }
     }
 
