@@ -185,9 +185,12 @@ def publish_new_messages(channel, expected):
     return ids
 
 
-def check_new_messages(channel, expected, ids):
+def check_new_messages(channel, expected, ids, counts_overhead):
     for name, queue in expected["queues"].items():
         messages = take_all(channel, name, queue)
+        if name == "stream-limited" and counts_overhead and len(messages) < len(ids[name]):
+            # The new message may displace the oldest, which is larger.
+            del ids[name][0]
         assert [message.properties["message_id"] for message in messages] == ids[name], name
         if queue["stream"]:
             offsets = [message.headers["x-stream-offset"] for message in messages]
@@ -268,7 +271,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     nodes.start()
     check_definitions(nodes, expected)
     channel = nodes.connect(0).channel()
-    check_new_messages(channel, expected, ids)
+    check_new_messages(channel, expected, ids, counts_overhead=version.startswith("v9"))
     check_expiry(channel, expected)
     channel.wire.close()
 

@@ -53,7 +53,8 @@ DEADLINE_S = 20
 LENGTH_LIMIT = 6
 # With alternating priorities, so many messages need an index file.
 INDEXED_MESSAGES = 36_000
-STREAM_BODY_BYTES, STREAM_MESSAGES_KEPT = 100, 7
+# The limit holds about seven messages of the ten that are published.
+STREAM_BODY_BYTES, STREAM_LIMIT_BYTES = 100, 1600
 
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead-letters"}
 # Queues that get the same traffic: publishes, acknowledgements and an unacknowledged delivery.
@@ -84,7 +85,7 @@ OTHER_QUEUES: dict[str, Json] = {
     "routed-a": {},
     "routed-b": {},
     "stream": {"x-queue-type": "stream"},
-    "stream-limited": {"x-queue-type": "stream", "x-max-length-bytes": STREAM_BODY_BYTES * STREAM_MESSAGES_KEPT},
+    "stream-limited": {"x-queue-type": "stream", "x-max-length-bytes": STREAM_LIMIT_BYTES},
 }
 # The test publishes these. Each must reach exactly the named queues.
 ROUTES = [
@@ -279,7 +280,7 @@ class Writer:
             for number in range(5):
                 entry = self.publish(queue, STREAM_BODY_BYTES, **(ALL_PROPERTIES if number == 2 else {}))
                 entry["headers"] = {"x-stream-offset": self.published[queue] - 1}
-        del self.model["stream-limited"][:-STREAM_MESSAGES_KEPT]
+        del self.model["stream-limited"][: -self.channel.declare("stream-limited", passive=True).message_count]
         self.dead_letters()
         self.transaction()
 

@@ -427,6 +427,13 @@ def test_data_of_an_earlier_release(node):
     cure(node, "unverified_link", by_hand=lambda: set_upstream(f"{uri}?verify=verify_peer"), client=client)
 
 
+def test_limit_before_the_finalize(node):
+    connect(node).declare("meters", durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1000})
+    node.stop()
+    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+    cure(node, "limit_tightens", by_hand=lambda: ctl(node, "finalize_upgrade"), client=connect(node.start()))
+
+
 def test_wrong_cookie(make, tmp_path):
     cluster = make().start()
     first, _, odd = cluster.nodes

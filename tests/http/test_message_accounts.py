@@ -109,7 +109,7 @@ def test_totals_keep_a_deleted_queue(client, name):
         ({"x-max-length": 2, "x-overflow": "reject-publish"}, {"waiting": 2, "maxlen": 3}),
         ({"x-max-length": 2, "x-overflow": "reject-publish-dlx"}, {"waiting": 2, "maxlen": 3}),
         ({"x-message-deduplication": True}, {"waiting": 1, "duplicate": 4}),
-        ({"x-queue-type": "stream", "x-max-length-bytes": 20}, {"waiting": 2, "maxlen": 3}),
+        ({"x-queue-type": "stream", "x-max-length-bytes": 400}, {"waiting": 2, "maxlen": 3}),
     ],
 )
 def test_rules_of_a_queue(client, name, arguments, expected):

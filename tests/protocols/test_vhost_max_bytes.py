@@ -54,6 +54,9 @@ class Host:
         (limits,) = self.api.get(f"/vhost-limits/{self.name}").json or [{}]
         return limits.get("message_bytes"), limits.get("publishers_blocked")
 
+    def stored_bytes(self):
+        return self.api.get(f"/vhost-limits/{self.name}").json[0].get("stored_bytes", 0)
+
     def reaches(self, used, is_blocked):
         until(lambda: self.state() == (used, is_blocked), f"the state is {used, is_blocked}")
 
@@ -141,7 +144,7 @@ def test_limit_is_set_listed_and_cleared(node, host):
 
 @pytest.mark.parametrize("kind", [Amqp091, Amqp10, Mqtt, Stomp])
 def test_publisher_waits_until_a_consumer_makes_room(node, host, kind, pool):
-    host.limit(2000)
+    host.limit(2900)
     sender = host.client(kind)
     for _ in range(3):
         sender.publish("q", BODY)
@@ -184,12 +187,12 @@ def test_block_has_a_reason_and_an_operator_ends_it(node, full, command):
 
 def test_operator_sees_the_block(node, full, chromium):
     until(lambda: any("above its limit max-bytes" in line and full.name in line for line in node.server.log().splitlines()), "the block is logged")
-    assert "In use: 3000 of 2000. Its publishers are blocked." in ctl(node.server, "doctor", code=None)
+    assert "In use: 3231 of 2000. Its publishers are blocked." in ctl(node.server, "doctor", code=None)
     with opened(chromium, node.api.port) as page:
         page.log_in()
         for view in "limits", f"vhosts/{full.name}":
             page.open(view)
-            expect(page.row("max-bytes")).to_contain_text("2,000 (3,000 in use, publishers are blocked)")
+            expect(page.row("max-bytes")).to_contain_text("2,000 (3,231 in use, publishers are blocked)")
 
 
 def test_end_of_an_alarm_does_not_end_the_block(node, full):
@@ -201,7 +204,7 @@ def test_end_of_an_alarm_does_not_end_the_block(node, full):
         ctl(node.server, "set_vm_memory_high_watermark", "0.6")
     with full.client() as client:
         assert client.channel.queue_declare("q", passive=True).method.message_count == 3
-    full.limit(3001)
+    full.limit(3500)
     assert publisher.next() is None
     full.reaches(3001, False)
 
@@ -357,6 +360,72 @@ def test_amqp10_link_without_a_target_continues_once_its_queue_is_drained(host, 
     host.reaches(3000, True)
 
 
+def test_new_amqp10_link_without_a_target_may_greet(full, pool):
+    worker = full.client(Amqp10)
+    pool.submit(worker.publish, "nobody", b"hello").result(DEADLINE_S)
+    assert full.state() == (3000, True)
+
+
+@pytest.mark.parametrize("size", [10, 200_000])
+def test_blocked_message_of_a_new_amqp10_link_waits_beside_its_consumers(full, size):
+    """The larger message takes several frames."""
+    full.declare("status")
+    worker = full.client(Amqp10)
+    worker.connection.wait(lambda: worker.sender.credit == 1)
+    status = worker.sender.link.send(proton.Message(bytes(size), address="/queues/status", inferred=True))
+    # The broker answers this attach, so it has read the message.
+    receiver = worker.connection.create_receiver("/queues/q", credit=0)
+    assert not status.remote_state
+    assert full.api.get(f"/queues/{full.name}/status").json["messages"] == 0
+    for _ in range(3):
+        assert bytes(receiver.receive(DEADLINE_S).body) == BODY
+        receiver.accept()
+    worker.connection.wait(lambda: status.remote_state == proton.Delivery.ACCEPTED)
+    # Proton may not have sent the last disposition yet.
+    receiver.close()
+    full.reaches(size, size > 2000)
+
+
+@pytest.mark.parametrize("is_settled", [False, True])
+def test_new_amqp10_links_do_not_lift_the_limit(full, is_settled):
+    worker = full.client(Amqp10)
+    worker.publish("nobody", b"hello")
+    worker.connection.wait(lambda: worker.sender.credit == 1)
+    delivery = worker.sender.link.send(proton.Message(BODY, address="/queues/q", inferred=True))
+    if is_settled:
+        delivery.settle()
+    with pytest.raises(proton.Timeout):
+        worker.connection.wait(lambda: False, timeout=0.5)
+    assert full.state() == (3000, True)
+    full.limit(-1)
+    until(lambda: full.api.get(f"/queues/{full.name}/q").json["messages"] == 4, "the message arrives")
+
+
+def test_headers_and_empty_messages_count(host):
+    host.limit(20_000)
+    with host.client() as client:
+        client.channel.basic_publish("", "q", b"", pika.BasicProperties(headers={"context": "x" * 15_000}))
+        until(lambda: host.stored_bytes() > 15_000, "the headers count")
+        assert host.state() == (0, False)
+        host.limit(host.stored_bytes())
+        client.publish("q", b"")
+        host.reaches(0, True)
+
+
+def test_headers_use_up_the_allowance_of_a_consumer(full, pool):
+    def flood():
+        client = full.client()
+        client.channel.basic_get("q")
+        for _ in range(100):
+            client.channel.basic_publish("", "q", b"", pika.BasicProperties(headers={"context": "x" * 100_000}))
+
+    flooding = pool.submit(flood)
+    until(lambda: full.stored_bytes() > 256 << 10, "the allowance is used")
+    with pytest.raises(TimeoutError):
+        flooding.result(1.5)
+    assert full.stored_bytes() < 5_000_000
+
+
 def test_further_routing_key_is_not_exempt(full, pool):
     pool.submit(full.client().channel.basic_publish, "", "nobody", BODY, pika.BasicProperties(headers={"CC": ["q"]}))
     full.has_connection("blocked")
@@ -417,7 +486,7 @@ def test_shovel_waits(node, full):
     full.shovel(source, "q")
     full.has_connection("blocked")
     assert full.state() == (3000, True)
-    full.limit(5000)
+    full.limit(6000)
     full.reaches(5000, False)
 
 
@@ -454,6 +523,7 @@ def test_cluster_counts_all_nodes_through_a_failover_and_a_restart(pytestconfig,
             hosts[at % 3].fill(1, queue)
         for host in hosts:
             host.reaches(8000, True)
+            assert host.stored_bytes() == 8 * 1078
         # Each node learns from the queue's leader that the queue is drained.
         with hosts[0].client() as peer:
             peer.subscribe("peer")

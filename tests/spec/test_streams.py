@@ -156,8 +156,9 @@ def test_a_fanout_over_a_stream(ch, connect, names):
 @pytest.mark.leveret_only
 def test_what_is_too_much_goes(ch, other, names):
     """RabbitMQ removes whole segments, and never the last one."""
-    arguments = {**STREAM, "x-max-length-bytes": 3}
-    name = ch.declare(names.queue(), durable=True, arguments=arguments).queue
+    name = names.queue()
+    # A message counts with its body, its routing key, its empty properties and a fixed overhead.
+    ch.declare(name, durable=True, arguments={**STREAM, "x-max-length-bytes": 3 * (1 + len(name) + 2 + 64)})
     ch.confirm()
     ch.put(name, *(b"%d" % number for number in range(9)))
     assert got(read(other, name, "first"), 3) == numbers(6, 9)

@@ -13,6 +13,7 @@ pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
 mod startup;
+mod stored_sizes;
 pub(crate) mod symptoms;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -96,6 +97,7 @@ pub(crate) fn diagnose(
     arguments::gather(node, scope, more.later_mut());
     startup::gather(node, more.later_mut());
     moves::gather(&node.topology(), more.later_mut());
+    stored_sizes::gather(node, &facts, more.later_mut());
     symptoms::gather(node, &facts, more.later_mut());
     if scope.nodes && facts.not_started.is_none() {
         more.later_mut().troubled_services = node.calls().troubles(window_s);

@@ -428,6 +428,10 @@ impl Messages for NodeSubjects {
     }
 
     fn vhost_bytes(&self, vhost: &str) -> Option<u64> {
+        self.node.vhost_bytes().body_bytes(vhost)
+    }
+
+    fn vhost_stored_bytes(&self, vhost: &str) -> Option<u64> {
         self.node.vhost_bytes().used(vhost)
     }
 

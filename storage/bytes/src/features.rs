@@ -237,5 +237,8 @@ features! {
         DistantLinks = 8,
         /// A node opens connections for a peer that cannot connect to it.
         ReverseConnections = 9,
+        /// The queues count the overhead of new messages, and the limits that protect the disk
+        /// include it.
+        StoredSizes = 9,
     }
 }

@@ -146,7 +146,8 @@ def fill(node):
         "priority": {"x-max-priority": 5},
         "full": {"x-max-length": 3, "x-overflow": "reject-publish"},
         "by-policy": {},
-        "events": {**STREAM, "x-max-length-bytes": 50},
+        # Each message has a body of 5 bytes, a routing key of 6, properties of 3 and the fixed 64.
+        "events": {**STREAM, "x-max-length-bytes": 10 * 78},
         "emptied": {**STREAM, "x-max-length-bytes": 1},
     }.items():
         channel.queue_declare(queue, durable=True, arguments=arguments)

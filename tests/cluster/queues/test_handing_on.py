@@ -113,7 +113,7 @@ def test_queues_end_after_their_dead_letters_have_arrived(cluster_of):
 
 
 def test_limits_of_the_vhost_bound_its_ending_queues(node):
-    ctl(node, "set_vhost_limits", '{"max-queues": 2, "max-bytes": 3000}')
+    ctl(node, "set_vhost_limits", '{"max-queues": 2, "max-bytes": 4000}')
     for _ in range(4):
         owner = channel_of(node)
         owner.declare("inbox", exclusive=True, arguments=dead_letters_to("missing") | AT_LEAST_ONCE)

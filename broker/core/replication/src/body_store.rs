@@ -84,10 +84,12 @@ struct PagerSegment {
 }
 
 impl PagerSegment {
-    /// Whether so many messages have left that less than half of the bytes may be live.
-    fn may_be_sparse(&self) -> bool {
+    /// Whether so many messages have left that less than half of the bytes may be live. On a full
+    /// disk, any message that has left can make the segment sparse.
+    fn may_be_sparse(&self, is_disk_full: bool) -> bool {
         let lost_bytes = (self.total - self.live).saturating_mul(self.largest);
-        self.live > 0 && self.bytes.saturating_sub(lost_bytes) * LIVE_SHARE < self.bytes
+        let may_be_below_half = self.bytes.saturating_sub(lost_bytes) * LIVE_SHARE < self.bytes;
+        self.live > 0 && (may_be_below_half || is_disk_full && lost_bytes > 0)
     }
 }
 
@@ -161,6 +163,21 @@ impl BodyStore {
     pub(crate) fn has_feature(&self, feature: DataFeature) -> bool {
         let store = self.index.store();
         store.is_none_or(|store| feature.is_on(&store))
+    }
+
+    /// Lets a group's machine count the overhead of new messages, once the data version allows it.
+    /// Call it before each admission.
+    #[doc(hidden)]
+    #[inline]
+    pub fn allow_overhead(&self, effects: &mut leveret_queue::Effects) {
+        effects.allow_overhead(|| self.counts_overhead());
+    }
+
+    /// Whether new messages count with their overhead.
+    #[doc(hidden)]
+    pub fn counts_overhead(&self) -> bool {
+        let store = self.index.store();
+        store.is_some_and(|store| DataFeature::StoredSizes.is_on(&store))
     }
 
     /// Sets the result of [`Store::clock`].
@@ -332,17 +349,22 @@ impl BodyStore {
     fn pages_to_survey(&self) -> Vec<(SegmentInfo, u64)> {
         let mut segments = self.pager.segments();
         segments.retain(|segment| segment.sealed && !self.is_page_pinned(segment.id));
+        let is_disk_full = self.compactor.headroom() == 0;
         let paged = self.paged.lock();
         let sparse = segments.into_iter().filter_map(|segment| {
-            let pages = paged.get(&segment.id).filter(|p| p.may_be_sparse())?;
+            let pages = paged
+                .get(&segment.id)
+                .filter(|p| p.may_be_sparse(is_disk_full))?;
             Some((segment, pages.live))
         });
         let mut sparse: Vec<_> = sparse.collect();
-        sparse.truncate(sparse.len().saturating_sub(SPARSE_KEPT));
+        if !is_disk_full {
+            sparse.truncate(sparse.len().saturating_sub(SPARSE_KEPT));
+        }
         sparse
     }
 
-    /// Moves the messages out of some pager segments that are less than half live. `groups` supply
+    /// Moves the messages out of some sparse pager segments. `groups` supply
     /// their [paged messages](BodyStore::paged_messages).
     ///
     /// # Errors
@@ -353,6 +375,7 @@ impl BodyStore {
             return Ok(0);
         }
         let (compactor, segments) = (&self.pager_compactor, self.pages_to_survey());
+        compactor.set_headroom(self.compactor.headroom());
         let written = compactor.run(&self.pager, &segments, groups, RELOCATE_BYTES_MAX);
         *pause = leveret_host::now() + started.age() * PAGER_PAUSE_FACTOR;
         written

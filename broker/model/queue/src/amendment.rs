@@ -133,6 +133,15 @@ impl QueueAmendments {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 
+    /// The size of all annotations, or 0 while a message below `from` has an amendment. Telling the
+    /// two parts apart would visit every amendment.
+    pub fn bytes_unless_any_below(&self, from: Seq) -> u64 {
+        match self.iter().next() {
+            Some((first, _)) if *first >= from => self.bytes as u64,
+            _ => 0,
+        }
+    }
+
     fn chunk_mut(&mut self, seq: Seq) -> &mut Chunk {
         Arc::make_mut(self.chunks.entry(seq / CHUNK_SEQS).or_default())
     }

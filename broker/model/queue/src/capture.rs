@@ -70,6 +70,8 @@ pub struct QueueCapture {
     pub(crate) returns: Vec<(Seq, u32)>,
     pub(crate) keys: SeenKeys,
     pub(crate) rates: Vec<Vec<u8>>,
+    /// The number from which the messages count with their overhead.
+    pub(crate) overhead_from: Option<Seq>,
 }
 
 impl QueueCapture {
@@ -92,6 +94,7 @@ impl QueueCapture {
             returns: Vec::new(),
             keys: SeenKeys::default(),
             rates: Vec::new(),
+            overhead_from: None,
         }
     }
 
@@ -103,6 +106,7 @@ impl QueueCapture {
         capture.rates = replica.backup_pieces(id);
         if let Some(notes) = replica.notes(id) {
             capture.marks.clone_from(&notes.marks);
+            capture.overhead_from = notes.overhead.map(|count| count.from);
         }
         Some(capture)
     }
@@ -176,6 +180,24 @@ impl QueueCapture {
         let of_level =
             |level: &Level| level.runs.len() + level.pieces.iter().map(count).sum::<u64>();
         self.levels.iter().map(of_level).sum()
+    }
+
+    /// The position in a backup from which the messages count with their overhead, if any do: a
+    /// stream's offset, or the number of the messages before it.
+    #[doc(hidden)]
+    pub fn overhead_position(&self) -> Option<u64> {
+        let from = self.overhead_from?;
+        if self.is_stream {
+            return Some(from.saturating_sub(1));
+        }
+        let count = |(piece, _): &(Piece, bool)| match piece {
+            Piece::Disk(run) => from.saturating_sub(run.first).min(run.count.into()),
+            Piece::Memory(seq, _) => u64::from(*seq < from),
+        };
+        let of_level = |level: &Level| {
+            level.runs.count_below(from) + level.pieces.iter().map(count).sum::<u64>()
+        };
+        Some(self.levels.iter().map(of_level).sum())
     }
 
     /// The segments that hold captured messages, as [`Location::segment`] gives them, with repeats.

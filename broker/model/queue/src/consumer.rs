@@ -770,6 +770,7 @@ mod tests {
             message: None,
             location: Location::START,
             size: 10,
+            overhead: 0,
             returns: 0,
             redelivered: false,
             claimable: false,

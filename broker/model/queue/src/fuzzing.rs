@@ -58,8 +58,8 @@ pub fn entry(data: &[u8]) {
                 again.relocated(&places, &message);
             }
             Op::Settle(slot, reason) => {
-                for range in op.ranges() {
-                    again.settle_range(id(slot), reason, range.first, range.count, range.bytes);
+                for (range, overhead) in op.ranges_with_overhead() {
+                    again.settle_with_overhead(id(slot), reason, range, overhead);
                 }
             }
             Op::Return(slot) => {

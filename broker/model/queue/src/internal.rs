@@ -12,6 +12,7 @@ pub use crate::machine::bounds::BoundLog;
 pub use crate::machine::handover::ConsumerNames;
 pub use crate::message_state::MessageState;
 pub use crate::moves::{CopyEntry, MoveMark, select_queues};
+pub use crate::overhead::{FIXED_OVERHEAD_BYTES, OverheadCount, observe_overhead};
 pub use crate::replica::whole::WholeQueue;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::streams::groups::{GroupRole, MemberLink, Membership};

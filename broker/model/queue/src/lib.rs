@@ -43,6 +43,7 @@ mod machine;
 pub mod memory;
 mod message_state;
 mod moves;
+mod overhead;
 mod prefetch;
 mod queue;
 mod ready;

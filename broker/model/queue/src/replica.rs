@@ -95,6 +95,10 @@ impl Targets for Queues<'_> {
             state: &mut queue.state,
             max_priority: queue.max_priority,
             keeps: Keeps::All,
+            overhead: queue
+                .notes
+                .as_mut()
+                .and_then(|notes| notes.overhead.as_mut()),
         })
     }
 
@@ -134,6 +138,15 @@ impl Replica {
     #[doc(hidden)]
     pub fn backlog_bytes(&mut self) -> u64 {
         self.queues.backlog_bytes()
+    }
+
+    /// The stored size of a queue's messages. Those from before the count of their overhead have
+    /// the size of their bodies, and the annotations of consumers are left out.
+    #[doc(hidden)]
+    pub fn stored_bytes(&self, id: QueueId) -> Option<u64> {
+        let count = self.notes(id).and_then(|notes| notes.overhead);
+        let overhead = count.map_or(0, |count| count.bytes);
+        Some(self.queue(id)?.bytes.saturating_add(overhead))
     }
 
     /// A group without queues and sessions.

@@ -11,6 +11,7 @@ use crate::amendment::Amendments;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
 use crate::handover::Notes;
+use crate::overhead::OverheadCount;
 use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
 
 /// A queue's replicated state, as stored in a checkpoint. At the same index, replicas differ only
@@ -102,7 +103,8 @@ impl QueueState {
         }
     }
 
-    fn settle(&mut self, range: SettledRange, keeps_watermark: bool) {
+    /// Returns whether the range had a live message.
+    fn settle(&mut self, range: SettledRange, keeps_watermark: bool) -> bool {
         let mut removed = 0;
         // Messages leave from the highest level first, so the lower ones are rarely searched.
         for level in self.levels.iter_mut().rev().filter(|l| !l.is_empty()) {
@@ -116,7 +118,7 @@ impl QueueState {
             self.delivered_end = self.delivered_end.max(end);
         }
         if removed == 0 {
-            return;
+            return false;
         }
         self.bytes = self.bytes.saturating_sub(u64::from(range.bytes));
         self.limit_bytes();
@@ -129,6 +131,7 @@ impl QueueState {
                 self.returns.remove(&seq);
             }
         }
+        true
     }
 
     /// Updates a relocated message's location, if it is live.
@@ -148,6 +151,8 @@ pub(crate) struct Target<'a> {
     pub max_priority: u8,
     /// The messages that the state retains.
     pub keeps: Keeps,
+    /// The count in its notes, once that has started.
+    pub overhead: Option<&'a mut OverheadCount>,
 }
 
 /// Which of a queue's logged messages its state retains.
@@ -192,6 +197,7 @@ pub(crate) fn apply(
     queues: &mut impl Targets,
 ) -> Result<(), EntryError> {
     let with_default = reader.queues_with_default_priority();
+    let counts_overhead = reader.counts_overhead();
     let mut table: Vec<(QueueId, Seq)> = reader.queues().collect();
     for op in reader.ops() {
         let op = op?;
@@ -212,6 +218,12 @@ pub(crate) fn apply(
                     target
                         .state
                         .keep(seq, level, op.body_len(), location, barrier);
+                    let bytes = u64::from(op.overhead());
+                    if let Some(count) = target.overhead {
+                        count.bytes = count.bytes.saturating_add(bytes);
+                    } else if counts_overhead && let Some(notes) = queues.notes_or_default(id) {
+                        notes.overhead = Some(OverheadCount { from: seq, bytes });
+                    }
                 }
             }),
             Op::Settle(..) if queues.keeps_settled() => {}
@@ -220,8 +232,19 @@ pub(crate) fn apply(
                     && let Some(target) = queues.target(id)
                 {
                     let keeps_watermark = reader.keeps_watermark();
-                    op.ranges()
-                        .for_each(|range| target.state.settle(range, keeps_watermark));
+                    let mut removed = 0;
+                    for (range, overhead) in op.ranges_with_overhead() {
+                        if target.state.settle(range, keeps_watermark) {
+                            removed = overhead.saturating_add(removed);
+                        }
+                    }
+                    if let Some(count) = target.overhead {
+                        // The overhead of damaged messages is an estimate, whose error ends here.
+                        count.bytes = match target.state.messages() {
+                            0 => 0,
+                            _ => count.bytes.saturating_sub(removed),
+                        };
+                    }
                     if let Some(notes) = queues.notes(id).filter(|notes| !notes.marks.is_empty()) {
                         for SettledRange { first, count, .. } in op.ranges() {
                             notes

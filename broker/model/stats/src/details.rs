@@ -89,6 +89,10 @@ details! {
     private {
         /// The ready messages of each priority that were never requeued.
         by_priority: Option<Vec<u64>>,
+        /// The stored size of all its messages. Releases up to 0.5.0 do not report it.
+        stored_bytes: Option<u64>,
+        /// The overhead of its oldest message, until the upgrade to version 9 is finalized.
+        sample_overhead: Option<u32>,
     }
 }
 
@@ -138,6 +142,10 @@ impl QueueDetails {
         all.push(("consumer_capacity", capacity.clone()));
         all.push(("consumer_utilisation", capacity));
         all.push(("head_message_timestamp", self.head_timestamp.into()));
+        all.extend(
+            self.stored_bytes
+                .map(|bytes| ("stored_bytes", bytes.into())),
+        );
         if !self.is_estimated {
             let persistent = self.persistent_bytes * u64::from(durable);
             all.push(("message_bytes_persistent", persistent.into()));
@@ -145,6 +153,25 @@ impl QueueDetails {
             all.push(("disk_writes", self.disk_writes.into()));
         }
         all
+    }
+
+    /// Records the stored size, and the overhead of one message that does not count yet.
+    #[doc(hidden)]
+    pub fn set_sizes(&mut self, stored_bytes: u64, sample_overhead: Option<u32>) {
+        self.stored_bytes = Some(stored_bytes);
+        self.sample_overhead = sample_overhead;
+    }
+
+    /// The stored size of the queue's messages, if its leader reports it.
+    #[doc(hidden)]
+    pub fn stored_bytes(&self) -> Option<u64> {
+        self.stored_bytes
+    }
+
+    /// The overhead of the queue's oldest message, while new messages count without theirs.
+    #[doc(hidden)]
+    pub fn sample_overhead(&self) -> Option<u32> {
+        self.sample_overhead
     }
 
     /// The ready messages that are only on disk, and the bytes of their bodies.

@@ -54,7 +54,7 @@ impl AllVhostLimits {
         *self == AllVhostLimits::default()
     }
 
-    /// The body bytes in all queues of the vhost above which its publishers are blocked.
+    /// The stored size of the vhost's messages above which its publishers are blocked.
     pub fn max_bytes(&self) -> Option<u64> {
         u64::try_from(self.max_bytes?).ok()
     }

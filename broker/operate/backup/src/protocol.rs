@@ -77,6 +77,8 @@ pub(crate) enum QueueStep {
     Write {
         token: Option<String>,
         messages: Range<u64>,
+        #[serde(default)]
+        overhead_from: Vec<Option<u64>>,
     },
     /// As [`RestoreStep::Note`]. These named publishers are connected to the target.
     Note { publishers: Vec<String> },
@@ -152,6 +154,9 @@ pub(crate) struct CapturedQueue {
     pub(crate) id: QueueId,
     pub(crate) messages: u64,
     pub(crate) next_seq: u64,
+    /// As in the queue's record.
+    #[serde(default)]
+    pub(crate) overhead_from: Option<u64>,
 }
 
 /// A step of a restore. Each may be repeated.
@@ -170,6 +175,9 @@ pub(crate) enum RestoreStep {
     Write {
         token: Option<String>,
         queues: Vec<QueueName>,
+        /// The value in the record of each of these queues.
+        #[serde(default)]
+        overhead_from: Vec<Option<u64>>,
     },
     /// Sets the next offset of an empty stream.
     SetOffset(QueueName, u64),

@@ -50,6 +50,7 @@ const QUEUE_COLUMNS: &[&str] = &[
     "requested_replicas",
     "slave_pids",
     "state",
+    "stored_bytes",
     "synchronised_slave_pids",
     "type",
     "vhost",

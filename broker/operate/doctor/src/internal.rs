@@ -2,5 +2,5 @@
 //! release.
 
 pub use crate::later::{
-    Discards, LaterFacts, StartObstacle, Symptoms, TopPublisher, UnknownArgument,
+    Discards, LaterFacts, StartObstacle, Symptoms, TighteningLimit, TopPublisher, UnknownArgument,
 };

@@ -65,6 +65,6 @@ export function oneLine(value) {
 /** One limit of a virtual host or a user. `max-bytes` also shows the usage. */
 export function limitValue(limits, name) {
   const value = count(limits.value[name]);
-  if (name !== "max-bytes" || limits.message_bytes === undefined) return value;
-  return `${value} (${count(limits.message_bytes)} in use${limits.publishers_blocked ? ", publishers are blocked" : ""})`;
+  if (name !== "max-bytes" || limits.stored_bytes === undefined) return value;
+  return `${value} (${count(limits.stored_bytes)} in use${limits.publishers_blocked ? ", publishers are blocked" : ""})`;
 }

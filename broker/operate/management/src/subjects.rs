@@ -256,6 +256,10 @@ pub trait Messages: Send + Sync {
     fn dead_letter_cycles(&self) -> u64;
     /// The body bytes in the queues of a virtual host that has the limit `max-bytes`.
     fn vhost_bytes(&self, vhost: &str) -> Option<u64>;
+    /// The stored size of the same messages, to which the limit applies.
+    fn vhost_stored_bytes(&self, _vhost: &str) -> Option<u64> {
+        None
+    }
     /// Why the limit `max-bytes` blocks the publishers of a virtual host, if it does.
     fn vhost_blocked_reason(&self, vhost: &str) -> Option<String>;
 }

@@ -150,6 +150,7 @@ const DETAIL_COLUMNS: &[&str] = &[
     "messages_ram",
     "messages_ready_ram",
     "messages_unacknowledged_ram",
+    "stored_bytes",
 ];
 
 /// The cell of a column that needs no answer of the queue's leader.

@@ -153,7 +153,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(0, STORED_MAX, "bytes", |c, n| {
             c.default_limits().limits.insert("max-bytes", n);
         }),
-        "Leveret's own: the body bytes in the queues of the new virtual host above which its publishers are blocked.",
+        "Leveret's own: the stored size of the new virtual host's messages above which its publishers are blocked.",
     ),
     text(
         "default_policies.operator.$id.vhost_pattern",

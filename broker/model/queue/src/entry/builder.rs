@@ -6,6 +6,7 @@ mod moved;
 mod notes;
 mod omitted;
 pub(crate) mod restored;
+mod settles;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
@@ -16,8 +17,8 @@ pub(crate) use self::admission::Verdict;
 pub use self::large::BodyBuffer;
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER, KIND_ENQUEUE,
-    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER,
+    COUNTS_OVERHEAD, DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER,
+    KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER,
     RESTORES, VERSION, pad8, u32_at,
 };
 use crate::amendment::Amendment;
@@ -338,6 +339,21 @@ impl EntryBuilder {
         true
     }
 
+    /// Makes the queues count the overhead of these restored messages, and of all later ones.
+    /// Admission ignores this below data version 9.
+    #[doc(hidden)]
+    #[inline]
+    pub fn count_overhead(&mut self) {
+        self.buf[1] |= COUNTS_OVERHEAD;
+    }
+
+    /// Clears the flag that [`EntryBuilder::count_overhead`] sets, and returns whether it was set.
+    pub(crate) fn take_counts_overhead(&mut self) -> bool {
+        let counts = self.buf[1] & COUNTS_OVERHEAD != 0;
+        self.buf[1] &= !COUNTS_OVERHEAD;
+        counts
+    }
+
     /// Clears the flag that [`EntryBuilder::restore`] sets, and returns whether it was set.
     pub(crate) fn take_restores(&mut self) -> bool {
         let restores = self.buf[1] & RESTORES != 0;
@@ -368,55 +384,6 @@ impl EntryBuilder {
         let reader = super::EntryReader::new(&entry).ok()?;
         let op = reader.ops().next()?.ok()?;
         Some(reader.message(&op))
-    }
-
-    /// Adds a settled message: `bytes` is its body's length. Neighbours are merged into ranges.
-    pub fn settle(&mut self, queue: QueueId, reason: u8, seq: Seq, bytes: u32) {
-        self.settle_range(queue, reason, seq, 1, bytes);
-    }
-
-    /// Adds a settled range of messages.
-    pub fn settle_range(&mut self, queue: QueueId, reason: u8, seq: Seq, count: u32, bytes: u32) {
-        self.durable = true;
-        let slot = self.slot(queue);
-        let at = match self.open_settle {
-            Some((at, s, r)) if s == slot && r == reason => {
-                if self.extend_last_range(seq, count, bytes) {
-                    return;
-                }
-                at
-            }
-            _ => {
-                let at = self.begin(KIND_SETTLE, 0, 1);
-                self.buf.extend_from_slice(&slot.to_le_bytes());
-                self.buf.extend_from_slice(&[reason, 0, 0, 0, 0, 0]);
-                at
-            }
-        };
-        self.buf.extend_from_slice(&seq.to_le_bytes());
-        self.buf.extend_from_slice(&count.to_le_bytes());
-        self.buf.extend_from_slice(&bytes.to_le_bytes());
-        self.end(at);
-        self.open_settle = Some((at, slot, reason));
-    }
-
-    fn extend_last_range(&mut self, seq: Seq, count: u32, bytes: u32) -> bool {
-        let at = self.buf.len() - 16;
-        let Some(first) = super::u64_at(&self.buf, at) else {
-            return false;
-        };
-        let (Some(n), Some(b)) = (u32_at(&self.buf, at + 8), u32_at(&self.buf, at + 12)) else {
-            return false;
-        };
-        let (Some(sum_n), Some(sum_b)) = (n.checked_add(count), b.checked_add(bytes)) else {
-            return false;
-        };
-        if first.checked_add(u64::from(n)) != Some(seq) {
-            return false;
-        }
-        self.buf[at + 8..at + 12].copy_from_slice(&sum_n.to_le_bytes());
-        self.buf[at + 12..at + 16].copy_from_slice(&sum_b.to_le_bytes());
-        true
     }
 
     /// Records requeued messages and their new delivery counts.

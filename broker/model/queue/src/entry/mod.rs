@@ -11,6 +11,8 @@
 //!                                     32: restored messages with their states; see `builder/restored.rs`
 //!                                     64: the copy of a moving queue, from cluster version 8 on; see `moves.rs`
 //!                                     4: its settles leave the delivery watermark alone; from version 8 on
+//!                                     4 in an entry of messages, from version 9 on: they count with their overhead; see `overhead.rs`
+//!                                     128 is never set, because it marks a batch
 //!                                     16, from cluster version 8 on: bit 63 of a queue_id is a mark, which says
 //!                                     that the queue gives priority 4 to a message without that property
 //!         2  queues u16               entries of the queue table
@@ -42,6 +44,7 @@
 //! Settle (2)    slots = 1
 //!         8  slot u16, reason u8, 5 reserved
 //!        16  ranges × { seq_first u64, count u32, bytes u32 }
+//!            with op flag 1, from version 9 on, each range ends with: overhead u64
 //!
 //! Return (3)    slots = 1
 //!         8  slot u16, 6 reserved
@@ -110,6 +113,14 @@ pub(crate) const FLAGS_HAND_ON: u8 = 16 | 32;
 pub(crate) const FLAG_AMENDED: u8 = 64;
 /// Other groups get the message too.
 const FLAG_HAS_COPIES: u8 = 128;
+/// Flag of a Settle op whose ranges state their [overhead](crate::overhead).
+pub(crate) const SETTLE_HAS_OVERHEAD: u8 = 1;
+/// The size of a range in a Settle op, without that flag and with it.
+pub(crate) const RANGE_BYTES: usize = 16;
+pub(crate) const RANGE_WITH_OVERHEAD_BYTES: usize = 24;
+/// Entry flag: the queues of its messages count their overhead from now on. No bit is free, and an
+/// entry that keeps the watermark never has messages.
+pub(crate) const COUNTS_OVERHEAD: u8 = KEEPS_WATERMARK;
 /// Flag of a Return op that has an amendment in place of delivery counts.
 pub(crate) const RETURN_AMENDS: u8 = 1;
 /// Flag of a Deliver op that has records of notes in place of a watermark.

@@ -6,7 +6,8 @@ use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
     DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
     KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
-    REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
+    RANGE_BYTES, RANGE_WITH_OVERHEAD_BYTES, REFUSED, SETTLE_HAS_OVERHEAD, TABLE_ITEM, VERSION,
+    pad8, u16_at, u32_at, u64_at,
 };
 use crate::amendment::Amendment;
 use crate::dedup::Scope;
@@ -21,6 +22,15 @@ pub struct SettledRange {
     pub count: u32,
     /// The total size of the bodies.
     pub bytes: u32,
+}
+
+#[inline]
+fn settled_range(item: &[u8]) -> SettledRange {
+    SettledRange {
+        first: u64_at(item, 0).unwrap_or(0),
+        count: u32_at(item, 8).unwrap_or(0),
+        bytes: u32_at(item, 12).unwrap_or(0),
+    }
 }
 
 /// A requeued message.
@@ -118,15 +128,24 @@ impl<'a> OpRef<'a> {
 
     /// Ranges of a Settle op.
     pub fn ranges(&self) -> impl Iterator<Item = SettledRange> + use<'a> {
-        self.bytes
-            .get(16..)
-            .unwrap_or_default()
-            .chunks_exact(16)
-            .map(|c| SettledRange {
-                first: u64_at(c, 0).unwrap_or(0),
-                count: u32_at(c, 8).unwrap_or(0),
-                bytes: u32_at(c, 12).unwrap_or(0),
-            })
+        self.range_items().map(settled_range)
+    }
+
+    /// Ranges of a Settle op, each with the overhead of its messages.
+    pub(crate) fn ranges_with_overhead(
+        &self,
+    ) -> impl Iterator<Item = (SettledRange, u64)> + use<'a> {
+        self.range_items()
+            .map(|item| (settled_range(item), u64_at(item, RANGE_BYTES).unwrap_or(0)))
+    }
+
+    #[inline]
+    fn range_items(&self) -> std::slice::ChunksExact<'a, u8> {
+        let size = match self.bytes {
+            [KIND_SETTLE, SETTLE_HAS_OVERHEAD, ..] => RANGE_WITH_OVERHEAD_BYTES,
+            _ => RANGE_BYTES,
+        };
+        self.bytes.get(16..).unwrap_or_default().chunks_exact(size)
     }
 
     /// Seqs of a Return op.
@@ -185,6 +204,12 @@ impl<'a> OpRef<'a> {
     #[inline]
     pub fn body_len(&self) -> u32 {
         u32_at(self.bytes, 8).unwrap_or(0)
+    }
+
+    /// The [overhead](crate::overhead) of the message.
+    #[inline]
+    pub(crate) fn overhead(&self) -> u32 {
+        crate::overhead::of_op(self.bytes)
     }
 
     /// The message's `priority` property, 0 if absent.
@@ -258,6 +283,13 @@ impl<'a> EntryReader<'a> {
         self.entry
             .get(1)
             .is_some_and(|flags| flags & super::HAS_PIECES != 0)
+    }
+
+    #[inline]
+    pub(crate) fn counts_overhead(&self) -> bool {
+        self.entry
+            .get(1)
+            .is_some_and(|flags| flags & super::COUNTS_OVERHEAD != 0)
     }
 
     pub(crate) fn keeps_watermark(&self) -> bool {
@@ -464,6 +496,12 @@ impl<'a> Ops<'a> {
                 } else {
                     Op::Relocated
                 }
+            }
+            KIND_SETTLE if head[1] == SETTLE_HAS_OVERHEAD => {
+                if slots != 1 || !(length - 16).is_multiple_of(RANGE_WITH_OVERHEAD_BYTES) {
+                    return None;
+                }
+                Op::Settle(u16_at(bytes, 8)?, *bytes.get(10)?)
             }
             // The rest is items of 16 bytes.
             KIND_SETTLE | KIND_RETURN | KIND_DELIVER | KIND_TTL

@@ -17,6 +17,7 @@ pub(crate) use self::bounds::{Gap, StoredBounds};
 pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
+use crate::overhead::OverheadCount;
 use crate::streams::tracking::{Change, SharedTracking};
 use crate::{Counters, EntryError, QueueId, Seq};
 
@@ -39,6 +40,8 @@ pub(crate) struct Notes {
     pub tracking: SharedTracking,
     /// Set while a queue of a standalone node has a backlog.
     pub bounds: Option<Box<StoredBounds>>,
+    /// Set once the queue counts the overhead of its messages.
+    pub overhead: Option<OverheadCount>,
 }
 
 /// The state that only a planned handover keeps.
@@ -120,6 +123,8 @@ impl Notes {
             // A restore makes a new queue, which counts its messages as published.
             counters: _,
             planned: _,
+            // A backup has the count's start in its queue record, and the restore counts again.
+            overhead: _,
         } = self;
         let tokens = tokens.as_deref().map(records::token_pieces);
         let tracking = tracking.as_deref().map(records::tracking_pieces);

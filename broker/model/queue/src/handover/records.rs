@@ -18,6 +18,7 @@
 //!    11  Floor       raises the lowest sequence number of a stream's new messages
 //!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //!                    optionally a gap: its start, its end, and its expected messages as in Marks
+//!    17  Overhead    the first sequence number that counts, the overhead of the live messages
 //! ```
 //! All numbers after a tag are varints. Further state takes a new tag, behind a new version: an
 //! unknown tag is an error, because a replica that skipped it would differ from its peers.
@@ -30,6 +31,7 @@ use super::delivered::WORD_SEQS;
 use super::{Gap, Notes, Planned, SeqSet, StoredBounds, TURNS_MAX, Tokens, Turns};
 use crate::activity::WaitTimes;
 use crate::dispatch::Bucket;
+use crate::overhead::OverheadCount;
 use crate::streams::tracking::{Change, REFERENCE_BYTES_MAX, Tracking};
 use crate::{Counters, EntryError, Seq, varint};
 
@@ -46,6 +48,7 @@ const OFFSET: u8 = 9;
 const NO_OFFSET: u8 = 10;
 const FLOOR: u8 = 11;
 const BOUNDS: u8 = 16;
+const OVERHEAD: u8 = 17;
 
 pub(crate) const TAKEN_RECORD: &[u8] = &[TAKEN, 0];
 pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
@@ -262,11 +265,13 @@ impl Notes {
             planned,
             tracking,
             bounds,
+            overhead,
         } = self;
         let mut records = Vec::from_iter(planned.as_deref().map(self::planned));
         records.extend((!marks.is_empty()).then(|| self::marks(marks)));
         records.extend(horizon_ms.map(horizon));
         records.extend(bounds.as_deref().map(self::bounds));
+        records.extend(overhead.map(|count| record(OVERHEAD, [count.from, count.bytes])));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
         records.extend(tracking.as_deref().map(tracking_pieces).unwrap_or_default());
@@ -320,6 +325,12 @@ impl Notes {
                         ends,
                         gap: read_gap(body)?,
                     }));
+                }
+                OVERHEAD => {
+                    self.overhead = Some(OverheadCount {
+                        from: body.varint()?,
+                        bytes: body.varint::<u64>()?.min(COUNT_MAX),
+                    });
                 }
                 NO_TOKENS => self.tokens = None,
                 SEQUENCE..=FLOOR => read_tracking(tag, body)?.apply(&mut self.tracking),

@@ -37,6 +37,7 @@ impl Machine {
         capture.amendments.clone_from(&queue.amendments);
         capture.returns = queue.returns_to_capture();
         capture.rates = self.backup_pieces(id);
+        capture.overhead_from = queue.overhead.first_seq();
         if let Some(keys) = &queue.keys {
             keys.share(id, &mut capture.keys);
         }

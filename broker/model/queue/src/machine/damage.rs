@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::{Effects, Machine};
 use crate::account::Reason;
-use crate::entry::SETTLED_PURGED;
+use crate::entry::{SETTLED_PURGED, SettledRange};
+use crate::overhead::FIXED_OVERHEAD_BYTES;
 use crate::queue::{Ctx, Queue};
 use crate::ready::{Hot, Refill};
 use crate::{Message, QueueId, QueueState, Run, Seq, Store};
@@ -102,7 +103,8 @@ impl Machine {
     /// without reading them. Call [`Machine::resume_all`] afterwards.
     ///
     /// Their sizes are unknown, so `bytes_max` must be an upper bound on them. The queue's byte
-    /// count is then too low until the queue is empty, and is exact again from there on.
+    /// count is then too low until the queue is empty, and is exact again from there on. The same
+    /// holds for its overhead, except that journaled messages are taken to have the average.
     #[allow(clippy::too_many_arguments, reason = "three are common to all calls")]
     pub fn set_aside(
         &mut self,
@@ -188,11 +190,27 @@ fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
     if let Some(keys) = &mut queue.keys {
         keys.release(std::iter::once(run.first..run.end()));
     }
+    let counted = if queue.overhead.includes(run.first) {
+        u64::from(run.count)
+    } else {
+        0
+    };
     if !run.location.is_journaled() {
+        let overhead_max = u64::from(bytes) + counted * u64::from(FIXED_OVERHEAD_BYTES);
+        queue.overhead.remove_transient(overhead_max);
         return ctx.store.release(run.location, run.count);
     }
+    let overhead = queue.overhead.estimate(counted, queue.journaled_messages);
     queue.journaled_messages = queue.journaled_messages.saturating_sub(run.count.into());
+    queue
+        .overhead
+        .remove_journaled(overhead, queue.journaled_messages);
     queue.journaled_bytes = queue.journaled_bytes.saturating_sub(bytes.into());
+    let range = SettledRange {
+        first: run.first,
+        count: run.count,
+        bytes,
+    };
     let journal = &mut ctx.effects.journal;
-    journal.settle_range(queue.id, SETTLED_PURGED, run.first, run.count, bytes);
+    journal.settle_with_overhead(queue.id, SETTLED_PURGED, range, overhead);
 }

@@ -26,6 +26,7 @@ impl Machine {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
+        self.decide_on_overhead(entry, restores, effects);
         let offers = (is_observed() && !restores).then(|| Offers::of(entry));
         if is_mirrored {
             if !restores {
@@ -94,6 +95,21 @@ impl Machine {
             self.foresee(entry, now_ms, effects);
         }
         outcome
+    }
+
+    /// Flags an entry whose messages count with their overhead. Restored messages keep the size
+    /// that they had, unless their queue already counts.
+    #[inline]
+    fn decide_on_overhead(&self, entry: &mut EntryBuilder, restores: bool, effects: &Effects) {
+        let was_counted = entry.take_counts_overhead();
+        let has_started = |id| {
+            let queue = self.queues.get(&id);
+            queue.is_some_and(|queue| queue.overhead.first_seq().is_some())
+        };
+        if effects.counts_overhead && (!restores || was_counted || entry.queues().any(has_started))
+        {
+            entry.count_overhead();
+        }
     }
 
     /// Whether an entry must be journaled: it is durable, or targets a stream.
@@ -254,6 +270,7 @@ impl Machine {
             if let Some(queue) = self.queues.get_mut(id) {
                 queue.tally.receive(end - first);
                 report(*id, || Event::Enqueued(first..*end));
+                queue.overhead.report(*id);
                 // A due timer means work on a backlog. A fanout must not do a slice for each queue.
                 let is_due = queue.timer_ms <= now_ms.saturating_add(1);
                 if is_due
@@ -312,6 +329,8 @@ impl Machine {
         let marked = reader.passed_on();
         let mirrored = self.lead != Lead::Local;
         let may_share = table.len() > 1;
+        let counts_overhead = reader.counts_overhead();
+        let is_logged = location.is_journaled();
         let mut paged = Vec::new();
         for op in reader.ops() {
             let op = op?;
@@ -320,6 +339,7 @@ impl Machine {
             }
             let persistent = op.is_persistent();
             let size = op.body_len();
+            let overhead = op.overhead();
             for slot in op.slots() {
                 let Some((id, seq)) = table.get_mut(usize::from(slot)) else {
                     continue;
@@ -333,7 +353,10 @@ impl Machine {
                 let message = reader.message(&op);
                 if queue.stream.is_some() {
                     self.totals.published += 1;
-                    self.totals.disk_writes += u64::from(location.is_journaled());
+                    self.totals.disk_writes += u64::from(is_logged);
+                    queue
+                        .overhead
+                        .add(number, overhead, is_logged, counts_overhead);
                     queue.append(number, message, location, store);
                     continue;
                 }
@@ -345,6 +368,9 @@ impl Machine {
                     0
                 };
                 let journaled = mirrored || persistent && queue.settings.durable;
+                queue
+                    .overhead
+                    .add(number, overhead, journaled && is_logged, counts_overhead);
                 let is_letter = !marked.is_empty() && marked.binary_search(&(slot, number)).is_ok();
                 if may_share && !journaled && !is_letter && queue.ready.pages_next(level, store) {
                     paged.push((*id, number));
@@ -355,6 +381,7 @@ impl Machine {
                     message: Some(message),
                     location: if journaled { location } else { Location::NONE },
                     size,
+                    overhead,
                     returns: 0,
                     redelivered: again,
                     claimable: false,

@@ -207,6 +207,7 @@ impl Machine {
             bounds: _,
             counters: _,
             planned: _,
+            overhead: _,
         } = Notes::decode(&mut ByteReader::new(piece))?;
         if self.lead != Lead::Local {
             self.announce(id, effects);

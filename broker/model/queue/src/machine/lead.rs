@@ -358,6 +358,7 @@ impl Queue {
         }
         self.restored_below = self.next_seq;
         self.adopt_notes(notes, state.delivered_end, now_ms);
+        self.overhead.report(self.id);
         self.journaled_bytes = state.bytes;
         self.may_have_restored_expiration = self.stream.is_none();
         self.returns = state

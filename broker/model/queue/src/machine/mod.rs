@@ -120,6 +120,8 @@ pub struct Effects {
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
     pub(crate) notes: handover::NoteLog,
+    /// Every node that may read the log knows the count of [overhead](crate::overhead).
+    pub(crate) counts_overhead: bool,
     pub(crate) bounds: bounds::BoundLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,

@@ -51,6 +51,7 @@ impl Machine {
                 message: paged.is_none().then(|| message.clone()),
                 location: paged.unwrap_or(Location::NONE),
                 size: message.body_len(),
+                overhead: message.overhead(),
                 returns: 0,
                 redelivered: message.may_be_again(),
                 claimable: false,

@@ -101,8 +101,22 @@ impl Machine {
         store: &dyn Store,
         effects: &mut Effects,
     ) -> Option<Vec<Seq>> {
+        self.reserve_unread((id, job), (picks, &[]), until_ms, now_ms, store, effects)
+    }
+
+    /// Like [`Machine::reserve`], with the overhead of each pick, so that the queue reads none.
+    #[doc(hidden)]
+    pub fn reserve_unread(
+        &mut self,
+        (id, job): (QueueId, u64),
+        (picks, overheads): (&[Pick], &[u32]),
+        until_ms: u64,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> Option<Vec<Seq>> {
         self.with_picks(id, picks, now_ms, store, effects, |queue, ctx| {
-            queue.reserve(job, picks, until_ms, ctx)
+            queue.reserve(job, picks, overheads, until_ms, ctx)
         })?
     }
 

@@ -27,7 +27,14 @@ impl QueueRef<'_> {
         self.0.body_bytes()
     }
 
-    /// The messages and the body bytes that count towards the queue's length limits.
+    /// The stored size of the messages of [`QueueRef::body_bytes`].
+    #[doc(hidden)]
+    pub fn stored_bytes(&self) -> u64 {
+        self.0.stored_bytes()
+    }
+
+    /// The messages and the bytes that count towards the queue's length limits: the bodies, or in a
+    /// stream the stored size.
     pub fn length(&self) -> (u64, u64) {
         let length = self.0.length();
         (length.messages, length.bytes)

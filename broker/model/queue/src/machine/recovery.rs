@@ -38,6 +38,7 @@ impl Targets for Replaying<'_> {
 
     fn target(&mut self, id: QueueId) -> Option<Target<'_>> {
         let settings = &self.queues.get(&id)?.settings;
+        let notes = self.notes.0.get_mut(&id);
         Some(Target {
             state: self.states.entry(id).or_insert_with(QueueState::fresh),
             max_priority: settings.max_priority,
@@ -46,6 +47,7 @@ impl Targets for Replaying<'_> {
                 (true, false) => Keeps::Persistent,
                 (true, true) => Keeps::All,
             },
+            overhead: notes.and_then(|notes| notes.overhead.as_mut()),
         })
     }
 }

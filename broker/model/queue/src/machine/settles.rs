@@ -177,7 +177,8 @@ impl Machine {
         };
         let held = consumer.held_in(first, first.saturating_add(count.into()));
         for hot in held.filter(|hot| hot.location.is_journaled()) {
-            entry.settle(settle.queue, SETTLED_ACKED, hot.seq, hot.size);
+            let overhead = queue.overhead.of(hot);
+            entry.settle_with_overhead(settle.queue, SETTLED_ACKED, hot.settled_range(), overhead);
         }
     }
 }

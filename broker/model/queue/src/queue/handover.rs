@@ -5,6 +5,7 @@ use super::{Ctx, Queue};
 use crate::handover::{Delivered, Doubt, Inherited, Notes, Planned, TURNS_MAX, Turns, records};
 use crate::machine::Effects;
 use crate::machine::handover::ConsumerNames;
+use crate::overhead::Overhead;
 use crate::{Counters, Seq, StoreError};
 
 impl Queue {
@@ -30,6 +31,7 @@ impl Queue {
             announced: _,
             had_consumer: _,
             use_recorded: _,
+            overhead,
             // The notes have these.
             delivered,
             counters: _,
@@ -122,6 +124,7 @@ impl Queue {
             // The tokens allow for an earlier failure only once the rules are loaded.
             planned: (*has_loaded_rules || planned.is_some()).then(|| Box::new(exact)),
             tracking: stream.as_ref().and_then(|stream| stream.tracking.clone()),
+            overhead: overhead.of_all(),
         }
     }
 
@@ -129,6 +132,7 @@ impl Queue {
     pub fn checkpoint_notes(&self) -> Notes {
         let mut notes = self.notes(&|_, _| None, 0);
         notes.bounds = self.stored_bounds();
+        notes.overhead = self.overhead.of_journaled();
         notes
     }
 
@@ -142,7 +146,9 @@ impl Queue {
             planned,
             tracking,
             bounds,
+            overhead,
         } = notes;
+        self.overhead = Overhead::restored(overhead);
         if let Some(stream) = &mut self.stream {
             stream.tracking = tracking;
             self.apply_floor();
@@ -222,6 +228,7 @@ impl Queue {
         let notes = Notes {
             tokens: None,
             tracking: None,
+            overhead: None,
             ..self.notes(names, ctx.now_ms)
         };
         let mut records = Vec::new();

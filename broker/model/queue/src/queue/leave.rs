@@ -38,6 +38,7 @@ impl Queue {
         if let Some(keys) = &mut self.keys {
             keys.release_one(hot.seq);
         }
+        let overhead = self.overhead.of(hot);
         if hot.location.is_journaled() {
             debug_assert!(
                 self.journaled_messages > 0,
@@ -47,14 +48,18 @@ impl Queue {
             );
             self.journaled_messages = self.journaled_messages.saturating_sub(1);
             self.journaled_bytes = self.journaled_bytes.saturating_sub(u64::from(hot.size));
-            ctx.effects
-                .journal
-                .settle(self.id, reason, hot.seq, hot.size);
+            self.overhead
+                .remove_journaled(overhead, self.journaled_messages);
+            let journal = &mut ctx.effects.journal;
+            journal.settle_with_overhead(self.id, reason, hot.settled_range(), overhead);
             if !self.returns.is_empty() {
                 self.returns.remove(&hot.seq);
             }
-        } else if hot.location.is_some() {
-            ctx.store.release(hot.location, 1);
+        } else {
+            self.overhead.remove_transient(overhead);
+            if hot.location.is_some() {
+                ctx.store.release(hot.location, 1);
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{Ctx, Queue};
 use crate::Overflow;
 
-/// A number of messages, and the bytes of their bodies.
+/// A number of messages, and the bytes of their bodies. In a stream, the bytes are the stored size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Length {
     pub messages: u64,
@@ -90,7 +90,9 @@ impl Queue {
 
     /// The messages that count towards the limits.
     pub fn length(&self) -> Length {
+        let overhead = self.stream.as_ref().map_or(0, |_| self.overhead.bytes());
         self.deliverable()
+            .plus(Length::of((0, overhead)))
             .plus(Length::of(self.retrying()))
             .plus(Length::of(self.reserved_depth()))
             .plus(Length::of(self.at_least_once_letters()))

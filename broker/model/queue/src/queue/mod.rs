@@ -60,6 +60,7 @@ use crate::dedup::QueueKeys;
 use crate::handover::{Delivered, Inherited, Planned};
 use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
+use crate::overhead::Overhead;
 use crate::ready::{Hot, Ready, Refill};
 use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError};
 
@@ -200,6 +201,7 @@ pub(crate) struct Queue {
     pub consumers: Consumers,
     pub tally: Tally,
     pub counters: Counters,
+    pub overhead: Overhead,
     /// Live journaled messages, ready or not, which a checkpoint keeps.
     pub journaled_messages: u64,
     /// Bytes of their bodies.
@@ -272,6 +274,7 @@ impl Queue {
             consumers: Consumers::default(),
             unacked: 0,
             unacked_bytes: 0,
+            overhead: Overhead::NOT_STARTED,
             journaled_messages: 0,
             journaled_bytes: 0,
             dead: None,

@@ -4,8 +4,9 @@ use rustc_hash::FxHashSet;
 
 use super::{Ctx, Queue};
 use crate::account::Reason;
-use crate::entry::SETTLED_PURGED;
+use crate::entry::{SETTLED_PURGED, SettledRange};
 use crate::machine::{GONE_MAX, Gone};
+use crate::overhead::Overhead;
 use crate::ready::Hot;
 use crate::{Location, RunSet, Seq, Store};
 
@@ -110,6 +111,11 @@ impl Queue {
             0 | 1 => range_max,
             ranges => (messages / ranges).clamp(1, range_max),
         };
+        let mut count_after = std::mem::replace(&mut self.overhead, Overhead::NOT_STARTED);
+        let with_consumers = self.consumers.iter().flat_map(|(_, c)| c.held());
+        // The first range carries all of the overhead.
+        let mut overhead = count_after.keep_only(with_consumers.chain(self.aside()));
+        self.overhead = count_after;
         let mut from = 1;
         while let Some(first) = purged.first_from(from) {
             let next_held = held.get(held.partition_point(|seq| *seq <= first));
@@ -117,8 +123,14 @@ impl Queue {
             from = next_held.map_or(end, |seq| end.min(*seq));
             let share = bytes.min(range_max);
             bytes -= share;
-            let (journal, count) = (&mut ctx.effects.journal, (from - first) as u32);
-            journal.settle_range(self.id, SETTLED_PURGED, first, count, share as u32);
+            let range = SettledRange {
+                first,
+                count: (from - first) as u32,
+                bytes: share as u32,
+            };
+            let overhead = std::mem::take(&mut overhead);
+            let journal = &mut ctx.effects.journal;
+            journal.settle_with_overhead(self.id, SETTLED_PURGED, range, overhead);
         }
         self.journaled_messages = held.len() as u64;
         self.journaled_bytes = held_bytes;

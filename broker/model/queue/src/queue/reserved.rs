@@ -91,15 +91,19 @@ impl Queue {
         &mut self,
         job: u64,
         picks: &[Pick],
+        overheads: &[u32],
         until_ms: u64,
         ctx: &mut Ctx<'_>,
     ) -> Option<Vec<Seq>> {
         self.unreserve(|item| item.job == job, ctx);
+        if overheads.len() != picks.len() && !self.load_overheads(picks, ctx) {
+            return None;
+        }
         let is_taken = |it: &Reserved| picks.iter().any(|pick| it.items.contains_key(&pick.seq));
         if self.reserved.as_deref().is_some_and(is_taken) || self.ready.has_relocated(picks) {
             return None;
         }
-        let ready = self.ready.take_picks(picks, &self.returns);
+        let ready = self.ready.take_picks(picks, overheads, &self.returns);
         let parked = picks.iter().filter_map(|pick| {
             let parked = self.parked.as_mut()?;
             let due_ms = parked.due_ms(pick.seq);
@@ -128,6 +132,20 @@ impl Queue {
         )
     }
 
+    /// Reads the picks that are in runs, if their overhead counts. A reserved one is in no run, so a
+    /// job needs this only after its reservation has ended. Returns `false` if it must be repeated.
+    fn load_overheads(&mut self, picks: &[Pick], ctx: &mut Ctx<'_>) -> bool {
+        let is_unknown = |seq: &Seq| {
+            let reserved = self.reserved.as_ref();
+            self.overhead.includes(*seq) && reserved.is_none_or(|all| !all.items.contains_key(seq))
+        };
+        let seqs = Vec::from_iter(picks.iter().map(|pick| pick.seq).filter(is_unknown));
+        seqs.chunk_by(|a, b| b - a == 1).all(|run| {
+            let seqs = run[0]..run[0].saturating_add(run.len() as u64);
+            self.load_ready(&seqs, &mut { usize::MAX }, ctx)
+        })
+    }
+
     /// See [`crate::Machine::remove_picks`].
     pub fn remove_picks(
         &mut self,
@@ -136,7 +154,11 @@ impl Queue {
         reason: Reason,
         ctx: &mut Ctx<'_>,
     ) -> bool {
-        let (mut taken, mut is_done) = (self.ready.take_picks(picks, &self.returns), true);
+        if !self.load_overheads(picks, ctx) {
+            return false;
+        }
+        let mut taken = self.ready.take_picks(picks, &[], &self.returns);
+        let mut is_done = true;
         for &Pick { seq, .. } in picks {
             taken.extend(self.reserved.as_mut().and_then(|it| it.remove(seq)));
             taken.extend(self.parked.as_mut().and_then(|it| it.remove(seq)));

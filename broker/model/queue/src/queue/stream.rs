@@ -285,6 +285,7 @@ fn held(seq: Seq) -> Hot {
         message: None,
         location: Location::NONE,
         size: 0,
+        overhead: 0,
         returns: 0,
         redelivered: false,
         claimable: false,
@@ -306,6 +307,7 @@ impl Queue {
             message: Some(message.clone()),
             location,
             size,
+            overhead: message.overhead(),
             ..held(seq)
         };
         if let Some(stream) = &mut self.stream {

@@ -173,6 +173,13 @@ impl Queue {
         self.ready.bytes() + self.depth().unacked_bytes + self.reserved_depth().1 + parked + dead
     }
 
+    /// The stored size of all messages that the queue holds, with the annotations of consumers.
+    pub fn stored_bytes(&self) -> u64 {
+        let amended = self.amendments.as_ref().zip(self.overhead.first_seq());
+        let annotations = amended.map_or(0, |(all, from)| all.bytes_unless_any_below(from));
+        self.body_bytes() + self.overhead.bytes() + annotations
+    }
+
     /// The memory of the queue, its consumers and its lists, without bodies.
     pub fn memory_bytes(&self) -> usize {
         let consumers = self.consumers.iter().map(|(_, it)| it.memory_bytes());

@@ -1,5 +1,6 @@
 //! A message that a queue tracks one by one, and how one is made of a message that was read back.
 
+use crate::entry::SettledRange;
 use crate::handover::Delivered;
 use crate::{Location, Message, QueueId, Seq, Store, Stored};
 
@@ -12,6 +13,8 @@ pub(crate) struct Hot {
     pub location: Location,
     /// Bytes of the body.
     pub size: u32,
+    /// Its [overhead](crate::overhead), whether or not its queue counts that.
+    pub overhead: u32,
     /// The number of requeues.
     pub returns: u32,
     pub redelivered: bool,
@@ -22,6 +25,16 @@ pub(crate) struct Hot {
 }
 
 impl Hot {
+    /// The message as a range of a Settle op.
+    #[inline(always)]
+    pub fn settled_range(&self) -> SettledRange {
+        SettledRange {
+            first: self.seq,
+            count: 1,
+            bytes: self.size,
+        }
+    }
+
     /// Records a relocation. Drops a body read from the old location, which would pin the removed
     /// segment's disk space.
     pub fn moved(&mut self, to: Location) {
@@ -77,6 +90,7 @@ impl Refill<'_> {
         Hot {
             seq: stored.seq,
             size: stored.message.body_len(),
+            overhead: stored.message.overhead(),
             location: if paged {
                 Location::NONE
             } else {

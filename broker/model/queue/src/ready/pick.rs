@@ -74,9 +74,16 @@ impl Ready {
     }
 
     /// Takes out those of the ascending `picks` that are ready. A [relocated](Ready::has_relocated)
-    /// one gets the location of its run, which is only good for removing it.
-    pub fn take_picks(&mut self, picks: &[Pick], returns: &FxHashMap<Seq, u32>) -> Vec<Hot> {
+    /// one gets the location of its run, which is only good for removing it. `overheads` has the
+    /// overhead of each pick; without it, a message in a run gets 0.
+    pub fn take_picks(
+        &mut self,
+        picks: &[Pick],
+        overheads: &[u32],
+        returns: &FxHashMap<Seq, u32>,
+    ) -> Vec<Hot> {
         let mut taken = Vec::new();
+        let overhead_of = |seq| overheads.get(picks.partition_point(|pick| pick.seq < seq));
         self.find_in_runs(picks, |pick, level, run| {
             taken.push(Hot {
                 seq: pick.seq,
@@ -87,6 +94,7 @@ impl Ready {
                     run.location
                 },
                 size: pick.size,
+                overhead: overhead_of(pick.seq).copied().unwrap_or(0),
                 returns: returns.get(&pick.seq).copied().unwrap_or(0),
                 redelivered: pick.redelivered,
                 claimable: false,

@@ -3,6 +3,7 @@
 mod broker;
 mod crash;
 mod groups;
+mod stored_sizes;
 mod streams;
 
 use leveret_queue::dispatch::{Rate, Rules};

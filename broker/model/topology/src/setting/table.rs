@@ -100,7 +100,7 @@ table! {
     /// Limits the [length](../clients/length-limits.md), in messages.
     MAX_LENGTH = both("x-max-length", NATURAL, NoStreams, Smaller, Always)
         .noun("maximum length").operator(Lower).skips(&[Stream]).tags(&[Stomp, NotCopied, Lossy]);
-    /// Limits the length, in body bytes.
+    /// Limits the length, in body bytes. A stream counts whole messages.
     // Only a queue's leader acts on a stream's limit, and the policy's value is never below the
     // one that releases up to 0.5.0 use. `policy_wins` therefore needs no cluster version here.
     MAX_LENGTH_BYTES = both("x-max-length-bytes", NATURAL, All, Smaller, Always)

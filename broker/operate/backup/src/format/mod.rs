@@ -58,6 +58,9 @@ pub(crate) struct QueueRecord {
     /// An operator has paused the queue's deliveries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) paused: bool,
+    /// The position from which the messages count with their overhead. `None` if none do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) overhead_from: Option<u64>,
 }
 
 /// Frames records. The caller may take the bytes out of `out` at any time.

@@ -24,6 +24,7 @@ fn queue(name: &str, messages: u64, next_offset: Option<u64>) -> QueueRecord {
         messages,
         next_offset,
         paused: false,
+        overhead_from: None,
     }
 }
 

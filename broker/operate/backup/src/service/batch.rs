@@ -26,6 +26,7 @@ struct Sharing {
     ttl_ms: Option<u64>,
     redelivered: bool,
     is_delayed: bool,
+    counts_overhead: bool,
     state: MessageState,
 }
 
@@ -39,9 +40,11 @@ pub(super) struct Append {
 }
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
+/// `overhead_from` has the value in the record of each queue.
 pub(super) fn entries(
     batch: &[u8],
     queues: &[Arc<QueueInfo>],
+    overhead_from: &[Option<u64>],
     node: &Node,
     append: Option<Append>,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
@@ -53,7 +56,8 @@ pub(super) fn entries(
     let keeps_hidden_keys = ClusterFeature::HiddenRoutingKeys.is_on(node.base());
     let keeps_states = ClusterFeature::RestoredState.is_on(node.base());
     let mut full = Vec::new();
-    let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
+    // Messages that keep the size of their bodies have entries of their own, which go first.
+    let mut open: BTreeMap<(GroupId, bool), EntryBuilder> = BTreeMap::new();
     let mut batch = ByteReader::new(batch);
     while !batch.is_empty() {
         let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
@@ -73,7 +77,8 @@ pub(super) fn entries(
         } else {
             PropertiesRef::new(record.properties).without_original()
         };
-        for (sharing, positions) in copies(&record, queues, now_ms, append.is_some())? {
+        let copies = copies(&record, queues, overhead_from, now_ms, append.is_some())?;
+        for (sharing, positions) in copies {
             let message = NewMessage {
                 exchange: record.exchange,
                 routing_key: record.routing_key,
@@ -114,14 +119,23 @@ pub(super) fn entries(
                         add_keys,
                     )
             };
-            let entry = open.entry(sharing.group).or_default();
-            if !add(entry) {
-                full.push((sharing.group, std::mem::take(entry)));
-                add(entry).then_some(())?;
+            let key = (sharing.group, sharing.counts_overhead);
+            if !add(open.entry(key).or_default()) {
+                let finished = [(sharing.group, false), key].map(|key| open.remove(&key));
+                full.extend(
+                    finished
+                        .into_iter()
+                        .flatten()
+                        .map(|entry| (sharing.group, entry)),
+                );
+                add(open.entry(key).or_default()).then_some(())?;
+            }
+            if sharing.counts_overhead {
+                open.entry(key).or_default().count_overhead();
             }
         }
     }
-    full.extend(open);
+    full.extend(open.into_iter().map(|((group, _), entry)| (group, entry)));
     Some(full)
 }
 
@@ -129,6 +143,7 @@ pub(super) fn entries(
 fn copies(
     record: &MessageRecord<'_>,
     queues: &[Arc<QueueInfo>],
+    overhead_from: &[Option<u64>],
     now_ms: u64,
     is_one_queue: bool,
 ) -> Option<BTreeMap<Sharing, Vec<(QueueId, u64)>>> {
@@ -137,7 +152,9 @@ fn copies(
         let queue = queues.get(place.queue as usize)?;
         // A queue that would drop a dead letter gets a ready message.
         let would_drop = is_one_queue && place.state.is_dead_letter() && drops_dead_letters(queue);
+        let from = overhead_from.get(place.queue as usize).copied().flatten();
         let sharing = Sharing {
+            counts_overhead: from.is_some_and(|from| place.position >= from),
             state: match would_drop || queue.kind == QueueType::Stream {
                 true => MessageState::default(),
                 false => place.state,

@@ -96,7 +96,11 @@ pub(super) fn run(
             done.counts = vec![restore.current()?.0.progress.done];
         }
         QueueStep::Stage { token } => done.token = Some(target::stage(node, token, &data)?),
-        QueueStep::Write { token, messages } => restore.write(token, messages, data)?,
+        QueueStep::Write {
+            token,
+            messages,
+            overhead_from,
+        } => restore.write(token, messages, &overhead_from, data)?,
         QueueStep::Note { publishers } => {
             let (stored, queue) = restore.current()?;
             if stored.progress.is_new {
@@ -366,6 +370,7 @@ impl Restore<'_> {
         &self,
         token: Option<String>,
         messages: Range<u64>,
+        overhead_from: &[Option<u64>],
         data: Vec<u8>,
     ) -> Result<(), Failure> {
         let (
@@ -387,7 +392,14 @@ impl Restore<'_> {
             task: id,
             had_messages: progress.had_messages,
         };
-        target::write(self.node, token, &[queue], data, Some(append))?;
+        target::write(
+            self.node,
+            token,
+            &[queue],
+            overhead_from,
+            data,
+            Some(append),
+        )?;
         progress.done = progress.done.max(messages.end);
         self.save(revision, Some(progress))
     }

@@ -86,6 +86,7 @@ impl Part {
                     id: queue.id(),
                     messages: queue.messages(),
                     next_seq: queue.next_seq(),
+                    overhead_from: queue.overhead_position(),
                 };
                 done.queues = capture.groups.iter().flatten().map(listed).collect();
                 Part::Captured(capture)

@@ -112,6 +112,7 @@ impl Source {
                     id: info.id.0,
                     messages: 0,
                     next_seq: 1,
+                    overhead_from: None,
                 },
             );
         }
@@ -139,6 +140,7 @@ impl Source {
             messages: queue.messages,
             next_offset: is_stream.then(|| queue.next_seq.saturating_sub(1)),
             paused: self.with_state && info.is_paused(),
+            overhead_from: queue.overhead_from,
         });
         (queue.id, number, is_stream)
     }

@@ -77,8 +77,16 @@ pub(super) fn run(
             done.counts = counts.map_err(temporary)?;
         }
         (RestoreStep::Stage { token }, _) => done.token = Some(stage(node, token, &data)?),
-        (RestoreStep::Write { token, queues }, _) => {
-            write(node, token, &held_queues(node, &queues)?, data, None)?
+        (
+            RestoreStep::Write {
+                token,
+                queues,
+                overhead_from,
+            },
+            _,
+        ) => {
+            let queues = held_queues(node, &queues)?;
+            write(node, token, &queues, &overhead_from, data, None)?
         }
         (RestoreStep::Note(name), _) => {
             require_states(node)?;
@@ -302,6 +310,7 @@ pub(super) fn write(
     node: &Node,
     token: Option<String>,
     queues: &[Arc<QueueInfo>],
+    overhead_from: &[Option<u64>],
     mut data: Vec<u8>,
     append: Option<Append>,
 ) -> Result<(), Failure> {
@@ -324,7 +333,7 @@ pub(super) fn write(
         }
         leveret_host::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, queues, node, append);
+    let entries = batch::entries(&data, queues, overhead_from, node, append);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.backup().fill(entries).map_err(temporary)? {

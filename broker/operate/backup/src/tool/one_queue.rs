@@ -196,10 +196,18 @@ impl Target for Restore {
         &self,
         token: Option<String>,
         _: Vec<QueueName>,
+        overhead_from: Vec<Option<u64>>,
         messages: Range<u64>,
         data: &[u8],
     ) -> Result<Done, Failure> {
-        self.call(QueueStep::Write { token, messages }, data)
+        self.call(
+            QueueStep::Write {
+                token,
+                messages,
+                overhead_from,
+            },
+            data,
+        )
     }
 
     fn note(&self, _: QueueName, data: &[u8]) -> Result<Done, Failure> {

@@ -154,10 +154,18 @@ impl Target for Restore {
         &self,
         token: Option<String>,
         queues: Vec<QueueName>,
+        overhead_from: Vec<Option<u64>>,
         _: Range<u64>,
         data: &[u8],
     ) -> Result<Done, Failure> {
-        self.call(RestoreStep::Write { token, queues }, data)
+        self.call(
+            RestoreStep::Write {
+                token,
+                queues,
+                overhead_from,
+            },
+            data,
+        )
     }
 
     fn note(&self, queue: QueueName, data: &[u8]) -> Result<Done, Failure> {

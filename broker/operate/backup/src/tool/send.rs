@@ -29,6 +29,7 @@ pub(super) trait Target {
         &self,
         token: Option<String>,
         queues: Vec<QueueName>,
+        overhead_from: Vec<Option<u64>>,
         messages: Range<u64>,
         data: &[u8],
     ) -> Result<Done, Failure>;
@@ -119,6 +120,8 @@ pub(super) fn send_messages(
 #[derive(Default)]
 struct Batch {
     queues: Vec<QueueName>,
+    /// The value in the record of each of `queues`.
+    overhead_from: Vec<Option<u64>>,
     /// Indexes of `queues` by the queue's number in the file.
     numbers: FxHashMap<u32, u32>,
     data: Vec<u8>,
@@ -137,14 +140,16 @@ impl Batch {
         for part in parts {
             token = target.stage(token, part)?.token;
         }
+        let messages = done - self.places..done;
         target
-            .write(token, self.queues, done - self.places..done, last)
+            .write(token, self.queues, self.overhead_from, messages, last)
             .map(drop)
     }
 
     fn number_of(&mut self, number_in_file: u32, queue: &QueueRecord) -> u32 {
         *self.numbers.entry(number_in_file).or_insert_with(|| {
             self.queues.push(name_of(queue));
+            self.overhead_from.push(queue.overhead_from);
             self.queues.len() as u32 - 1
         })
     }

@@ -18,6 +18,7 @@ mod policy;
 mod queues;
 mod refusals;
 mod resources;
+mod stored_sizes;
 
 use crate::diagnosis::Finding;
 use crate::facts::{Facts, MoreFacts, Presence, Scope};
@@ -43,6 +44,7 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     calls::check(facts, more, scope, &mut findings);
     federation::check_shovels(more, scope, &mut findings);
     limits::check(more, scope, &mut findings);
+    stored_sizes::check(&more.later, scope, &mut findings);
     refusals::check(facts, more, scope, &mut findings);
     findings
 }

@@ -216,6 +216,7 @@ export function queue(vhost, name) {
       ["On disk", several ? "see the replicas below" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
       ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}${q.messages_dlx ? `; ${count(q.messages_dlx)} stuck: ${q.messages_dlx_cause}` : ""}`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
+      ["Stored size", known(bytes(q.stored_bytes))],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];
     if (q.next_delayed_at) lines.push(["Next retry", when(q.next_delayed_at)], ["Last retry", when(q.last_delayed_at)]);

@@ -17,6 +17,7 @@ fn vhost_item(call: &Call, vhost: &VHost) -> Value {
     let limit = vhost.all_limits().max_bytes();
     if let Some(bytes) = limit.and(messages.vhost_bytes(name)) {
         item["message_bytes"] = json!(bytes);
+        item["stored_bytes"] = json!(messages.vhost_stored_bytes(name).unwrap_or(bytes));
         item["publishers_blocked"] = json!(messages.vhost_blocked_reason(name).is_some());
     }
     item

@@ -93,6 +93,7 @@ pub(crate) fn pieces(
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
             ages::write(&mut text, api, &queues, false);
+            queues::stored_bytes(&mut text, &queues, false);
             streams::highest_lag(&mut text, api);
             totals::write(&mut text, api, &node, &queues, &totals);
         }
@@ -111,6 +112,7 @@ pub(crate) fn pieces(
             rates::publishes(&mut text, &all);
             rates::routed(&mut text, api, &all);
             ages::write(&mut text, api, &queues, true);
+            queues::stored_bytes(&mut text, &queues, true);
             accounts::queues(&mut text, api, &[]);
             activity::waits(&mut text, api, &[]);
             activity::publishers(&mut text, api, &[]);

@@ -240,6 +240,21 @@ pub(super) fn each_measure(text: &mut Text, queues: &[Named]) {
     );
 }
 
+/// Writes the stored size of each queue, or without `is_per_queue` their sum.
+pub(super) fn stored_bytes(text: &mut Text, queues: &[Named], is_per_queue: bool) {
+    const NAME: &str = "leveret_queue_stored_bytes";
+    let help = "Stored size of a queue's messages: bodies, properties and a fixed overhead";
+    text.head(NAME, "gauge", help);
+    let sizes = queues
+        .iter()
+        .filter_map(|queue| Some((queue, queue.details.stored_bytes()?)));
+    if is_per_queue {
+        sizes.for_each(|(queue, bytes)| text.line(NAME, &queue.labels(), bytes));
+    } else {
+        text.line(NAME, "", sizes.map(|(_, bytes)| bytes).sum::<u64>());
+    }
+}
+
 pub(super) fn each(text: &mut Text, families: &[Family<Named>], queues: &[Named]) {
     let row = |queue: &Named| {
         let values = families.iter().map(|(.., of)| of(queue));

@@ -63,6 +63,7 @@ impl QueueGroup {
         }
         let state = &mut *guard;
         if let Some(mut entry) = entry {
+            self.store.allow_overhead(&mut state.effects);
             let outcome = state
                 .machine
                 .admit(&mut entry, now_ms, &*self.store, &mut state.effects);

@@ -17,23 +17,35 @@ use crate::queues::GroupHandle;
 const SLICE_MESSAGES: u64 = 64 * 1024;
 const QUEUE_COST: u64 = 32;
 
-/// The number and the `timestamp` of a message that had to be read from the disk.
-type ColdHead = (Seq, Option<u64>);
+/// The facts that the details take from a queue's first messages.
+#[derive(Clone, Copy)]
+struct Head {
+    /// The property `timestamp`.
+    timestamp: Option<u64>,
+    overhead: u32,
+}
+
+/// The number and the facts of a message that had to be read from the disk.
+type ColdHead = (Seq, Head);
 
 /// The next ready and the oldest unacknowledged message of each queue, where they are cold.
 #[derive(Default)]
 pub(super) struct ColdHeads(Mutex<FxHashMap<(QueueId, usize), ColdHead>>);
 
-fn timestamp(message: &Message) -> Option<u64> {
-    PropertiesRef::new(message.properties()).timestamp()
+fn head_of(message: &Message) -> Head {
+    Head {
+        timestamp: PropertiesRef::new(message.properties()).timestamp(),
+        overhead: message.overhead(),
+    }
 }
 
-/// Measures some of `queues`, and removes those from the list.
+/// Measures some of `queues`, and removes those from the list. Each also comes with its disk reads
+/// and writes, and its stored size.
 fn measure_slice(
     machine: &Machine,
     queues: &mut Vec<QueueId>,
     now_ms: u64,
-) -> Vec<(QueueId, Measurements, (u64, u64))> {
+) -> Vec<(QueueId, Measurements, (u64, u64), u64)> {
     let (mut measured, mut cost) = (Vec::new(), 0);
     while cost < SLICE_MESSAGES
         && let Some(id) = queues.pop()
@@ -41,7 +53,12 @@ fn measure_slice(
         if let Some(queue) = machine.queue(id) {
             let measurements = queue.measure(now_ms);
             cost += QUEUE_COST + measurements.cost;
-            measured.push((id, measurements, queue.disk_messages()));
+            measured.push((
+                id,
+                measurements,
+                queue.disk_messages(),
+                queue.stored_bytes(),
+            ));
         }
     }
     measured
@@ -60,6 +77,7 @@ impl QueueReports {
         only: Option<&[QueueId]>,
     ) -> FxHashMap<QueueId, QueueDetails> {
         let (mut all, mut reading) = (FxHashMap::default(), Duration::ZERO);
+        let counts_overhead = self.base.bodies.counts_overhead();
         for group in self.queues.group_handles() {
             let ids = group.with_machine(|machine| super::selected::ids_in(machine, only));
             let mut ids = ids.unwrap_or_default();
@@ -67,11 +85,13 @@ impl QueueReports {
                 let now_ms = self.base.now_ms();
                 let slice = group.with_machine(|machine| measure_slice(machine, &mut ids, now_ms));
                 let Some(slice) = slice else { break };
-                for (id, measured, disk) in slice {
+                for (id, measured, disk, stored_bytes) in slice {
                     let mut details = self.details_of(&measured, now_ms);
                     (details.disk_reads, details.disk_writes) = disk;
-                    details.head_timestamp =
-                        self.head_timestamp(group, id, &measured, &mut reading);
+                    let heads = self.heads_of(group, id, &measured, &mut reading);
+                    details.head_timestamp = heads.iter().filter_map(|head| head.timestamp).min();
+                    let sample = heads.first().filter(|_| !counts_overhead);
+                    details.set_sizes(stored_bytes, sample.map(|head| head.overhead));
                     all.insert(id, details);
                 }
             }
@@ -104,30 +124,30 @@ impl QueueReports {
     }
 
     /// Reads cold messages until `reading` has reached [`READ_TIME`]. The next query continues.
-    fn head_timestamp(
+    fn heads_of(
         &self,
         group: GroupHandle<'_>,
         id: QueueId,
         measured: &Measurements,
         reading: &mut Duration,
-    ) -> Option<u64> {
+    ) -> Vec<Head> {
         let cold = measured.cold_heads.into_iter().enumerate();
         let cold = cold.filter_map(|(which, seq)| {
             let (seq, cached) = (seq?, self.heads.0.lock().get(&(id, which)).copied());
-            if let Some((_, timestamp)) = cached.filter(|head| head.0 == seq) {
-                return timestamp;
+            if let Some((_, head)) = cached.filter(|head| head.0 == seq) {
+                return Some(head);
             }
             if *reading >= READ_TIME {
                 return None;
             }
             let started = leveret_host::now();
-            let head = self.read_message(group, id, seq, timestamp);
+            let head = self.read_message(group, id, seq, head_of);
             *reading += started.age();
             self.heads.0.lock().insert((id, which), head?);
-            head?.1
+            Some(head?.1)
         });
-        let loaded = measured.heads.iter().flatten().filter_map(timestamp);
-        loaded.chain(cold).min()
+        let loaded = measured.heads.iter().flatten().map(head_of);
+        loaded.chain(cold).collect()
     }
 
     /// The messages that this node's queues have read from disk, and have written, since its start.

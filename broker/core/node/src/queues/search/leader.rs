@@ -69,6 +69,7 @@ impl Finder {
                 ..Page::default()
             },
             picks: Vec::new(),
+            overheads: Vec::new(),
             stretches: 0,
             bytes: 0,
         };
@@ -116,7 +117,10 @@ impl Finder {
         }
         self.keep_hints(id, hints);
         let Collector {
-            mut page, picks, ..
+            mut page,
+            picks,
+            overheads,
+            ..
         } = collector;
         if let (Mode::Reserve(job), false) = (scan.mode, picks.is_empty()) {
             let now_ms = self.base.now_ms();
@@ -125,7 +129,8 @@ impl Finder {
                 false => now_ms + STANDALONE_RESERVATION_MS,
             };
             let reserved = group.change(now_ms, |machine, effects| {
-                machine.reserve((id, job), &picks, until_ms, now_ms, store, effects)
+                let picks = (&picks[..], &overheads[..]);
+                machine.reserve_unread((id, job), picks, until_ms, now_ms, store, effects)
             })??;
             page.found
                 .retain(|found| reserved.binary_search(&found.seq).is_ok());
@@ -191,6 +196,8 @@ struct Collector<'a> {
     is_delay_queue: bool,
     page: Page,
     picks: Vec<Pick>,
+    /// The overhead of each pick.
+    overheads: Vec<u32>,
     stretches: usize,
     bytes: usize,
 }
@@ -225,6 +232,7 @@ impl Collector<'_> {
         self.bytes += content.len();
         self.stretches += usize::from(self.picks.last().is_none_or(|last| last.seq + 1 < pick.seq));
         self.picks.push(pick);
+        self.overheads.push(message.overhead());
         self.page.found.push(Found {
             seq: pick.seq,
             state: match state {

@@ -23,7 +23,10 @@ const OVERRUN_BYTES: u64 = 1 << 20;
 /// The measurement of a virtual host's queues in one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Figure {
+    /// The size of the bodies.
     pub bytes: u64,
+    /// The rest of the stored size.
+    pub overhead: u64,
     /// During a block, the queues that have a consumer and no message.
     pub drained: Vec<QueueId>,
 }
@@ -77,7 +80,16 @@ impl Account {
         }
     }
 
+    /// The stored size that the limit applies to.
     pub(super) fn used(&self) -> u64 {
+        let figures = self.groups.values().flatten();
+        figures.fold(self.body_bytes(), |sum, figure| {
+            sum.saturating_add(figure.overhead)
+        })
+    }
+
+    /// [`Account::used`] without the overhead of the queued messages.
+    pub(super) fn body_bytes(&self) -> u64 {
         let figures = self.groups.values().flatten();
         figures.fold(self.stored_bytes, |sum, figure| {
             sum.saturating_add(figure.bytes)

@@ -9,11 +9,17 @@ use super::account::{Figure, Figures};
 /// A pair with this group has the id of a drained queue of the group before it. Release 0.4.0 skips
 /// the pair as that of an unknown group.
 const DRAINED: GroupId = GroupId::MAX;
+/// A pair with this group has the overhead of the group before it. It follows that group's drained
+/// queues, and is left out while it is 0, as it is below data version 9.
+const OVERHEAD: GroupId = GroupId::MAX - 1;
 
 pub(super) fn encode(vhost: &str, figures: &Figures) -> Vec<u8> {
     let pairs = figures.iter().flat_map(|(group, figure)| {
         let drained = figure.drained.iter().map(|queue| (DRAINED, *queue));
-        std::iter::once((*group, figure.bytes)).chain(drained)
+        let overhead = (figure.overhead > 0).then_some((OVERHEAD, figure.overhead));
+        std::iter::once((*group, figure.bytes))
+            .chain(drained)
+            .chain(overhead)
     });
     let mut out = (pairs.clone().count() as u32).to_le_bytes().to_vec();
     for (group, value) in pairs {
@@ -29,11 +35,12 @@ pub(super) fn decode(body: &[u8]) -> Option<(&str, Figures)> {
     for _ in 0..input.u32().ok()? {
         match (input.u32().ok()?, input.u64().ok()?) {
             (DRAINED, queue) => figures.last_mut()?.1.drained.push(queue),
+            (OVERHEAD, bytes) => figures.last_mut()?.1.overhead = bytes,
             (group, bytes) => figures.push((
                 group,
                 Figure {
                     bytes,
-                    drained: Vec::new(),
+                    ..Figure::default()
                 },
             )),
         }
@@ -53,10 +60,28 @@ mod tests {
         let with_drained: &[u8] =
             b"\x02\0\0\0\0\x01\0\0\x09\0\0\0\0\0\0\0\xff\xff\xff\xff\x07\0\0\0\0\0\0\0/";
         for (drained, released) in [(vec![], plain), (vec![7], with_drained)] {
-            let figures = vec![(256, Figure { bytes: 9, drained })];
+            let figures = vec![(
+                256,
+                Figure {
+                    bytes: 9,
+                    overhead: 0,
+                    drained,
+                },
+            )];
             assert_eq!(encode("/", &figures), released);
             assert_eq!(decode(released), Some(("/", figures)));
             assert_eq!(decode(&released[..15]), None);
         }
+    }
+
+    #[test]
+    fn overhead_stays_with_its_group() {
+        let figure = |overhead| Figure {
+            bytes: 9,
+            overhead,
+            drained: vec![7],
+        };
+        let figures = vec![(256, figure(80)), (257, figure(0))];
+        assert_eq!(decode(&encode("/", &figures)), Some(("/", figures)));
     }
 }

@@ -20,11 +20,18 @@ const SLICE_QUEUES: usize = 1024;
 /// The most drained queues that count in one group.
 const DRAINED_MAX: usize = 4096;
 
+/// The body bytes and the stored size of some messages.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bodies: u64,
+    stored: u64,
+}
+
 /// The queues of one virtual host in one group.
 #[derive(Default)]
 struct Share {
     queues: usize,
-    bytes: u64,
+    size: Size,
     /// The empty queues that have consumers.
     drained: BTreeSet<QueueId>,
 }
@@ -34,8 +41,8 @@ struct Group {
     cursor: Cursor,
     /// This node served the group during the last measurement.
     is_served: bool,
-    /// The index of each queue's share, and the bytes with which it counts there.
-    queues: FxHashMap<QueueId, (usize, u64)>,
+    /// The index of each queue's share, and the size with which it counts there.
+    queues: FxHashMap<QueueId, (usize, Size)>,
     shares: Vec<Share>,
     /// The queues that were listed since the last measurement.
     added: Vec<QueueId>,
@@ -74,12 +81,17 @@ impl Group {
         let Some((share, counted)) = self.queues.get_mut(&id) else {
             return;
         };
-        let (share, bytes) = (
-            &mut self.shares[*share],
-            queue.as_ref().map_or(0, QueueRef::body_bytes),
-        );
-        share.bytes = share.bytes + bytes - std::mem::replace(counted, bytes);
-        let depth = queue.filter(|_| bytes == 0).map(|queue| queue.depth());
+        let share = &mut self.shares[*share];
+        let size = queue.as_ref().map_or(Size::default(), |queue| Size {
+            bodies: queue.body_bytes(),
+            stored: queue.stored_bytes(),
+        });
+        let before = std::mem::replace(counted, size);
+        share.size.bodies = share.size.bodies + size.bodies - before.bodies;
+        share.size.stored = share.size.stored + size.stored - before.stored;
+        let depth = queue
+            .filter(|_| size.bodies == 0)
+            .map(|queue| queue.depth());
         match depth.is_some_and(|depth| depth.consumers > 0 && depth.ready + depth.unacked == 0) {
             true => share.drained.insert(id),
             false => share.drained.remove(&id),
@@ -136,7 +148,7 @@ impl Meter {
         group.queues.entry(queue.id.0).or_insert_with(|| {
             group.shares[share].queues += 1;
             group.added.push(queue.id.0);
-            (share, 0)
+            (share, Size::default())
         });
     }
 
@@ -174,7 +186,8 @@ impl Meter {
     pub(super) fn figures(&self, vhost: &Name, is_blocked: bool) -> Figures {
         let drained_max = if is_blocked { DRAINED_MAX } else { 0 };
         let figure = |share: &Share| Figure {
-            bytes: share.bytes,
+            bytes: share.size.bodies,
+            overhead: share.size.stored - share.size.bodies,
             drained: share.drained.iter().take(drained_max).copied().collect(),
         };
         let served = self

@@ -54,9 +54,15 @@ impl VhostBytes {
         }
     }
 
-    /// The bytes of the messages of a virtual host, on all nodes. `None` if it is not measured.
+    /// The stored size of the messages of a virtual host, on all nodes. `None` if it is not measured.
     pub fn used(&self, vhost: &str) -> Option<u64> {
         self.accounts.lock().get(vhost).map(Account::used)
+    }
+
+    /// Like [`VhostBytes::used`], but a queued message counts only with its body.
+    #[doc(hidden)]
+    pub fn body_bytes(&self, vhost: &str) -> Option<u64> {
+        self.accounts.lock().get(vhost).map(Account::body_bytes)
     }
 
     /// Why the limit blocks the publishers of a virtual host, if it does.

@@ -128,7 +128,8 @@ impl SessionChannel {
             message: &delivery.message,
         });
         if !consumer.is_stream {
-            client.earn_allowance(body.len());
+            let names = exchange.len() + routing_key.len();
+            client.earn_allowance(names + properties.len() + body.len());
         }
         client.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {

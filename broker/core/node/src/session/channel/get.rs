@@ -102,8 +102,8 @@ impl SessionChannel {
                 at_s: client.base.uptime_s(),
             }),
         };
-        let (exchange, routing_key, _, body) = got.message.content();
-        client.earn_allowance(body.len());
+        let (exchange, routing_key, stored, body) = got.message.content();
+        client.earn_allowance(exchange.len() + routing_key.len() + stored.len() + body.len());
         let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);

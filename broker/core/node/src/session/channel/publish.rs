@@ -193,7 +193,8 @@ impl SessionChannel {
         if publish.immediate {
             return Err(Fault::new(ReplyCode::NotImplemented, "immediate=true"));
         }
-        client.spend_allowance(publish.body.len());
+        let names = publish.exchange.len() + publish.routing_key.len();
+        client.spend_allowance(1, names + publish.properties.len() + publish.body.len());
         let (edited, intercepted);
         let mut publish = publish;
         if intercept::is_on(&client.base)

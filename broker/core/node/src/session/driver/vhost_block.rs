@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use leveret_protocol::PropertiesRef;
+use leveret_queue::internal::FIXED_OVERHEAD_BYTES;
 use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{Publication, QueueInfo};
 
@@ -29,11 +30,11 @@ pub(super) struct BlockState {
     round: u64,
     /// The round of the last allowance.
     allowance_round: u64,
-    /// The body bytes that are left of it.
+    /// The bytes that are left of it. All amounts here are stored sizes.
     allowance: usize,
-    /// The body bytes that may still go to drained queues in this round.
+    /// The bytes that may still go to drained queues in this round.
     exempt_bytes: usize,
-    /// The delivered body bytes, less those that were published beyond the allowance.
+    /// The delivered bytes, less those that were published beyond the allowance.
     earned: Arc<AtomicI64>,
     /// A mover's connections share `earned`.
     is_paired: bool,
@@ -113,9 +114,11 @@ impl ClientSession {
         (is_complete && (routing.is_stable || properties.is_some())).then_some(routing.queues)
     }
 
-    /// Counts a delivered body whose ack removes it from its queue.
+    /// Counts a delivered message whose ack removes it from its queue. `content` is the size of its
+    /// exchange name, routing key, properties and body.
     #[inline]
-    pub(in crate::session) fn earn_allowance(&mut self, bytes: usize) {
+    pub(in crate::session) fn earn_allowance(&mut self, content: usize) {
+        let bytes = content + FIXED_OVERHEAD_BYTES as usize;
         self.driver.largest_delivery = self.driver.largest_delivery.max(bytes);
         if let Some(state) = &self.driver.vhost_block {
             state.earned.fetch_add(bytes as i64, Relaxed);
@@ -125,9 +128,11 @@ impl ClientSession {
         }
     }
 
-    /// Counts a published body. The rest of the current read passes even if no allowance is left.
+    /// Counts published messages, whose `content` is as for [`Self::earn_allowance`]. The rest of
+    /// the current read passes even if no allowance is left.
     #[inline]
-    pub(in crate::session) fn spend_allowance(&mut self, bytes: usize) {
+    pub(in crate::session) fn spend_allowance(&mut self, messages: usize, content: usize) {
+        let bytes = content + messages * FIXED_OVERHEAD_BYTES as usize;
         match &mut self.driver.vhost_block {
             None => {}
             Some(state) if state.is_spared => {

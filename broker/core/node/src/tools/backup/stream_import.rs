@@ -114,6 +114,7 @@ impl<'a> StreamImport<'a> {
             if !entry.restore(&[(queue, position)], &message, false) {
                 return Err(ImportError::OutOfOrder);
             }
+            entry.count_overhead();
             Receipt::Append {
                 task: TASK,
                 position,

@@ -7,9 +7,9 @@ use rustc_hash::FxHashMap;
 use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{
-    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON, HAS_REFUSED,
-    HAS_STATES, HEADER, HandOn, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED, RESTORES, u16_at,
-    u32_at,
+    COUNTS_OVERHEAD, DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON,
+    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED, RESTORES,
+    u16_at, u32_at,
 };
 use crate::{QueueId, Seq};
 
@@ -73,10 +73,11 @@ impl EntryBuilder {
         if keys.iter().any(|key| key.action != KeyAction::Check) {
             return Err(EntryError::Malformed(12));
         }
+        let flags = restores | entry[1] & COUNTS_OVERHEAD;
         let mut buf = take(entry);
         buf.truncate(table);
         buf[..HEADER].fill(0);
-        buf[1] = restores;
+        buf[1] = flags;
         Ok(EntryBuilder {
             buf,
             slots,

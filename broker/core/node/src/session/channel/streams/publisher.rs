@@ -106,7 +106,7 @@ impl StreamPublisher {
             check_batch(client, records.len(), bytes)?;
             client.places += records.len();
         }
-        client.spend_allowance(bytes);
+        client.spend_allowance(records.len(), bytes);
         run_blocking(bytes, || self.enqueue(channel, client, id, records));
         let mut mode = channel.mode(false);
         for record in records {
