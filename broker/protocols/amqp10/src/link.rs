@@ -21,7 +21,10 @@ impl Link {
     /// The size of the delivery that is still arriving.
     pub fn partial_bytes(&self) -> usize {
         match self {
-            Link::Incoming(link) => link.partial.as_ref().map_or(0, |it| it.bytes.len()),
+            Link::Incoming(link) => {
+                let deliveries = link.partial.iter().chain(link.held.as_deref());
+                deliveries.map(|delivery| delivery.bytes.len()).sum()
+            }
             _ => 0,
         }
     }
@@ -59,6 +62,11 @@ pub struct Incoming {
     pub has_published: bool,
     /// The route of the last message, unless the target names the exchange and the routing key.
     pub last_route: Option<Box<Route>>,
+    /// The link has no whole address, and was attached during the current block. None of its
+    /// messages can have been in flight when that began.
+    pub is_new_in_block: bool,
+    /// A complete delivery that waits until `max-bytes` lets it pass.
+    pub held: Option<Box<Partial>>,
 }
 
 #[derive(Debug, Default)]

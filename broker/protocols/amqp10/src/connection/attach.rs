@@ -413,7 +413,12 @@ impl Connection {
             created.as_deref(),
             &[capabilities.as_deref().map_or(Null, Encoded)],
         );
+        let has_whole_address = target
+            .address()
+            .is_some_and(|address| address.key.is_some());
         let link = Incoming {
+            is_new_in_block: !has_whole_address && self.intake.alarm_allowance.is_some(),
+            held: None,
             target,
             size_max,
             delivery_count: attach.delivery_count,

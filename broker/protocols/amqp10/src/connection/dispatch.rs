@@ -33,6 +33,9 @@ impl Connection {
         let Some(code) = frame.code else {
             return Parsed::Consumed(frame.size);
         };
+        if self.intake.are_held_due && !self.publish_held() {
+            return Parsed::Deferred;
+        }
         if code == TRANSFER && !self.is_suspended && !self.admit_transfer(&frame) {
             return Parsed::Blocked;
         }

@@ -8,6 +8,7 @@ mod consume;
 mod dispatch;
 mod endpoints;
 mod handshake;
+mod held;
 mod late;
 mod publish;
 
@@ -185,6 +186,9 @@ impl ClientProtocol for Connection {
     fn resume(&mut self) -> bool {
         self.hold.take_if(|at| self.client.is_durable(*at));
         self.intake.reserve(&mut self.client);
+        if self.intake.are_held_due {
+            self.publish_held();
+        }
         true
     }
 

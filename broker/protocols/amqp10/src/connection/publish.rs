@@ -23,7 +23,7 @@ use crate::session::{ACCEPTED, RELEASED};
 use crate::wire::Returns;
 
 /// The bytes that a client may publish after the start of an alarm, because they were in flight.
-const ALARM_ALLOWANCE: usize = 256 << 10;
+pub(super) const ALARM_ALLOWANCE: usize = 256 << 10;
 /// The size of one reservation. A transfer does not announce the size of its message.
 const RESERVATION_BYTES: usize = 4 << 20;
 /// The limit on a connection's incomplete deliveries, unless two messages can be larger.
@@ -34,8 +34,12 @@ const PARTIAL_BYTES_MAX: u64 = 32 << 20;
 pub struct Intake {
     /// During an alarm, the bytes that the client may still publish.
     pub alarm_allowance: Option<usize>,
-    /// The size of all incomplete deliveries.
-    partial_bytes: usize,
+    /// A link may have a [held](super::held) delivery.
+    pub has_held: bool,
+    /// The block has changed since the held deliveries were last judged.
+    pub are_held_due: bool,
+    /// The size of all incomplete and held deliveries.
+    pub(super) partial_bytes: usize,
     reservations: Vec<Reservation>,
     /// The stored properties of the message that is being published.
     pub properties: Vec<u8>,
@@ -52,8 +56,7 @@ fn is_management(link: &Link) -> bool {
 }
 
 /// Whether `max-bytes` lets a message to the link's address pass. A link without a whole address
-/// is judged by its last message. A new one gets no credit, because a message that must wait would
-/// also stop the connection's consumers.
+/// is judged by its last message, and may send a first one.
 #[cold]
 fn is_exempt(client: &ClientSession, link: &Link) -> bool {
     let Link::Incoming(link) = link else {
@@ -64,8 +67,28 @@ fn is_exempt(client: &ClientSession, link: &Link) -> bool {
     {
         return client.is_exempt(address.exchange.as_bytes(), key.as_bytes(), None);
     }
-    let last = link.last_route.as_ref();
-    last.is_some_and(|route| client.is_exempt(&route.exchange, &route.key, None))
+    match &link.last_route {
+        _ if link.held.is_some() => false,
+        Some(route) => client.is_exempt(&route.exchange, &route.key, None),
+        None => client.has_exemptions(),
+    }
+}
+
+/// Whether `max-bytes` lets this message pass, which may name further routing keys. `None` if it
+/// is malformed.
+pub(super) fn is_message_exempt(
+    client: &ClientSession,
+    target: &Target,
+    message: &[u8],
+    properties: &mut Vec<u8>,
+) -> Option<bool> {
+    let mut passes = None;
+    let _ = with_publish(target.address(), message, false, properties, |publish| {
+        let properties = Some(publish.properties);
+        passes = Some(client.is_exempt(publish.exchange, publish.routing_key, properties));
+        Ok(())
+    });
+    passes
 }
 
 impl Intake {
@@ -103,11 +126,11 @@ impl Intake {
 
 /// The identity of an incoming delivery.
 #[derive(Clone, Copy)]
-struct Delivery {
-    channel: u16,
-    handle: u32,
+pub(super) struct Delivery {
+    pub channel: u16,
+    pub handle: u32,
     /// The delivery id, unless the client has settled the delivery.
-    unsettled_id: Option<u32>,
+    pub unsettled_id: Option<u32>,
 }
 
 impl Connection {
@@ -127,7 +150,22 @@ impl Connection {
         } else if !is_on {
             return;
         }
+        self.intake.are_held_due = self.intake.has_held;
+        self.grant_credit(is_changed);
+        if self.intake.are_held_due {
+            self.publish_held();
+        }
+    }
+
+    /// Gives each incoming link the credit that it may have now. Unless the alarm `is_changed`, that
+    /// needs a frame only if the link has another.
+    pub(super) fn grant_credit(&mut self, is_changed: bool) {
         for session in self.wire.sessions.iter_mut().flatten() {
+            for link in session.links.values_mut().filter(|_| is_changed) {
+                if let Link::Incoming(link) = link {
+                    link.is_new_in_block = false;
+                }
+            }
             let credits = session.links.iter().filter_map(|(handle, link)| {
                 let credit = self.intake.credit_for(&self.client, link);
                 let differs = matches!(link, Link::Incoming(known) if known.credit != credit);
@@ -155,31 +193,25 @@ impl Connection {
         };
         let reserved = self.intake.reservations.first();
         let reserved = reserved.filter(|_| link.partial_bytes() > 0);
-        if is_management(link) || !self.client.blocks_publish(reserved) {
+        let (false, Link::Incoming(link)) = (is_management(link), &*link) else {
+            return true;
+        };
+        if link.held.is_some() {
+            return false;
+        }
+        if !self.client.blocks_publish(reserved) {
             return true;
         }
-        if let Link::Incoming(Incoming {
-            target,
-            partial: None,
-            ..
-        }) = &*link
-            && self.client.has_exemptions()
-        {
-            // The message itself may name further routing keys.
-            let (client, properties, mut passes) =
-                (&self.client, &mut self.intake.properties, false);
-            let fixed = target.address();
-            let _ = with_publish(fixed, frame.payload, false, properties, |publish| {
-                passes = client.is_exempt(
-                    publish.exchange,
-                    publish.routing_key,
-                    Some(publish.properties),
-                );
-                Ok(())
-            });
-            if passes {
+        if link.partial.is_none() && self.client.has_exemptions() {
+            let properties = &mut self.intake.properties;
+            if is_message_exempt(&self.client, &link.target, frame.payload, properties)
+                == Some(true)
+            {
                 return true;
             }
+        }
+        if link.is_new_in_block {
+            return super::held::can_hold(frame, link, self.intake.partial_bytes);
         }
         let has_allowance = *allowance > 0;
         *allowance = allowance.saturating_sub(frame.size);
@@ -318,7 +350,7 @@ impl Connection {
         Ok(())
     }
 
-    fn reject(&mut self, delivery: Delivery, error: &Error) -> Result {
+    pub(super) fn reject(&mut self, delivery: Delivery, error: &Error) -> Result {
         error.note(&self.client);
         self.settle_now(
             delivery,
@@ -329,6 +361,15 @@ impl Connection {
     /// Handles a complete message.
     #[inline]
     fn receive(&mut self, delivery: Delivery, message: &[u8]) -> Result {
+        if self.intake.alarm_allowance.is_some() && self.hold_if_blocked(delivery, message)? {
+            return Ok(());
+        }
+        self.publish(delivery, message)
+    }
+
+    /// Publishes a message, or runs its request to the management node.
+    #[inline]
+    pub(super) fn publish(&mut self, delivery: Delivery, message: &[u8]) -> Result {
         let (session, _) = self.wire.session(delivery.channel)?;
         let (fixed, last_route) = match session.link(delivery.handle)? {
             Link::Incoming(Incoming {
