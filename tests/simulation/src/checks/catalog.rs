@@ -110,6 +110,7 @@ names! {
     SettledFinal = "a settled message is delivered again",
     SingleActive = "two single active consumers take turns",
     StoredOffset = "a stored offset is lost",
+    StoredSize = "a queue's stored size differs from that of its messages",
     StreamComplete = "a stream's reader misses a message",
     StreamForward = "a stream's reader goes back",
     StreamOffset = "two messages have the same offset",

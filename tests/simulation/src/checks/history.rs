@@ -99,6 +99,8 @@ pub(crate) struct Message {
     pub(crate) route: usize,
     pub(crate) body_bytes: usize,
     pub(crate) has_large_header: bool,
+    /// The size of a further header, in a message that is mostly headers.
+    pub(crate) context_bytes: usize,
     pub(crate) is_transient: bool,
     /// With 0, the message lacks the property.
     pub(crate) priority: u8,
@@ -124,6 +126,7 @@ impl Message {
     /// The approximate size of a delivery.
     pub(crate) fn bytes(&self) -> usize {
         self.body_bytes
+            + self.context_bytes
             + if self.has_large_header {
                 128 << 10
             } else {

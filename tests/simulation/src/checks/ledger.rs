@@ -3,6 +3,8 @@
 //! The ledger only keeps books: where each copy of a message was, and how long its queue was at each
 //! removal. It reads no setting or counter of the broker. [`super::removals`] judges the reasons.
 
+mod stored_sizes;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -10,7 +12,7 @@ use std::ops::{Range, RangeInclusive};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::account::Reason;
 use leveret_queue::history::{self, Event};
-use leveret_queue::internal::{Hold, observe_holds};
+use leveret_queue::internal::{Hold, observe_holds, observe_overhead};
 use leveret_queue::{Message, Seq};
 
 use super::MessageId;
@@ -34,6 +36,8 @@ pub(super) struct MessageCopy {
     /// An index into [`Ledger::lifetimes`].
     pub(super) lifetime: usize,
     pub(super) body_bytes: u64,
+    /// The rest of its stored size.
+    overhead_bytes: u64,
     pub(super) admitted_ms: u64,
     /// When its entry was first seen applied.
     pub(super) stored_ms: Option<u64>,
@@ -75,6 +79,8 @@ pub(super) struct Lifetime {
     pub(super) pauses_ms: Vec<RangeInclusive<u64>>,
     /// A standalone node has started with the queue after its deletion.
     is_back: bool,
+    /// Damage or a lone copy of a disk has made the stored size of its messages uncertain.
+    has_uncertain_size: bool,
     /// A leader may reuse the numbers of entries that an earlier one did not commit.
     copies: BTreeMap<Seq, CopyId>,
 }
@@ -124,6 +130,8 @@ pub(super) struct Removal {
     /// The copy's state and the queue's length, just before.
     pub(super) state: Option<State>,
     pub(super) length: Length,
+    /// For a drop by a length limit, the overhead of the queue's messages just before.
+    pub(super) overhead_bytes: u64,
     /// An older copy that was never delivered still waits.
     pub(super) passes_older: bool,
     /// A rule has removed the copy before, for the same reason; or a deposed leader repeats a purge
@@ -162,6 +170,8 @@ struct Machine {
     number: usize,
     live: BTreeMap<Seq, (CopyId, State)>,
     length: Length,
+    /// The number from which the queue counts the overhead of its messages.
+    overhead_from: Option<Seq>,
     /// Set from a takeover from another node until the machine serves or applies an entry.
     displaced: Option<Displaced>,
 }
@@ -209,6 +219,9 @@ pub(crate) fn install() {
     });
     observe_holds(|queue, hold| {
         when_open(|ledger, node| ledger.record_hold(kernel::now_ms(), node, queue, hold));
+    });
+    observe_overhead(|queue, count| {
+        when_open(|ledger, node| ledger.check_overhead(node, queue, count));
     });
 }
 
@@ -485,6 +498,7 @@ impl Ledger {
                 deleted_ms: None,
                 pauses_ms: Vec::new(),
                 is_back: false,
+                has_uncertain_size: false,
                 copies: BTreeMap::new(),
             });
         }
@@ -577,6 +591,8 @@ impl Change<'_> {
                 }
             }
             Event::Left(seqs, reason) => {
+                self.ledger.lifetimes[self.lifetime].has_uncertain_size |=
+                    reason == Reason::Damaged;
                 for seq in seqs {
                     self.remove(seq, reason, Step::Left);
                     if let Some(copy) = self.set(seq, None) {
@@ -615,12 +631,14 @@ impl Change<'_> {
 
     fn admit(&mut self, seq: Seq, message: &Message, is_passed_on: bool) {
         let (id, body_bytes) = (self.ledger.copies.len(), message.body_len().into());
+        let overhead_bytes = stored_sizes::overhead_of(message);
         let message = id_of(message);
         self.ledger.copies.push(MessageCopy {
             stage: self.stage,
             message,
             lifetime: self.lifetime,
             body_bytes,
+            overhead_bytes,
             admitted_ms: self.at_ms,
             stored_ms: None,
             machine: self.machine.number,
@@ -699,6 +717,10 @@ impl Change<'_> {
             step,
             state: None,
             length: self.machine.length,
+            overhead_bytes: match reason {
+                Reason::MaxLen => self.machine.overhead_bytes(&self.ledger.copies),
+                _ => 0,
+            },
             passes_older: false,
             is_repeat: false,
             is_on_lone_copy: super::raft::is_lone_copy(self.node),

@@ -215,7 +215,11 @@ impl Checker<'_> {
         states.extend(rules.keeps_dead_letters().then_some(State::DeadLetter));
         // Reading a stream removes nothing.
         states.extend(self.is_stream(removal.stage).then_some(State::Unacked));
-        removal.length.of(&states)
+        let (messages, body_bytes) = removal.length.of(&states);
+        if self.is_stream(removal.stage) {
+            return (messages, body_bytes + removal.overhead_bytes);
+        }
+        (messages, body_bytes)
     }
 
     fn judge_drop(&self, copy: &MessageCopy, removal: &Removal) -> Judged {

@@ -12,6 +12,7 @@ use crate::random::Random;
 /// The size of properties that nearly fill a frame, and exceed it once the broker adds a header.
 const LARGE_PROPERTIES_BYTES: usize = (128 << 10) - 64;
 const PADDING: &str = "padding";
+const CONTEXT: &str = "context";
 /// A further key of each `BCC` header. No delivery may contain it.
 const SECRET_KEY: &str = "secret.key";
 
@@ -32,6 +33,9 @@ fn properties(id: MessageId, message: &Message) -> BasicProperties {
         if let Some(key) = key {
             headers.insert(name, format!("k{key}"));
         }
+    }
+    if message.context_bytes > 0 {
+        headers.insert(CONTEXT, "c".repeat(message.context_bytes));
     }
     if let Some(ms) = message.delay_ms {
         headers.insert("x-delay", ms as i64);
@@ -138,7 +142,7 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
             "message {id} has the delivery mode {mode:?} and the priority {priority:?}"
         ));
     }
-    let mut checked = [PADDING, "x-deduplication-header"]
+    let mut checked = [PADDING, CONTEXT, "x-deduplication-header"]
         .into_iter()
         .chain(KEY_HEADERS);
     if let Some(name) = checked.find(|name| headers.get(name) != sent_headers.get(name)) {

@@ -75,6 +75,7 @@ features! {
     MessageMoves = "moves of messages",
     MessageSearches = "message searches",
     Metadata = "declares, binds and deletes",
+    MostlyHeaders = "messages that are mostly headers",
     Mqtt = "MQTT clients",
     MqttDevices = "MQTT 5 devices with retained settings",
     MqttSettings = "changing MQTT settings",

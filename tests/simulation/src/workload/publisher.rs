@@ -199,6 +199,10 @@ impl Publisher {
                 .map(|header| (header, topology.route_address(self.route).key)),
             ..Message::default()
         };
+        if cx.uses(Feature::MostlyHeaders, 3) {
+            message.body_bytes = cx.between(0, 8) as usize;
+            message.context_bytes = cx.skewed(50, 3000) as usize;
+        }
         if route
             .queues()
             .any(|id| topology.queues[id].may(|it| it.by_key.is_some()))
