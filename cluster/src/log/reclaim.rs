@@ -110,7 +110,8 @@ pub struct Round {
     pub relocated_bytes: u64,
 }
 
-/// A segment is compacted when less than 1/`LIVE_SHARE` of its file is live.
+/// A segment is compacted when less than 1/`LIVE_SHARE` of its file is live, or earlier on a
+/// disk that is nearly full.
 pub const LIVE_SHARE: u64 = 2;
 /// Approximate limit on the message bytes that one round relocates.
 pub const RELOCATE_BYTES_MAX: u64 = 64 << 20;

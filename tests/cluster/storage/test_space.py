@@ -5,9 +5,10 @@ import os
 import shutil
 import subprocess
 
+import pika
 import pytest
 from harness import management
-from harness.cluster import equal_mirrors
+from harness.cluster import ctl, equal_mirrors
 from test_nodes import PERSISTENT, bodies, connect, until
 
 pytestmark = pytest.mark.leveret_only
@@ -104,6 +105,39 @@ def test_disk_alarm_ends_by_itself_when_only_a_fanout_is_left(launch, tmp_path):
             assert blocked
             until(lambda: shutil.disk_usage(disk).free > 48 * MIB, "the disk has space")
             assert bodies(channel, names[-1], len(sent)) == sent
+
+
+@pytest.mark.parametrize("kept_bytes", [30_000, 100_000])
+@pytest.mark.parametrize("is_durable", [True, False], ids=["journal", "pager"])
+def test_deleting_the_smaller_of_two_backlogs_ends_the_disk_alarm(launch, tmp_path, kept_bytes, is_durable):
+    """Every segment stays more than half live: three fifths of it, or five sixths."""
+    settings = {"journal.segment_size_bytes": MIB, "disk_free_limit.absolute": 44 * MIB, "memory_monitor_interval": 50, "leveret.memory_budget": 0}
+    with mounted(tmp_path / "disk"), (node := management.start(launch, data_dir=tmp_path / "disk" / "data", **settings)).server:
+        channel = connect(node.server).channel()
+        channel.confirm_delivery()
+        ctl(node.server, "set_disk_free_limit", "1")
+        for queue in "kept", "deleted":
+            channel.queue_declare(queue, durable=is_durable)
+        sent = []
+        while shutil.disk_usage(tmp_path / "disk").free > 42 * MIB:
+            sent.append(b"%d" % len(sent) + bytes(kept_bytes // 4))
+            channel.basic_publish("", "kept", sent[-1], PERSISTENT)
+            channel.basic_publish("", "deleted", bytes(5000), PERSISTENT)
+        ctl(node.server, "set_disk_free_limit", str(shutil.disk_usage(tmp_path / "disk").free + MIB))
+        node.api.eventually("/nodes", lambda nodes: nodes[0]["disk_free_alarm"])
+        channel.queue_delete("deleted")
+        node.api.eventually("/nodes", lambda nodes: not nodes[0]["disk_free_alarm"])
+        assert bodies(channel, "kept", len(sent)) == sent
+
+
+def test_limit_of_a_stream_bounds_the_disk(managed):
+    """The messages have no bodies. The bound is the formula of the page on sizing."""
+    channel = connect(managed.server).channel()
+    channel.queue_declare("meters", durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": MIB})
+    for _ in range(1000):
+        channel.basic_publish("", "meters", b"", pika.BasicProperties(headers={"context": "x" * 10_000}))
+    assert 100 <= channel.queue_declare("meters", passive=True).method.message_count <= MIB // 10_000
+    until(lambda: metrics(managed)["disk_bytes"] <= 2 * MIB + 2 * MIB, "the journal shrinks", describe=lambda: metrics(managed))
 
 
 @contextlib.contextmanager

@@ -124,13 +124,18 @@ impl IdleWatch {
         base.store().pager().shrink();
     }
 
-    /// Whether this node's disk alarm blocks publishers although consumers have drained most of the
-    /// journal. No further write would then move the log that is kept for followers.
+    /// Whether this node's disk alarm blocks publishers although a segment's worth of the journal,
+    /// or most of it, is dead. No further write would then move the log that is kept for followers.
     fn is_blocked_by_log(&self, base: &Base) -> bool {
+        let has_dead_part = || {
+            let sealed = sealed_bytes(base.store().journal());
+            let dead_min = base.config.journal.segment_size_bytes.min(sealed / 2);
+            self.backlog_bytes < sealed - dead_min
+        };
         base.alarms().disk()
             && !base.alarms().is_contained()
             && self.idle_windows > 0
-            && self.backlog_bytes < sealed_bytes(base.store().journal()) / 2
+            && has_dead_part()
     }
 
     /// How much of the journal a cluster node keeps for followers that are behind. While no node is

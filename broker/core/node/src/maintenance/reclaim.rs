@@ -48,6 +48,8 @@ pub(super) struct Reclaimer {
     last_failed: bool,
     /// A backup pinned segments during the last round.
     last_pinned: bool,
+    /// Disk space was low at the start of the last round.
+    was_disk_low: bool,
     /// Rounds that are to run soon, even if nothing is written.
     owed: u32,
     /// While a round is postponed: when the metadata objects were counted, and their number.
@@ -103,6 +105,7 @@ impl Reclaimer {
             last_bytes: 0,
             last_failed: false,
             last_pinned: false,
+            was_disk_low: false,
         }
     }
 
@@ -199,7 +202,7 @@ impl Reclaimer {
             return;
         }
         let bytes = journal.stats().append_bytes;
-        if is_disk_low && is_new {
+        if is_disk_low && (is_new || !self.was_disk_low) {
             // Publishers are waiting for the space that a round may free.
             interval = interval.min(LOW_DISK_INTERVAL);
         }
@@ -222,6 +225,7 @@ impl Reclaimer {
         }
         self.last_end = end;
         self.last_pinned = is_pinned;
+        self.was_disk_low = is_disk_low;
         let started = leveret_host::now();
         // A budget of one byte for each byte written keeps up with any traffic, because compaction
         // frees more than twice what it writes.

@@ -90,9 +90,21 @@ impl ResourceMonitor {
             self.base.bodies.remove_locators();
             self.is_disk_low(limit_bytes)
         };
+        self.update_headroom(limit_bytes);
         self.base
             .blocker
             .set_alarms(|_| (self.base.alarms.memory(), disk));
+    }
+
+    /// Tells the compactor how much may be written until the alarm, or until writes are refused.
+    fn update_headroom(&self, limit_bytes: u64) {
+        let journal = self.base.store.journal();
+        let compactor = self.base.bodies.compactor();
+        if journal.is_starved() {
+            compactor.set_headroom(0);
+        } else if let Ok(space) = journal.space() {
+            compactor.set_headroom(space.available_bytes.saturating_sub(limit_bytes));
+        }
     }
 
     fn is_disk_low(&self, limit_bytes: u64) -> bool {
