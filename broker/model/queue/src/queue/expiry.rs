@@ -74,7 +74,9 @@ pub(super) struct Ttls {
     history: TtlHistory,
     /// The TTL that the log records for new messages. The metadata has no history from which a new
     /// leader or a restart could learn earlier values.
-    logged_ms: Option<u64>,
+    logged_ms: u64,
+    /// `logged_ms` is set. An `Option` would make each queue 8 bytes larger.
+    has_logged: bool,
 }
 
 impl Ttls {
@@ -82,8 +84,18 @@ impl Ttls {
         Ttls {
             is_stream,
             history: TtlHistory::always(ttl_ms),
-            logged_ms: None,
+            logged_ms: 0,
+            has_logged: false,
         }
+    }
+
+    fn logged(&self) -> Option<u64> {
+        self.has_logged.then_some(self.logged_ms)
+    }
+
+    fn set_logged(&mut self, ttl_ms: Option<u64>) {
+        self.has_logged = ttl_ms.is_some();
+        self.logged_ms = ttl_ms.unwrap_or(0);
     }
 
     pub(super) fn set(&mut self, ttl_ms: Option<u64>, next_seq: Seq) {
@@ -135,14 +147,14 @@ impl Queue {
     #[inline]
     pub fn logs_ttl(&self, is_mirrored: bool) -> bool {
         let ttls = &self.ttls;
-        let has_had_ttl = ttls.any() || ttls.logged_ms.is_some();
+        let has_had_ttl = ttls.any() || ttls.has_logged;
         has_had_ttl && !ttls.is_stream && (is_mirrored || self.settings.durable)
     }
 
     /// Marks the current TTL as logged and returns it.
     pub fn log_ttl(&mut self) -> Option<u64> {
-        self.ttls.logged_ms = self.ttls.history.now_ms();
-        self.ttls.logged_ms
+        self.ttls.set_logged(self.ttls.history.now_ms());
+        self.ttls.logged()
     }
 
     /// The TTL history for a checkpoint. It ends with the logged TTL, because an entry without
@@ -153,7 +165,7 @@ impl Queue {
             return TtlHistory::default();
         }
         let mut history = self.ttls.history.clone();
-        history.set(self.next_seq, self.ttls.logged_ms);
+        history.set(self.next_seq, self.ttls.logged());
         history
     }
 
@@ -166,7 +178,7 @@ impl Queue {
     pub fn restore_ttls(&mut self, logged: TtlHistory) {
         if !self.ttls.is_stream {
             let now_ms = self.ttls.history.now_ms();
-            self.ttls.logged_ms = logged.now_ms();
+            self.ttls.set_logged(logged.now_ms());
             self.ttls.history = logged;
             self.ttls.history.set(self.next_seq, now_ms);
         }

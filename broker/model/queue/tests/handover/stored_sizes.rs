@@ -48,7 +48,8 @@ fn count_starts_with_the_finalize_and_survives_every_handover() {
             broker.effects.allow_overhead(|| step >= finalize_at);
             random_step(&mut broker, rng);
             if rng.once_in(40) {
-                let (store, effects) = (&broker.store, &mut broker.effects);
+                let store = &broker.store;
+                let effects = &mut broker.effects;
                 broker.machine.purge(Q, broker.now_ms, store, effects);
             }
             broker.run(0);
