@@ -148,7 +148,8 @@ def fill(node):
         "by-policy": {},
         # Each message has a body of 5 bytes, a routing key of 6, properties of 3 and the fixed 64.
         "events": {**STREAM, "x-max-length-bytes": 10 * 78},
-        "emptied": {**STREAM, "x-max-length-bytes": 1},
+        # Only a body of one byte fits.
+        "emptied": {**STREAM, "x-max-length-bytes": 75},
     }.items():
         channel.queue_declare(queue, durable=True, arguments=arguments)
     publish(channel, "mixed", numbered(20), **PROPERTIES)
