@@ -632,6 +632,12 @@ impl Journal {
         segments.iter().map(info).collect()
     }
 
+    /// The size of a new segment.
+    #[doc(hidden)]
+    pub fn segment_size_bytes(&self) -> u32 {
+        self.shared.config.segment_size_bytes
+    }
+
     /// Removes a sealed segment. Bytes that readers hold stay valid, and the file is reused only if
     /// no reader refers to it. The removal is not immediately durable, so the segment may reappear
     /// after a crash.

@@ -19,6 +19,9 @@ pub const RELOCATE_SLICE: usize = 256;
 
 /// Size at which an entry of relocated messages is written.
 const ENTRY_BYTES: usize = 256 << 10;
+/// In small segments it is 1/`ENTRIES_MIN` of one, because an entry that does not fit leaves the
+/// end of its segment unused.
+const ENTRIES_MIN: usize = 32;
 /// Bytes of a record's and an entry's header.
 const ENTRY_HEADER_BYTES: usize = 56;
 /// Bytes of a queue in an entry's table.
@@ -36,6 +39,7 @@ fn op_bytes(references: usize, message: &Message) -> usize {
 /// Predicts the bytes that a [`Batcher`] writes.
 #[derive(Default)]
 struct Meter {
+    entry_bytes_max: usize,
     segment: u32,
     /// The bytes and the queues of the entry that would be open.
     entry_bytes: usize,
@@ -44,7 +48,7 @@ struct Meter {
 
 impl Meter {
     fn add(&mut self, segment: u32, references: &[Reference], message: &Message) -> u64 {
-        if self.entry_bytes >= ENTRY_BYTES || segment != self.segment {
+        if self.entry_bytes >= self.entry_bytes_max || segment != self.segment {
             (self.segment, self.entry_bytes) = (segment, 0);
             self.queues.clear();
         }
@@ -62,6 +66,7 @@ impl Meter {
 struct Batcher<'a, W> {
     journal: &'a Journal,
     write: W,
+    entry_bytes_max: usize,
     entry: EntryBuilder,
     references: Vec<Reference>,
     written: u64,
@@ -73,7 +78,7 @@ where
 {
     fn add(&mut self, references: &[Reference], message: &Message) -> Result<(), ReclaimError> {
         let bytes = op_bytes(references.len(), message);
-        if bytes >= ENTRY_BYTES || !self.entry.has_slots(references.len()) {
+        if bytes >= self.entry_bytes_max || !self.entry.has_slots(references.len()) {
             self.write_entry()?;
         }
         if !self.journal.has_room((self.entry.len() + bytes) as u64) {
@@ -82,10 +87,10 @@ where
         }
         self.entry.relocated(references, message);
         self.references.extend_from_slice(references);
-        match self.entry.len() >= ENTRY_BYTES {
-            true => self.write_entry(),
-            false => Ok(()),
+        if self.entry.len() >= self.entry_bytes_max {
+            self.write_entry()?;
         }
+        Ok(())
     }
 
     fn write_entry(&mut self) -> Result<(), ReclaimError> {
@@ -113,12 +118,17 @@ struct Relocator<'a, W> {
 
 impl<'a, W> Relocator<'a, W> {
     fn new(journal: &'a Journal, live: LiveMessages<'a>, write: W) -> Self {
+        let entry_bytes_max = ENTRY_BYTES.min(journal.segment_size_bytes() as usize / ENTRIES_MIN);
         Relocator {
             live,
-            meter: Meter::default(),
+            meter: Meter {
+                entry_bytes_max,
+                ..Meter::default()
+            },
             batcher: Batcher {
                 journal,
                 write,
+                entry_bytes_max,
                 entry: EntryBuilder::default(),
                 references: Vec::new(),
                 written: 0,
