@@ -12,7 +12,8 @@ use crate::random::Random;
 /// The size of properties that nearly fill a frame, and exceed it once the broker adds a header.
 const LARGE_PROPERTIES_BYTES: usize = (128 << 10) - 64;
 const PADDING: &str = "padding";
-const CONTEXT: &str = "context";
+/// The AMQP 1.0 client sends headers as annotations, which need this prefix to become headers.
+const CONTEXT: &str = "x-context";
 /// A further key of each `BCC` header. No delivery may contain it.
 const SECRET_KEY: &str = "secret.key";
 
