@@ -24,6 +24,8 @@ thread_local! {
     static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
     /// The node and the group field of each replica that has received a snapshot.
     static FILLED: RefCell<BTreeSet<(usize, String)>> = const { RefCell::new(BTreeSet::new()) };
+    /// How often each node has logged its own disk alarm.
+    static DISK_ALARMS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
     static FIRST_MEMBER_MS: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
@@ -36,6 +38,20 @@ pub(crate) fn first_member_ms() -> u64 {
 fn record_member_start() {
     FIRST_MEMBER_MS.set(first_member_ms().min(kernel::now_ms()));
     ledger::note_member_start(Process::current().machine);
+}
+
+/// How often a node has logged that it has a disk alarm.
+pub(crate) fn disk_alarms(node: usize) -> u64 {
+    DISK_ALARMS.with_borrow(|alarms| alarms.get(&node).copied().unwrap_or(0))
+}
+
+/// Counts a line about the node's own disk alarm, whether or not that blocks publishers.
+fn record_disk_alarm(fields: &str) {
+    let node = Process::current().machine;
+    let blocks = fields.contains("low on disk") && fields.contains(&format!("leveret@n{node}"));
+    if blocks || fields.contains(" disk=true") {
+        DISK_ALARMS.with_borrow_mut(|alarms| *alarms.entry(node).or_default() += 1);
+    }
 }
 
 /// The number of replicas that have received at least one snapshot.
@@ -104,6 +120,10 @@ impl Subscriber for Logs {
             }
             if clause == "member of the cluster" {
                 record_member_start();
+            }
+            if clause == "publishers are blocked" || clause.starts_with("this node has a resource")
+            {
+                record_disk_alarm(&line.fields);
             }
             if clause == "snapshot received" {
                 record_snapshot(&line.fields);

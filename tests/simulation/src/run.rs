@@ -67,6 +67,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
                 world.start(node);
             }
             await_members(&world, "the nodes do not start").await;
+            workload.move_backlogs(&world).await;
             operator.prepare(&world).await;
             workload.prepare(&world).await;
             tokio::join!(

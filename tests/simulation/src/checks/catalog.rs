@@ -79,6 +79,8 @@ names! {
     LateYields = "a late consumer gets a message before it has responded",
     LeaderOfTerm = "a term has two leaders",
     MetadataVisible = "a node lacks a metadata change after its reply",
+    MoveWithRoomEnds = "a move that has room does not end",
+    MovesRaiseNoAlarm = "moves alone raise a disk alarm",
     MqttCommandsKept = "an MQTT session loses acknowledged messages",
     MqttExactlyOnce = "a QoS 2 message arrives twice",
     MqttNewestStays = "an ended MQTT connection displaces a newer one",

@@ -2,6 +2,7 @@
 //! record what they see in a history, which [`crate::checks`] judges.
 
 mod amqp10;
+mod backlogs;
 mod calls;
 mod changes;
 mod connection;
@@ -40,6 +41,7 @@ use leveret_protocol::ReplyCode;
 use crate::checks::{History, OUTCOMES};
 use crate::random::Random;
 use crate::world::{Plan, Stored, World};
+use backlogs::Backlogs;
 pub(crate) use connection::login;
 use context::Context;
 use device::Device;
@@ -71,6 +73,7 @@ pub(crate) struct Workload {
     random: RefCell<Random>,
     history: RefCell<History>,
     metadata: Rc<Metadata>,
+    backlogs: Option<Backlogs>,
     mqtt: mqtt::Mqtt,
     device: Device,
     stream_clients: stream_protocol::StreamClients,
@@ -107,7 +110,10 @@ impl Workload {
             .map(|queue| queue.replicas)
             .chain([topology.default_replicas]);
         plan.has_single_replicas |= counts.any(|count| count == Some(1));
+        let has_backlogs = plan.nodes >= 3 && features.uses(Feature::SmallDisks, random, 3);
+        topology_features.extend(has_backlogs.then_some(Feature::SmallDisks));
         Rc::new(Workload {
+            backlogs: has_backlogs.then(Backlogs::default),
             features,
             lowest_backlog: Cell::new(usize::MAX),
             whole_routes: RefCell::new((0..topology.routes.len()).map(|it| (it, 0)).collect()),
@@ -135,6 +141,13 @@ impl Workload {
     pub(crate) fn configure(&self, world: &World) {
         if self.device.has_changing_settings() {
             device::draw_settings(world);
+        }
+    }
+
+    /// Moves backlogs on small disks, while the cluster has no other client.
+    pub(crate) async fn move_backlogs(self: &Rc<Self>, world: &World) {
+        if let Some(backlogs) = &self.backlogs {
+            Box::pin(backlogs.prepare(&self.context(world))).await;
         }
     }
 
@@ -205,6 +218,9 @@ impl Workload {
         if cx.uses(Feature::QueueMoves, 1) {
             clients.push(world.spawn(moves::run(cx.clone())));
             clients.push(world.spawn(moves::count_during_moves(cx.clone())));
+        }
+        if self.backlogs.is_some() {
+            clients.push(world.spawn(Backlogs::run(cx.clone())));
         }
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));

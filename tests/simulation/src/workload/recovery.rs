@@ -21,6 +21,9 @@ const LATE_EXPIRY_MS: u64 = 30_000;
 pub(super) async fn verify(cx: &Context) {
     let (topology, members) = (cx.topology(), cx.world.members());
     super::moves::await_moves(cx).await;
+    if let Some(backlogs) = &cx.workload.backlogs {
+        backlogs.verify(cx).await;
+    }
     // Empty queues are equal more easily, so the first comparison precedes the consumers.
     await_equal_replicas(cx).await;
     changes::set_last_policies(cx).await;
