@@ -177,6 +177,9 @@ features! {
         RecentLogs = 9,
         /// The state machine refuses a declare in a virtual host with too many ending queues.
         BoundedEndingQueues = 9,
+        /// A move's proposer chooses its target and reserves its space, and a restore keeps the
+        /// queues of one group together.
+        PlannedMoves = 9,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

@@ -46,6 +46,7 @@ mod checksum;
 pub(crate) mod config;
 pub(crate) mod damage;
 mod files;
+mod headroom;
 pub mod offline;
 mod reader;
 pub(crate) mod recovery;

@@ -251,6 +251,12 @@ impl Supply {
         self.copies_on_write.store(copies, Ordering::Relaxed);
     }
 
+    /// The number of files that have their space and no records: the next segment and the spares.
+    pub(crate) fn unused_files(&self) -> u64 {
+        let state = self.state.lock();
+        state.spares.len() as u64 + u64::from(state.ready.is_some())
+    }
+
     pub(crate) fn copies_on_write(&self) -> bool {
         self.copies_on_write.load(Ordering::Relaxed)
     }

@@ -2,7 +2,7 @@
 //! release.
 
 pub use crate::leader::host::LeaderHost;
-pub use crate::leader::moves::{GroupMoves, Outgoing, Round, Step, StepState};
+pub use crate::leader::moves::{Bundle, GroupMoves, Outgoing, Round, Step, StepState};
 pub use crate::proposals::entry::head as metadata_entry_head;
 pub use crate::protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,

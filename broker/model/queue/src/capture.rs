@@ -232,11 +232,13 @@ struct Cursor {
     queue: usize,
     pieces: VecDeque<(Piece, bool)>,
     runs: RunSet,
-    buffer: VecDeque<(Seq, Message, bool)>,
+    buffer: VecDeque<(Seq, Message, bool, Location)>,
     /// The record of the last message read from disk.
     near: Location,
     /// The size of that message.
     message_bytes: usize,
+    /// The most messages of the next read. It grows, because a caller may stop early.
+    read_max: usize,
 }
 
 impl Cursor {
@@ -255,12 +257,14 @@ impl Cursor {
         let (run, redelivered) = match self.pieces.pop_front() {
             Some((Piece::Disk(run), redelivered)) => (run, redelivered),
             Some((Piece::Memory(seq, message), redelivered)) => {
-                self.buffer.push_back((seq, message, redelivered));
+                self.buffer
+                    .push_back((seq, message, redelivered, Location::NONE));
                 return Ok(());
             }
             None => return Ok(()),
         };
-        let max = (READ_BYTES / self.message_bytes.max(1)).clamp(1, max);
+        let max = (READ_BYTES / self.message_bytes.max(1)).clamp(1, max.min(self.read_max));
+        self.read_max = self.read_max.saturating_mul(16);
         let stored = crate::ready::read_run(store, queue, &run, self.near, max as u32)?;
         if let Some(last) = stored.last() {
             (self.near, self.message_bytes) = (last.location, last.message.encoded_len());
@@ -274,14 +278,30 @@ impl Cursor {
             };
             self.pieces.push_front((Piece::Disk(rest), redelivered));
         }
-        let messages = stored.into_iter().map(|s| (s.seq, s.message, redelivered));
+        let messages = stored
+            .into_iter()
+            .map(|s| (s.seq, s.message, redelivered, s.location));
         self.buffer.extend(messages);
         Ok(())
     }
 }
 
-/// The publish time and a message's offset in its entry. Queues that share a message have equal keys.
-type Key = (u64, u32);
+/// A message's period, its record, its publish time, and its offset in its entry. Queues that share a
+/// message have equal keys.
+type Key = (u64, Location, u64, u32);
+
+/// Queues meet at a shared message only if keys ascend in each of them. The times of concurrent
+/// publishers do not, and compaction reorders records. So records decide only within a period.
+fn key_of(message: &Message, location: Location) -> Key {
+    const PERIOD_MS: u64 = 128;
+    let record = if location.is_journaled() {
+        location
+    } else {
+        Location::NONE
+    };
+    let time_ms = message.time_ms();
+    (time_ms / PERIOD_MS, record, time_ms, message.offset())
+}
 
 /// Reads the captures of several queues as a k-way merge by publish time.
 ///
@@ -318,6 +338,7 @@ impl CaptureReader {
                     buffer: VecDeque::new(),
                     near: Location::NONE,
                     message_bytes: READ_BYTES,
+                    read_max: 1,
                 });
             }
         }
@@ -344,9 +365,8 @@ impl CaptureReader {
         while let Some(&at) = self.advanced.last() {
             let cursor = &mut self.cursors[at];
             cursor.fill(self.queues[cursor.queue].id, max, store)?;
-            if let Some((_, message, _)) = cursor.buffer.front() {
-                let key = (message.time_ms(), message.offset());
-                self.heads.push(Reverse((key, at)));
+            if let Some((_, message, _, location)) = cursor.buffer.front() {
+                self.heads.push(Reverse((key_of(message, *location), at)));
             }
             self.advanced.pop();
         }
@@ -357,7 +377,8 @@ impl CaptureReader {
             self.heads.pop();
             self.advanced.push(at);
             let cursor = &mut self.cursors[at];
-            let (queue, Some((seq, next, _))) = (&self.queues[cursor.queue], cursor.buffer.front())
+            let (queue, Some((seq, next, ..))) =
+                (&self.queues[cursor.queue], cursor.buffer.front())
             else {
                 continue;
             };
@@ -369,7 +390,7 @@ impl CaptureReader {
                 // Another message has the same key. The next call returns it.
                 break;
             }
-            if let Some((seq, message, redelivered)) = cursor.buffer.pop_front() {
+            if let Some((seq, message, redelivered, _)) = cursor.buffer.pop_front() {
                 positions.push(queue.position(seq, &message, redelivered));
                 match annotated {
                     Some(amendment) => return Ok(Some(message.with_amendment(amendment))),

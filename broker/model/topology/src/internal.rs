@@ -19,8 +19,8 @@ pub use crate::pattern::variables::{fill_pattern, shares_wildcard};
 pub use crate::paused_links::{LINK_IS_PAUSED, LinkId};
 pub use crate::pins::PIN_EXCHANGE;
 pub use crate::placement::moves::{
-    Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves,
-    OpenMove, ReplicaChoice, Wish,
+    Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle,
+    MovePlan, MoveTarget, Moves, OpenMove, ReplicaChoice, SHARING_QUEUES_MAX, Wish,
 };
 pub use crate::routing::Routing;
 pub use crate::sql::{Operator, Scalar};

@@ -8,9 +8,10 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
 use leveret_node::internal::MirrorReport;
+use leveret_topology::internal::Moves;
 use serde_json::{Value, json};
 
-use super::checks::queues_of;
+use super::checks::{queues_of, queues_where};
 use super::cluster::kind_of;
 use super::{Result, reply_timeout};
 
@@ -80,6 +81,28 @@ fn answer(node: &Node, request: &Request, report: &MirrorReport) -> Result {
             Vec::from_iter(&report.incomplete)
         );
         return failed(exit::TEMPORARY, "unknown", text, &report.incomplete);
+    }
+    if !report.lacking.is_empty() {
+        let (names, queues) =
+            queues_where(node, request, &|queue| report.lacking.contains(&queue.id));
+        let is_moving = |id| Moves::of(&node.topology()).wishes.contains_key(id);
+        let (code, result, advice) = if report.lacking.iter().all(is_moving) {
+            (
+                exit::TEMPORARY,
+                "unknown",
+                "They are moving; run the check again",
+            )
+        } else {
+            (
+                exit::UNAVAILABLE,
+                "error",
+                "Run apply_replica_policies to move them",
+            )
+        };
+        let mut value = value(result);
+        value["queues"] = json!(queues);
+        let text = format!("These queues have fewer replicas than they ask for. {advice}:{names}");
+        return Err(Failure::new(code, text).with_value(value));
     }
     let mut text = format!("All mirrors are equal\n\n{}\n", lines(Verdict::Equal));
     let needed = report.needed_nodes.iter();

@@ -99,10 +99,18 @@ pub(super) fn queues_of(
     request: &Request,
     groups: Option<&BTreeSet<GroupId>>,
 ) -> (String, Vec<Value>) {
+    let is_in_groups = |queue: &QueueInfo| groups.is_none_or(|ids| ids.contains(&queue.group));
+    queues_where(node, request, &is_in_groups)
+}
+
+/// Like [`queues_of`], for the queues that `is_affected` accepts.
+pub(super) fn queues_where(
+    node: &Node,
+    request: &Request,
+    is_affected: &dyn Fn(&QueueInfo) -> bool,
+) -> (String, Vec<Value>) {
     let visibility = Visibility::of(request);
-    let is_selected = |queue: &QueueInfo| {
-        visibility.shows(&queue.vhost) && groups.is_none_or(|ids| ids.contains(&queue.group))
-    };
+    let is_selected = |queue: &QueueInfo| visibility.shows(&queue.vhost) && is_affected(queue);
     let topology = node.topology();
     let queues = topology.queues().filter(|queue| is_selected(queue));
     let objects = queues

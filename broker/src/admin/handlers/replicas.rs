@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
@@ -36,11 +37,16 @@ pub fn sync(node: &Node, request: &Request) -> Result {
     QueueMoves(node.admin())
         .wait(&[queue.id], timeout)
         .map_err(move_failure)?;
+    let (queue, topology) = (queue_of(node, request)?, node.topology());
+    if ClusterFeature::QueueMoves.is_on(&*topology) && topology.lacks_replicas(&queue) {
+        return Err(refused(format!(
+            "{} has fewer replicas than it asks for. Run apply_replica_policies to move it",
+            queue.resource()
+        )));
+    }
+    drop(topology);
     let left = until.saturating_duration_since(leveret_host::now());
-    if node
-        .admin()
-        .synchronise(queue_of(node, request)?.group, left)
-    {
+    if node.admin().synchronise(queue.group, left) {
         return Ok(Output::Done.into());
     }
     let text = format!(

@@ -34,6 +34,8 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// How long a round continues while no waiting queue has room.
 const STALLED_MS: u64 = 8000;
 const POLL_MS: u64 = 500;
+/// The time in which every node learns that a disk has room again.
+const ALARM_END_MS: u64 = 3000;
 /// The time after which a node's exit no longer excuses anything.
 const SETTLE_MS: u64 = 5000;
 
@@ -231,7 +233,8 @@ impl Backlogs {
     }
 
     async fn move_on_small_disks(&self, cx: &Context, count: Option<usize>, bytes: u64) {
-        let (world, victim) = (&cx.world, cx.any_node());
+        let world = &cx.world;
+        let victim = cx.any_node();
         let trouble = match cx.between(0, 3) {
             0 => Trouble::None,
             1 => Trouble::Down(victim),
@@ -292,6 +295,8 @@ impl Backlogs {
             world.disk(node).set_capacity(LARGE_DISK_BYTES);
         }
         drop(outage);
+        // The next round would take the full node's old alarm for a new one.
+        world.sleep(ALARM_END_MS).await;
         await_moves(cx).await;
         let deadline = cx.deadline();
         while let Err(error) = check_mirrors(world, healthy[0], "9").await {

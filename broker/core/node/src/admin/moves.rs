@@ -8,6 +8,7 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_host::Age;
 use leveret_queue::QueueView;
+use leveret_replication::internal::Bundle;
 use leveret_topology::internal::{
     Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves, ReplicaChoice,
 };
@@ -16,10 +17,13 @@ use leveret_topology::{QueueId, QueueInfo, Topology};
 use super::Admin;
 use crate::QueueReports;
 use crate::membership::moves::balance::{Load, spread};
+use crate::membership::moves::planner::split_weak;
 use crate::membership::placement::ReplicaError;
 use crate::replicas::group_majorities::risk::name_queues;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long after a move a lack of room may end by itself, as the source's space comes back.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time over which `rebalance` measures the traffic.
 const SAMPLE_SECONDS: u64 = 2;
 
@@ -36,6 +40,16 @@ pub struct PlannedMove {
     pub bytes: u64,
     /// The index of the new group among those of its class.
     rank: usize,
+}
+
+/// The size of a queue whose leader cannot measure it.
+pub(super) fn unread(view: &QueueView) -> Bundle {
+    let depth = &view.depth;
+    Bundle::unread(
+        view.id,
+        depth.ready + depth.unacked,
+        depth.ready_bytes + depth.unacked_bytes,
+    )
 }
 
 /// Moves queues for an operator.
@@ -78,9 +92,13 @@ impl QueueMoves<'_> {
     /// A target has no room, or `timeout` has passed. The moves stay requested.
     pub fn wait(&self, queues: &[QueueId], timeout: Duration) -> Result<(), ReplicaError> {
         let (base, begun) = (&self.0.base, leveret_host::now());
+        let mut moved_at = None;
         loop {
             let topology = base.topology();
             let moves = Moves::of(&topology);
+            if moves.open.iter().any(|open| open.bytes > 0) {
+                moved_at = Some(leveret_host::now());
+            }
             let waiting = BTreeMap::from_iter(
                 queues
                     .iter()
@@ -94,6 +112,7 @@ impl QueueMoves<'_> {
             if let Some(full) = obstacles
                 .clone()
                 .find(|obstacle| matches!(obstacle, MoveObstacle::NoRoom(_)))
+                .filter(|_| moved_at.is_none_or(|at| at.age() >= RECLAIM_TIMEOUT))
             {
                 return Err(ReplicaError::Refused(format!(
                     "{full}. These queues keep their replicas, and move once there is room:{}",
@@ -143,7 +162,15 @@ impl QueueMoves<'_> {
         )
     }
 
-    /// Measures the queues, and plans moves among those that `may_move` accepts.
+    /// The queues of one group, joined where they share many messages.
+    fn bundles(&self, group: GroupId, views: &[&QueueView]) -> Vec<Bundle> {
+        let ids = Vec::from_iter(views.iter().map(|view| QueueId(view.id)));
+        let measured = (self.0.queue_mover)().and_then(|mover| mover.measure(group, &ids));
+        split_weak(&measured.unwrap_or_else(|| views.iter().copied().map(unread).collect()))
+    }
+
+    /// Measures the queues, and plans moves among those that `may_move` accepts. Queues that share
+    /// messages go to the same group.
     pub fn plan(
         &self,
         reports: &QueueReports,
@@ -167,50 +194,55 @@ impl QueueMoves<'_> {
         };
         let before = sample();
         leveret_host::thread::sleep(Duration::from_secs(SAMPLE_SECONDS));
-        let (mut peers, mut classes) = (BTreeMap::new(), BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
-        for (id, view) in sample() {
+        let (after, mut groups) = (sample(), BTreeMap::<GroupId, Vec<&QueueView>>::new());
+        let mut staying = BTreeMap::new();
+        for (id, view) in &after {
             let topology = self.0.base.topology();
-            let is_staying =
-                |queue: &&Arc<QueueInfo>| !Moves::of(&topology).wishes.contains_key(&queue.id);
-            let Some(queue) = topology
-                .queue_by_id(QueueId(id))
-                .filter(is_staying)
-                .cloned()
-            else {
-                continue;
-            };
-            let class = peers
-                .entry(queue.group)
-                .or_insert_with(|| self.peers_of(&topology, queue.group));
-            drop(topology);
-            let Some(group) = class.0.iter().position(|id| *id == queue.group) else {
-                continue;
-            };
-            let (queues, loads) = classes.entry(class.clone()).or_default();
-            loads.push(Load {
-                group,
-                traffic: before
-                    .get(&id)
-                    .map_or(0, |before| events(&view).saturating_sub(events(before)))
-                    / SAMPLE_SECONDS,
+            if let Some(queue) = topology.queue_by_id(QueueId(*id))
+                && !Moves::of(&topology).wishes.contains_key(&queue.id)
+            {
+                groups.entry(queue.group).or_default().push(view);
+                staying.insert(*id, Arc::clone(queue));
+            }
+        }
+        let describe = |(id, _): &(u64, u64)| {
+            let view = after.get(id)?;
+            let earlier = before.get(id).map_or_else(|| events(view), events);
+            Some(PlannedMove {
+                queue: Arc::clone(staying.get(id)?),
+                target: None,
+                traffic: events(view).saturating_sub(earlier) / SAMPLE_SECONDS,
                 bytes: view.depth.ready_bytes + view.depth.unacked_bytes,
-                may_move: may_move(&queue),
-            });
-            queues.push(queue);
+                rank: 0,
+            })
+        };
+        let mut classes = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+        for (id, views) in groups {
+            let class = self.peers_of(&self.0.base.topology(), id);
+            let Some(group) = class.0.iter().position(|peer| *peer == id) else {
+                continue;
+            };
+            let (units, loads) = classes.entry(class).or_default();
+            for bundle in self.bundles(id, &views) {
+                let unit = Vec::from_iter(bundle.queues.iter().filter_map(describe));
+                loads.push(Load {
+                    group,
+                    traffic: unit.iter().map(|planned| planned.traffic).sum(),
+                    bytes: bundle.bytes,
+                    may_move: unit.iter().all(|planned| may_move(&planned.queue)),
+                });
+                units.push(unit);
+            }
         }
         let mut plan = Vec::new();
-        for ((groups, missing), (queues, loads)) in classes {
-            plan.extend(
-                spread(&loads, groups.len() + missing)
-                    .into_iter()
-                    .map(|(at, rank)| PlannedMove {
-                        queue: Arc::clone(&queues[at]),
-                        target: groups.get(rank).copied(),
-                        traffic: loads[at].traffic,
-                        bytes: loads[at].bytes,
-                        rank,
-                    }),
-            );
+        for ((groups, missing), (mut units, loads)) in classes {
+            for (at, rank) in spread(&loads, groups.len() + missing) {
+                plan.extend(units[at].drain(..).map(|planned| PlannedMove {
+                    target: groups.get(rank).copied(),
+                    rank,
+                    ..planned
+                }));
+            }
         }
         plan
     }

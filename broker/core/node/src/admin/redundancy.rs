@@ -3,10 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
+use leveret_topology::QueueId;
+use leveret_topology::internal::Moves;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
+
+/// The interval at which a check looks whether queues have moved.
+const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time that the wait for moves leaves to the comparison, unless that is over half the timeout.
+const COMPARE_TIME: Duration = Duration::from_secs(5);
+/// The queues that one hold of the topology's lock examines.
+const SLICE_QUEUES: usize = 1024;
 
 /// The result of [`Admin::check_mirrors`].
 #[derive(Debug, Default)]
@@ -15,6 +25,8 @@ pub struct MirrorReport {
     pub groups: Vec<GroupCheck>,
     /// The groups whose replicas are equal, but which still wait for a further one.
     pub incomplete: BTreeSet<GroupId>,
+    /// The queues whose groups have fewer replicas than they ask for.
+    pub lacking: BTreeSet<QueueId>,
     /// The nodes that cannot stop although all groups are complete, by name, with the reason.
     pub needed_nodes: BTreeMap<String, String>,
 }
@@ -31,7 +43,8 @@ impl Admin {
         let are_equal =
             |groups: &[GroupCheck]| groups.iter().all(|g| g.verdict() == Verdict::Equal);
         let mut report = MirrorReport {
-            groups: cluster.mirror_check.compare(timeout),
+            lacking: self.await_requested_replicas(timeout - COMPARE_TIME.min(timeout / 2)),
+            groups: cluster.mirror_check.compare(left()),
             ..MirrorReport::default()
         };
         if !are_equal(&report.groups) {
@@ -54,6 +67,31 @@ impl Admin {
         }
         report.needed_nodes = majorities.needed_nodes(&views);
         Some(report)
+    }
+
+    /// Returns the queues that lack replicas, after waiting up to `timeout` for those that move.
+    /// Before the cluster can move queues, each has what its release has given it.
+    fn await_requested_replicas(&self, timeout: Duration) -> BTreeSet<QueueId> {
+        if !ClusterFeature::QueueMoves.is_on(&self.base) {
+            return BTreeSet::new();
+        }
+        let begun = leveret_host::now();
+        let mut lacking = Vec::from_iter(self.base.topology().queues().map(|queue| queue.id));
+        loop {
+            let mut is_moving = false;
+            for slice in std::mem::take(&mut lacking).chunks(SLICE_QUEUES) {
+                let topology = self.base.topology();
+                let queues = slice.iter().filter_map(|id| topology.queue_by_id(*id));
+                for queue in queues.filter(|queue| topology.lacks_replicas(queue)) {
+                    is_moving |= Moves::of(&topology).wishes.contains_key(&queue.id);
+                    lacking.push(queue.id);
+                }
+            }
+            if !is_moving || begun.age() >= timeout || self.base.stop().is_exiting() {
+                return lacking.into_iter().collect();
+            }
+            leveret_host::thread::sleep(MOVE_POLL_INTERVAL);
+        }
     }
 
     /// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.

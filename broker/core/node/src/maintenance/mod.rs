@@ -6,6 +6,7 @@ mod breakdown;
 mod budget;
 mod idle;
 mod locators;
+mod moved;
 mod reclaim;
 pub(crate) mod storage;
 

@@ -8,6 +8,7 @@ use leveret_host::Age;
 use leveret_storage::{Location, SegmentInfo};
 
 use super::idle::{IdleWatch, sealed_bytes};
+use super::moved::MoveWatch;
 use crate::recovery::local_damage::Damage;
 use crate::{Base, ResourceMonitor, Storage};
 
@@ -61,6 +62,7 @@ pub(super) struct Reclaimer {
     /// Since when an idle node's logs hold more segments than it is to keep.
     unpurged_since: Option<Instant>,
     idle: IdleWatch,
+    moves: MoveWatch,
 }
 
 /// Whether logs that start at `start` hold a segment beyond the last `keep_bytes` of the journal.
@@ -96,6 +98,7 @@ impl Reclaimer {
             damaged_since: None,
             unpurged_since: None,
             idle: IdleWatch::new(storage, monitor),
+            moves: MoveWatch::default(),
             base,
             storage: Arc::clone(storage),
             damage: Arc::clone(damage),
@@ -178,6 +181,7 @@ impl Reclaimer {
             let is_replicated = self.storage.queues.is_replicated();
             self.owed = if is_replicated { 3 } else { 1 };
         }
+        self.owed = self.owed.max(self.moves.poll(&self.base));
         if self.owed == 0
             && self.last_round.age() >= interval / OWED_DIVISOR
             && self.must_purge_logs(interval)
@@ -234,6 +238,9 @@ impl Reclaimer {
             false => written.max(RELOCATE_BYTES_MAX),
         };
         let mut log_keep_bytes = self.idle.log_keep_bytes(&self.base);
+        if self.moves.awaits_space(self.owed > 0) {
+            log_keep_bytes = log_keep_bytes.min(end.offset().into());
+        }
         if self.damaged_since.is_some() {
             let journal = self.base.store().journal();
             log_keep_bytes = log_keep_bytes.min(self.damage.replayed.log_keep_bytes(journal));

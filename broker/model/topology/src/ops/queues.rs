@@ -113,9 +113,11 @@ impl Topology {
         if outcome.queue.is_none() {
             let choices = take_queue_choices(&mut declare, self)?;
             self.mark_choices(&mut declare, &choices);
+            let is_restored = choices.given.is_some();
             let given = choices.given.unwrap_or_default();
             let class = self.class_of(&declare, &given);
-            let placed = self.place_queue(index, &declare, class);
+            let kept = self.restored_group(&declare, class.as_ref().filter(|_| is_restored));
+            let placed = kept.or_else(|| self.place_queue(index, &declare, class));
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
             let mut queue = vhost.new_queue(QueueId(index), &declare);
             queue.keep_priority(given.max_priority);

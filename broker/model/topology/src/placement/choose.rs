@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use leveret_bytes::internal::ClusterFeature;
+
 use super::{
     InitialMember, MemberRules, PLACED_DURABLE, PLACED_TRANSIENT, PlacedGroup, PlacedReplica,
     PlacementChange, ReplicaClass, ReplicaState,
@@ -79,6 +81,18 @@ impl Topology {
         let choose =
             |class| self.choose_placed_group(index, class, durable, declare.placement.mirrored);
         class.and_then(choose).or(base)
+    }
+
+    /// The placed group that a restored queue names, if it has the queue's class. The queue then
+    /// shares its messages with the same queues as before its backup.
+    pub(crate) fn restored_group(
+        &self,
+        declare: &DeclareQueue,
+        class: Option<&ReplicaClass>,
+    ) -> Option<u32> {
+        let class = class.filter(|_| ClusterFeature::PlannedMoves.is_on(self))?;
+        let mut ids = self.groups_of(class, declare.durable).map(|(id, _)| id);
+        ids.find(|id| *id == declare.placement.mirrored)
     }
 
     /// The placed group for a new queue. `None` if its class has no group and all ids are used.
@@ -208,6 +222,16 @@ impl Topology {
     /// ones, then those in the zones that the group uses least, then those with the fewest
     /// replicas.
     pub(super) fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<u64> {
+        self.ranked_nodes(class, durable, &|_| 0)
+    }
+
+    /// Like [`Topology::initial_nodes`]. Among the nodes without a name, `unfitness` counts first.
+    pub(super) fn ranked_nodes(
+        &self,
+        class: &ReplicaClass,
+        durable: bool,
+        unfitness: &dyn Fn(u64) -> u8,
+    ) -> Vec<u64> {
         let groups = || {
             let ids = if durable {
                 PLACED_DURABLE
@@ -220,7 +244,7 @@ impl Topology {
         let firsts = || groups().filter_map(|group| group.initial.first());
         let led = |node| firsts().filter(|first| first.node == node).count();
         let zone = |node: &NodeInfo| self.node_placement(node.id).zone;
-        let is_away = |node: &NodeInfo| !node.up || node.maintenance;
+        let is_away = |node: &NodeInfo| (unfitness(node.id), !node.up || node.maintenance);
         let mut left: Vec<&NodeInfo> = self.eligible_nodes().collect();
         let mut chosen: Vec<&NodeInfo> = Vec::new();
         while chosen.len() < usize::from(class.count) {

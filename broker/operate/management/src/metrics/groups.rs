@@ -17,8 +17,8 @@ pub(super) fn write(text: &mut Text, api: &Api) {
     );
     gauge(
         "leveret_groups_without_majority",
-        "Groups of which this node reaches no majority",
-        &|g| u64::from(!g.has_majority),
+        "Groups in use of which this node reaches no majority",
+        &|g| u64::from(!g.has_majority && (g.queues > 0 || g.replicas_asked.is_none())),
     );
     gauge(
         "leveret_queues_without_majority",

@@ -101,11 +101,6 @@ pub(super) fn raft(text: &mut Text, api: &Api, node: &NodeReport) {
             "Entries of a group that are applied here",
             |g| g.applied_index,
         ),
-        (
-            "leveret_group_spare_members",
-            "Members of a group that may be lost before it stops",
-            |g| g.spare as u64,
-        ),
     ] {
         text.head(name, "gauge", help);
         for group in groups {
@@ -113,6 +108,20 @@ pub(super) fn raft(text: &mut Text, api: &Api, node: &NodeReport) {
             text.line(name, &labels(&[("group", &number)]), of(group));
         }
     }
+    let name = "leveret_group_spare_members";
+    text.head(
+        name,
+        "gauge",
+        "Members of a group that may be lost before it stops",
+    );
+    let topology = api.metadata.topology();
+    // A placed group outlasts its last queue, and stops nothing then.
+    let is_used = |id| topology.placed_group(id).is_none() || topology.queues_in(id) > 0;
+    for group in groups.iter().filter(|group| is_used(group.group)) {
+        let number = group.group.to_string();
+        text.line(name, &labels(&[("group", &number)]), group.spare as u64);
+    }
+    drop(topology);
     let name = "leveret_replication_lag_entries";
     text.head(
         name,

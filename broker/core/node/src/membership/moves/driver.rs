@@ -2,15 +2,18 @@
 //!
 //! The driver stores nothing. If it fails at any point, a leader of either group aborts the move.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_host::Age;
-use leveret_replication::internal::{Outgoing, Step};
+use leveret_replication::internal::{Bundle, Outgoing, Step};
 use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 
+use super::attempt::Ending;
 use super::pace::DutyCycle;
 use super::requests::{POLL_INTERVAL, Request};
+use super::space::SPACE_TIMEOUT;
 use super::{COMMAND_TIMEOUT, QueueMover};
 
 /// The size at which a step is sent.
@@ -29,12 +32,18 @@ const FENCED_TIMEOUT: Duration = Duration::from_secs(5);
 const STAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of progress reports and of checks of the target's free space.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The free space is also checked after each such share of a segment.
+const CHECK_SHARE: u64 = 16;
+/// How long a node of the target may seem full. It does while it prepares a segment.
+const FULL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a move waits for a slow node of the target, and for the switches of other moves.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Moved<T = ()> = Result<T, MoveObstacle>;
 
 impl QueueMover {
     /// Returns whether the change was accepted in time.
-    fn commit(&self, change: MoveChange) -> bool {
+    pub(super) fn commit(&self, change: MoveChange) -> bool {
         let (sender, outcome) = crossbeam_channel::bounded(1);
         let on_done = move |result: Result<_, _>| _ = sender.send(result.is_ok());
         self.groups
@@ -50,8 +59,15 @@ impl QueueMover {
         false
     }
 
-    /// Proposes `start`, and runs its move to the end.
-    pub(super) fn drive(&self, start: MoveChange, token: u64) -> Moved {
+    /// Proposes `start`, and runs its move to the end. `measured` has the queues that share messages,
+    /// and `planned` the bytes of the plan. Returns `None` if the start was refused.
+    pub(super) fn drive(
+        &self,
+        start: MoveChange,
+        token: u64,
+        measured: &[Bundle],
+        planned: Option<u64>,
+    ) -> Option<Ending> {
         let is_accepted = self.commit(start);
         let own = Moves::of(&self.base.topology())
             .open
@@ -59,18 +75,30 @@ impl QueueMover {
             .find(|open| open.token == token)
             .cloned();
         let Some(open) = own else {
-            return is_accepted.then_some(()).ok_or(MoveObstacle::Unavailable);
+            return is_accepted.then_some(Ending::Moved);
         };
         let (source, target, queues) = (open.source, open.target, open.queues.len());
-        let result = Driver::begin(self, &open).and_then(Driver::run);
-        match &result {
-            Ok(()) => tracing::info!(source, target, queues, "moved queues to another group"),
+        let bundles = bundles_of(&open, measured);
+        let bytes = planned.unwrap_or_else(|| bundles.iter().map(|bundle| bundle.bytes).sum());
+        match Driver::begin(self, &open, &bundles, bytes).and_then(Driver::run) {
+            Ok(fenced) => {
+                let fenced_ms = fenced.as_millis() as u64;
+                tracing::info!(
+                    source,
+                    target,
+                    queues,
+                    bytes,
+                    fenced_ms,
+                    "moved queues to another group"
+                );
+                Some(Ending::Moved)
+            }
             Err(obstacle) => {
                 tracing::info!(source, target, queues, reason = %obstacle, "a move of queues did not finish; it is retried while they need it");
-                self.commit(MoveChange::Abort(open.id, obstacle.clone()));
+                self.commit(MoveChange::Abort(open.id, obstacle));
+                Some(Ending::Failed)
             }
         }
-        result
     }
 
     /// Repeats `attempt` until it has a result, while the move is open and this node leads its source.
@@ -104,6 +132,20 @@ impl QueueMover {
     }
 }
 
+/// The bundles of `measured` with only the queues of a move, and one for each further queue.
+fn bundles_of(open: &OpenMove, measured: &[Bundle]) -> Vec<Bundle> {
+    let mut left = BTreeSet::from_iter(open.queues.iter().map(|id| id.0));
+    let mut bundles = measured.to_vec();
+    for bundle in &mut bundles {
+        bundle.queues.retain(|(id, _)| left.remove(id));
+        let apart = bundle.queues.iter().map(|(_, bytes)| bytes).sum();
+        bundle.bytes = bundle.bytes.min(apart);
+    }
+    bundles.retain(|bundle| !bundle.queues.is_empty());
+    bundles.extend(left.into_iter().map(|id| Bundle::unread(id, 0, 0)));
+    bundles
+}
+
 struct Driver<'a> {
     mover: &'a QueueMover,
     open: &'a OpenMove,
@@ -114,6 +156,10 @@ struct Driver<'a> {
     /// The queues' messages at the last round, and how many of them that round left.
     messages: u64,
     remaining: u64,
+    /// The expected size of the copy, the bytes sent so far, and those at the last check of space.
+    expected_bytes: u64,
+    sent_bytes: u64,
+    checked_bytes: u64,
     reported_at: Instant,
     duty_cycle: DutyCycle,
     /// When the last wait before a step ended.
@@ -121,7 +167,12 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn begin(mover: &'a QueueMover, open: &'a OpenMove) -> Moved<Driver<'a>> {
+    fn begin(
+        mover: &'a QueueMover,
+        open: &'a OpenMove,
+        bundles: &[Bundle],
+        expected_bytes: u64,
+    ) -> Moved<Driver<'a>> {
         let group = &mover
             .groups
             .mirrored(open.source)
@@ -138,7 +189,7 @@ impl<'a> Driver<'a> {
         mover
             .poll(open, STEP_TIMEOUT, outcome)?
             .ok_or(MoveObstacle::Interrupted)?;
-        let (source, step) = Outgoing::begin(group, open.id, &queues);
+        let (source, step) = Outgoing::begin(group, open.id, &queues, bundles);
         Ok(Driver {
             mover,
             open,
@@ -147,17 +198,26 @@ impl<'a> Driver<'a> {
             is_fenced: false,
             messages: 0,
             remaining: 0,
+            expected_bytes,
+            sent_bytes: 0,
+            checked_bytes: 0,
             reported_at: leveret_host::now(),
             duty_cycle: DutyCycle::default(),
             resumed_at: leveret_host::now(),
         })
     }
 
-    fn run(mut self) -> Moved {
-        let (mover, open) = (self.mover, self.open);
-        self.check_room(self.source.stored_bytes())?;
+    /// Returns the time from the fence to the switch.
+    fn run(mut self) -> Moved<Duration> {
+        let mover = self.mover;
+        let open = self.open;
+        self.check_room(self.expected_bytes)?;
         self.await_staying_majority()?;
         self.catch_up()?;
+        self.await_followers();
+        let _permit = mover.poll(open, WAIT_TIMEOUT, || {
+            mover.fences.try_take(open.queues.len())
+        });
         self.await_staying_majority()?;
         // The next eras would send the dead letters in flight again. They do so if this times out.
         let drain = |group| {
@@ -173,6 +233,7 @@ impl<'a> Driver<'a> {
         self.catch_up()?;
 
         self.is_fenced = true;
+        let fenced_at = leveret_host::now();
         let fence = || {
             Some(self.source.fence(mover.base.now_ms())).filter(|outcome| *outcome != Some(false))
         };
@@ -201,12 +262,15 @@ impl<'a> Driver<'a> {
             .map(|(session, batch)| (session.node, session.incarnation, *batch))
             .collect();
         let is_switched = mover.commit(MoveChange::Switch { id: open.id, cut });
-        is_switched.then_some(()).ok_or(MoveObstacle::Interrupted)
+        is_switched
+            .then(|| fenced_at.age())
+            .ok_or(MoveObstacle::Interrupted)
     }
 
     /// Fails if the target's majority needs a node that an operator may be about to stop.
     fn await_staying_majority(&self) -> Moved {
-        let (mover, open) = (self.mover, self.open);
+        let mover = self.mover;
+        let open = self.open;
         mover.poll(open, STAY_TIMEOUT, || {
             let holders = mover.base.topology().holders_of(open.target);
             let stays = |node: &&u64| {
@@ -224,16 +288,44 @@ impl<'a> Driver<'a> {
 
     /// Fails if a reachable node of the target cannot store `bytes`.
     fn check_room(&self, bytes: u64) -> Moved {
-        let holders = self.mover.base.topology().holders_of(self.open.target);
-        let is_full = |node: &u64| {
-            self.mover
-                .ask(*node, &Request::FreeSpace, FENCED_TIMEOUT)
-                .is_some_and(|free| free <= bytes)
-        };
-        match holders.into_iter().find(is_full) {
-            Some(node) => Err(MoveObstacle::NoRoom(self.mover.rpc.name_of(node))),
-            None => Ok(()),
+        let mover = self.mover;
+        let open = self.open;
+        let mut full = None;
+        let checked = mover.poll(open, FULL_TIMEOUT, || {
+            let holders = mover.base.topology().holders_of(open.target);
+            let free = |node| Some((node, mover.ask(node, &Request::FreeSpace, SPACE_TIMEOUT)?));
+            full = holders
+                .into_iter()
+                .filter_map(free)
+                .find(|(_, free)| *free <= bytes);
+            // An alarm is no passing state.
+            full.is_none_or(|(_, free)| free == 0).then_some(())
+        });
+        full.map_or(checked, |(node, _)| {
+            Err(MoveObstacle::NoRoom(mover.rpc.name_of(node)))
+        })
+    }
+
+    fn check_interval_bytes(&self) -> u64 {
+        self.mover.base.config.journal.segment_size_bytes / CHECK_SHARE
+    }
+
+    /// Waits until the target's reachable nodes have stored a large copy. The reservation ends with
+    /// the move, and the next planner would take their space for free.
+    fn await_followers(&self) {
+        if self.sent_bytes < self.check_interval_bytes() {
+            return;
         }
+        let mover = self.mover;
+        let open = self.open;
+        let request = Request::Applied(open.target, open.id);
+        let mut behind = mover.base.topology().holders_of(open.target);
+        // A majority is enough for the move, so a node that stays behind does not fail it.
+        let _ = mover.poll(open, WAIT_TIMEOUT, || {
+            let applied = |node| mover.ask(node, &request, SPACE_TIMEOUT);
+            behind.retain(|node| applied(*node).is_some_and(|step| step + 1 < self.step.number));
+            behind.is_empty().then_some(())
+        });
     }
 
     /// Copies until the target lacks little. Its last commit shows that the target is available.
@@ -254,9 +346,18 @@ impl<'a> Driver<'a> {
                     .groups
                     .proposals()
                     .submit_once(&progress, Box::new(drop));
-                self.check_room(self.source.stored_bytes() / 100 * (100 - percent))?;
                 self.reported_at = leveret_host::now();
+            } else if self.sent_bytes - self.checked_bytes < self.check_interval_bytes() {
+                continue;
             }
+            // The estimate may be too low, and publishers add messages, so a further round must fit.
+            let next_round = if self.remaining > 0 { bytes as u64 } else { 0 };
+            self.check_room(
+                self.expected_bytes
+                    .saturating_sub(self.sent_bytes)
+                    .max(next_round),
+            )?;
+            self.checked_bytes = self.sent_bytes;
         }
         Ok(())
     }
@@ -264,8 +365,6 @@ impl<'a> Driver<'a> {
     /// Returns the round's size.
     fn copy_round(&mut self) -> Moved<usize> {
         let mut round = self.source.round().ok_or(MoveObstacle::Interrupted)?;
-        (self.messages, self.remaining) = (round.messages, round.remaining);
-        self.duty_cycle.begin_round(round.taken, round.remaining);
         let (store, group, mut bytes) = (self.mover.base.bodies(), self.open.source, 0);
         let unreadable = |error| {
             store.read_failures().report(group, error);
@@ -282,6 +381,9 @@ impl<'a> Driver<'a> {
             }
             self.step.entries.push(entry);
         }
+        (self.messages, self.remaining) = (round.messages, round.remaining);
+        self.duty_cycle.end_round(round.taken, round.remaining);
+        self.source.finish(round).ok_or(MoveObstacle::Interrupted)?;
         Ok(bytes)
     }
 
@@ -329,6 +431,7 @@ impl<'a> Driver<'a> {
     /// Commits the step in the target. Returns the number of messages in the copy.
     fn send(&mut self) -> Moved<u64> {
         self.pace(self.step.bytes())?;
+        self.sent_bytes += self.step.bytes() as u64;
         let (mover, target) = (self.mover, self.open.target);
         let next = Step {
             id: self.open.id,

@@ -1,30 +1,35 @@
 //! Moves queues between groups while they serve; see `docs/internals/moves.md`.
 //!
 //! This module starts the moves out of the groups that the node leads, and aborts those that have
-//! lost their driver. `driver` runs one move, and `requests` is the target's side. `balance`
-//! plans the moves of `rebalance`.
+//! lost their driver.
+//!
+//! - `planner` decides which queues move now, and where to. `space` gathers its inputs.
+//! - `attempt` starts what the planner decides, and `driver` runs that move.
+//! - `requests` is the target's side.
+//! - `balance` chooses the queues that `rebalance` asks to move.
 
+mod attempt;
 pub(crate) mod balance;
 mod driver;
 mod pace;
+pub(crate) mod planner;
 mod requests;
+mod space;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
-use leveret_cluster::{GroupId, is_durable};
 use leveret_host::Age;
 use leveret_replication::leader::DeadLetterPause;
-use leveret_topology::internal::{
-    Command, MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, Moves, OpenMove,
-    RestoreHold,
-};
-use leveret_topology::{QueueId, Topology};
+use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 
+use self::attempt::{Attempt, Ending, wishing};
+use self::pace::Fences;
 use crate::Base;
 use crate::replicas::groups::Groups;
 use crate::replicas::rpc::PeerRpc;
@@ -40,14 +45,20 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a group's next attempt. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// The delay before the queues of a group that have no target are planned again.
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(1);
+/// An attempt that starts nothing is followed by a pause of this many times its duration.
+const PLANNING_REST_FACTOR: u32 = 10;
 
 /// This node's attempts to move queues out of one group.
 #[derive(Default)]
 struct Attempts {
     /// The token of the running driver.
     token: Option<u64>,
-    /// The consecutive failures, and the time of the last one.
-    failures: Option<(u32, Instant)>,
+    /// The consecutive failures.
+    failures: u32,
+    /// No attempt starts before this time.
+    due: Option<Instant>,
 }
 
 /// A node's part in moving queues.
@@ -60,6 +71,7 @@ pub(crate) struct QueueMover {
     pauses: Mutex<LiteMap<(u64, GroupId), DeadLetterPause>>,
     /// When the catch-up rate allows this node's next step.
     next_step: Mutex<Instant>,
+    fences: Fences,
 }
 
 impl QueueMover {
@@ -71,12 +83,15 @@ impl QueueMover {
             attempts: Mutex::default(),
             pauses: Mutex::default(),
             next_step: Mutex::new(leveret_host::now()),
+            fences: Fences::default(),
         })
     }
 
     /// Runs until the groups stop.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stalled = LiteMap::new();
+        // The groups that have queues to move, and the metadata index at which they were listed.
+        let (mut sources, mut listed_at) = (BTreeSet::new(), None);
         while !self.groups.is_stopping() {
             let changed = self.base.topology.changed.notified();
             let (open, has_wishes) = {
@@ -96,7 +111,15 @@ impl QueueMover {
             }
             self.pass_lost_moves().await;
             if has_wishes {
-                self.start_drivers();
+                let index = self.base.topology.latest_command();
+                let latest = Some((index, Moves::of(&self.base.topology()).wishes.len()));
+                if std::mem::replace(&mut listed_at, latest) != latest {
+                    sources.clear();
+                    sources.extend(wishing(&self.base.topology()).map(|queue| queue.group));
+                }
+                sources
+                    .iter()
+                    .for_each(|source| self.start_attempt(*source));
             } else if open.is_empty() {
                 let _ = tokio::time::timeout(IDLE_INTERVAL, changed).await;
             }
@@ -180,100 +203,51 @@ impl QueueMover {
         {}
     }
 
-    /// The base group with the fewest queues among those that `source` can move queues to now.
-    fn emptiest_base(&self, topology: &Topology, source: GroupId) -> GroupId {
-        let ids = self
-            .groups
-            .base_groups()
-            .iter()
-            .map(|mirrored| mirrored.group.id());
-        // Sources that start at the same time break a tie differently.
-        let rank = |id: &GroupId| {
-            (
-                Moves::of(topology).of_group(*id).is_some(),
-                topology.queue_count(*id),
-                id ^ source,
-            )
-        };
-        ids.filter(|id| is_durable(*id) == is_durable(source))
-            .min_by_key(rank)
-            .unwrap_or(source)
-    }
-
-    /// Starts a driver for each group that this node serves, and that has queues to move.
-    fn start_drivers(self: &Arc<Self>) {
-        let topology = self.base.topology();
-        let moves = Moves::of(&topology);
-        let mut attempts = self.attempts.lock();
-        let mut ready = BTreeMap::new();
-        for group in self.groups.all_groups().map(|mirrored| &mirrored.group) {
-            let Attempts { token, failures } = attempts.entry(group.id()).or_default();
-            let is_due = failures.is_none_or(|(count, at)| {
-                at.age() >= BACKOFF_MAX.min(BACKOFF_MIN * (1 << count.min(8)) / 2)
-            });
-            if is_due
-                && token.is_none()
-                && group.leader_term() > 0
-                && moves.of_group(group.id()).is_none()
-            {
-                ready.insert(group.id(), Vec::new());
-            }
-        }
-        for queue in moves
-            .wishes
-            .keys()
-            .filter_map(|id| topology.queue_by_id(*id))
+    /// Starts an attempt for a group that has queues to move, if this node serves it.
+    fn start_attempt(self: &Arc<Self>, source: GroupId) {
+        let mirrored = self.groups.mirrored(source);
+        if mirrored.is_none_or(|mirrored| mirrored.group.leader_term() == 0)
+            || Moves::of(&self.base.topology()).of_group(source).is_some()
+            || self.groups.is_shutting_down()
         {
-            if let Some(queues) = ready
-                .get_mut(&queue.group)
-                .filter(|_| RestoreHold::of_queue(queue).is_none())
-            {
-                queues.push(queue);
-            }
+            return;
         }
-        for (source, mut queues) in ready.into_iter().filter(|(_, queues)| !queues.is_empty()) {
-            let (own, token) = (
-                attempts.entry(source).or_default(),
-                leveret_host::random::fast(),
-            );
-            // One queue that cannot move must not hold up the others: a retry takes a smaller sample.
-            let failures = own.failures.map_or(0, |(count, _)| count);
-            let first = token as usize % queues.len();
-            queues.rotate_left(first);
-            queues.truncate(
-                (queues.len().min(MOVE_QUEUES_MAX) >> failures.saturating_sub(1).min(10)).max(1),
-            );
-            let base = match topology.destination_of(queues[0]) {
-                MoveDestination::Everywhere => self.emptiest_base(&topology, source),
-                MoveDestination::Group(_) | MoveDestination::Class(_) => source,
+        let mut attempts = self.attempts.lock();
+        let own = attempts.entry(source).or_default();
+        let begun = leveret_host::now();
+        if own.token.is_some() || own.due.is_some_and(|due| begun < due) {
+            return;
+        }
+        let (token, failures) = (
+            *own.token.insert(leveret_host::random::fast()),
+            own.failures,
+        );
+        drop(attempts);
+        let mover = Arc::clone(self);
+        leveret_host::spawn_blocking(move || {
+            let attempt = Attempt {
+                mover: &mover,
+                source,
+                token,
+                failures,
             };
-            if !topology.can_start_move(queues[0], base) || self.groups.is_shutting_down() {
-                continue;
-            }
-            own.token = Some(token);
-            let queues: Vec<QueueId> = queues.iter().map(|queue| queue.id).collect();
-            let mover = Arc::clone(self);
-            leveret_host::spawn_blocking(move || {
-                let has_failed = mover
-                    .drive(
-                        MoveChange::Start {
-                            source,
-                            base,
-                            token,
-                            queues,
-                        },
-                        token,
-                    )
-                    .is_err();
-                let failures = has_failed.then(|| (failures + 1, leveret_host::now()));
-                mover.attempts.lock().insert(
-                    source,
-                    Attempts {
-                        token: None,
-                        failures,
-                    },
-                );
-            });
-        }
+            let ending = attempt.run();
+            let rest = begun.age() * PLANNING_REST_FACTOR;
+            let (failures, delay) = match ending {
+                Ending::Moved => (0, Duration::ZERO),
+                Ending::Deferred => (failures, rest.min(BLOCKED_INTERVAL)),
+                Ending::Blocked => (failures, rest.clamp(BLOCKED_INTERVAL, BACKOFF_MAX)),
+                Ending::Failed => (
+                    failures + 1,
+                    BACKOFF_MAX.min(BACKOFF_MIN * (1 << failures.min(8))),
+                ),
+            };
+            let next = Attempts {
+                token: None,
+                failures,
+                due: Some(leveret_host::now() + delay),
+            };
+            mover.attempts.lock().insert(source, next);
+        });
     }
 }

@@ -6,9 +6,10 @@ use bytes::{BufMut, Bytes};
 use leveret_bytes::ByteReader;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
+use leveret_queue::internal::MoveMark;
 use leveret_replication::internal::{Step, StepState};
 use leveret_replication::leader::DeadLetterPause;
-use leveret_topology::internal::Moves;
+use leveret_topology::internal::{Moves, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use crate::replicas::rpc::PeerRequest;
@@ -17,9 +18,9 @@ use crate::replicas::rpc::PeerRequest;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Each request is answered with a number, or with nothing if the node cannot serve it now.
+/// Each request is answered with a number, unless it says otherwise, or with nothing if the node cannot serve it now.
 pub(super) enum Request {
-    /// Asks for the bytes that the node can store before its disk alarm. With an alarm they are 0.
+    /// Asks for the bytes that moves may add to the node. With an alarm they are 0.
     FreeSpace,
     /// Stops a group's dead letters until this move ends. Asks for the number still in flight.
     PauseDeadLetters(GroupId, u64),
@@ -28,10 +29,14 @@ pub(super) enum Request {
     /// Only a node that is neither drained nor stopping answers, and only once it knows this move.
     /// Its later checks of whether it can stop then count the move's target.
     Stay(u64),
+    /// Asks for the sizes of a group's queues. The answer is a list of bundles in JSON.
+    Measure(GroupId, Vec<u64>),
+    /// Asks for the last step of this move that the node's replica of the target has applied.
+    Applied(GroupId, u64),
 }
 
 impl Request {
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
             Request::FreeSpace => out.put_u8(1),
@@ -49,6 +54,17 @@ impl Request {
                 out.put_u32_le(*group);
                 step.encode(&mut out);
             }
+            Request::Measure(group, queues) => {
+                out.put_u8(5);
+                out.put_u32_le(*group);
+                out.put_u32_le(queues.len() as u32);
+                queues.iter().for_each(|queue| out.put_u64_le(*queue));
+            }
+            Request::Applied(group, id) => {
+                out.put_u8(6);
+                out.put_u32_le(*group);
+                out.put_u64_le(*id);
+            }
         }
         out
     }
@@ -63,6 +79,20 @@ impl Request {
                 Step::decode(&bytes.slice(input.offset()..))?,
             ),
             4 => Request::Stay(input.u64().ok()?),
+            5 => {
+                let group = input.u32().ok()?;
+                let count = input
+                    .count(8)
+                    .ok()
+                    .filter(|count| *count <= SHARING_QUEUES_MAX)?;
+                Request::Measure(
+                    group,
+                    (0..count)
+                        .map(|_| input.u64().ok())
+                        .collect::<Option<_>>()?,
+                )
+            }
+            6 => Request::Applied(input.u32().ok()?, input.u64().ok()?),
             _ => return None,
         })
     }
@@ -82,11 +112,11 @@ impl QueueMover {
 
     /// Answers a peer's request. Blocks.
     pub(crate) fn answer(&self, request: &Bytes) -> Option<Vec<u8>> {
-        Some(
-            self.execute(&Request::decode(request)?)?
-                .to_le_bytes()
-                .to_vec(),
-        )
+        let request = Request::decode(request)?;
+        if let Request::Measure(group, queues) = &request {
+            return serde_json::to_vec(&self.groups.mirrored(*group)?.group.measure(queues)).ok();
+        }
+        Some(self.execute(&request)?.to_le_bytes().to_vec())
     }
 
     fn execute(&self, request: &Request) -> Option<u64> {
@@ -97,13 +127,17 @@ impl QueueMover {
                 let is_drained = topology.node(self.groups.id())?.maintenance;
                 (knows_move && !is_drained && !self.groups.is_shutting_down()).then_some(0)
             }
-            Request::FreeSpace => {
-                let alarms = self.base.alarms();
-                if alarms.memory() || alarms.disk() {
-                    return Some(0);
-                }
-                let available = self.base.store().journal().space().ok()?.available_bytes;
-                Some(available.saturating_sub(alarms.limits().disk_bytes()))
+            Request::FreeSpace => self.own_space(),
+            Request::Measure(..) => None,
+            Request::Applied(group, id) => {
+                // A node learns of a new group from the metadata.
+                let step = self.groups.mirrored(*group).and_then(|mirrored| {
+                    mirrored.group.inspect_replica(|replica| {
+                        (MoveMark::Incoming.get(replica) == *id)
+                            .then(|| MoveMark::Step.get(replica))
+                    })
+                });
+                Some(step.unwrap_or(0))
             }
             Request::PauseDeadLetters(group, id) => {
                 let known = self.pauses.lock().remove(&(*id, *group));

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 
 use self::mover::Mover;
 use crate::Base;
+use crate::membership::moves::QueueMover;
 use crate::recovery::peer_repair::Repair;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::groups::{Groups, Holders};
@@ -56,10 +57,15 @@ pub struct Placement {
     detector: Arc<FailureDetector>,
     leases: Arc<Leases>,
     repair: Arc<Repair>,
+    queue_mover: Arc<QueueMover>,
     mover: Mutex<Mover>,
 }
 
 impl Placement {
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "each is a part that this one uses"
+    )]
     pub(crate) fn new(
         base: Arc<Base>,
         groups: Arc<Groups>,
@@ -68,6 +74,7 @@ impl Placement {
         detector: Arc<FailureDetector>,
         leases: Arc<Leases>,
         repair: Arc<Repair>,
+        queue_mover: Arc<QueueMover>,
     ) -> Arc<Placement> {
         Arc::new(Placement {
             mover: Mutex::new(Mover::new(base.config.placement.clone())),
@@ -78,6 +85,7 @@ impl Placement {
             detector,
             leases,
             repair,
+            queue_mover,
         })
     }
 

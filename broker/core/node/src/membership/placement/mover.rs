@@ -1,17 +1,22 @@
 //! Proposes what the planner decides. Every node keeps the timers, and the metadata leader acts.
 
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use leveret_cluster::GroupId;
 use leveret_config::PlacementSettings;
+use leveret_topology::internal::Moves;
 use leveret_topology::{PlacementChange, Topology};
 use litemap::LiteMap;
 
-use super::planner::{Conditions, Move, Reason, next_move};
+use super::planner::{Conditions, Move, Reason, next_fitting_move};
 use crate::membership::placement::Placement;
 
 /// How long a node gets no replica after an alarm ended a copy to it. The copy may have caused the
 /// alarm, and would cause it again.
 const FULL_BACKOFF: Duration = Duration::from_secs(300);
+/// The time after which a group that did not fit on a node is measured again.
+const TOO_LARGE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long a starting node delays its first clients until its settings are in the metadata.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -22,6 +27,10 @@ pub(super) struct Mover {
     down_since: LiteMap<u64, Instant>,
     /// When an alarm last ended a copy to each node.
     overflowed_at: LiteMap<u64, Instant>,
+    /// When each group was found not to fit on a node.
+    too_large: LiteMap<(GroupId, u64), Instant>,
+    /// The addition whose space is being checked, and whether it fits.
+    space_check: Option<(Move, Arc<OnceLock<bool>>)>,
     /// The metadata index and the conditions of `planned`. An idle cluster is not planned again.
     inputs: Option<(u64, Conditions)>,
     planned: Option<Move>,
@@ -38,6 +47,8 @@ impl Mover {
             settings,
             down_since: LiteMap::new(),
             overflowed_at: LiteMap::new(),
+            too_large: LiteMap::new(),
+            space_check: None,
             inputs: None,
             planned: None,
             optional_since: None,
@@ -69,8 +80,12 @@ impl Mover {
             .retain(|_, at| now.duration_since(*at) < FULL_BACKOFF);
         conditions.full.extend(self.overflowed_at.keys());
         let inputs = (index, conditions);
-        if self.inputs.as_ref() != Some(&inputs) {
-            self.planned = next_move(topology, &inputs.1);
+        let known = self.too_large.len();
+        self.too_large
+            .retain(|_, at| now.duration_since(*at) < TOO_LARGE_BACKOFF);
+        if self.inputs.as_ref() != Some(&inputs) || self.too_large.len() < known {
+            let too_large = Vec::from_iter(self.too_large.keys().copied());
+            self.planned = next_fitting_move(topology, &inputs.1, &too_large);
             let cancelled = self.planned.iter().find(|m| m.reason == Reason::Cancel);
             if let Some(cancelled) = cancelled.filter(|m| inputs.1.full.contains(&m.node)) {
                 self.overflowed_at.insert(cancelled.node, now);
@@ -124,6 +139,37 @@ impl Placement {
         }
     }
 
+    /// Whether the node of an addition is known to have the space. The check runs in the background.
+    fn fits(&self, mover: &mut Mover, due: &Move) -> bool {
+        let group = due.group;
+        let node = due.node;
+        let topology = self.base.topology();
+        if topology.queue_count(group) == 0 && Moves::of(&topology).of_group(group).is_none() {
+            return true;
+        }
+        drop(topology);
+        match &mover.space_check {
+            Some((_, answer)) if answer.get().is_none() => return false,
+            Some((checked, answer)) if checked == due && answer.get() == Some(&true) => {
+                return true;
+            }
+            Some((checked, _)) if checked == due => {
+                leveret_host::reached("a replica waits for disk space");
+                tracing::debug!(group, node, "a replica does not fit on its node");
+                mover.too_large.insert((group, node), leveret_host::now());
+                (mover.space_check, mover.inputs) = (None, None);
+                return false;
+            }
+            Some(_) | None => {}
+        }
+        let (answer, queue_mover) = (Arc::new(OnceLock::new()), Arc::clone(&self.queue_mover));
+        mover.space_check = Some((due.clone(), Arc::clone(&answer)));
+        leveret_host::spawn_blocking(move || {
+            answer.get_or_init(|| queue_mover.has_room_for_replica(group, node));
+        });
+        false
+    }
+
     /// Keeps this node's settings in the table and, on the metadata leader, proposes the next move.
     pub(crate) fn move_replicas(&self) {
         if !self.groups.is_ready() || !self.base.topology().has_placement() {
@@ -168,6 +214,9 @@ impl Placement {
         let Some(due) = mover.due_move(&self.base.topology(), inputs, now) else {
             return;
         };
+        if due.is_addition() && !self.fits(mover, &due) {
+            return;
+        }
         self.holders.report_placement(due.change());
         if mover.logged.as_ref() != Some(&due) {
             tracing::info!(

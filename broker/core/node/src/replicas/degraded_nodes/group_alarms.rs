@@ -24,7 +24,8 @@ impl DegradedNodes {
         let up = self.detector.up_nodes();
         let mut blocked: BTreeSet<GroupId> = {
             let topology = self.base.topology();
-            topology.placed_groups().map(|(id, _)| id).collect()
+            let ids = topology.placed_groups().map(|(id, _)| id);
+            ids.filter(|id| topology.queues_in(*id) > 0).collect()
         };
         blocked.retain(|group| needs_alarmed(&self.holders.voters_of(*group), &up, &alarmed));
         self.base

@@ -136,7 +136,8 @@ impl Majorities {
         is_selected: impl Fn(GroupId) -> bool,
         timeout: Duration,
     ) -> (BTreeSet<GroupId>, Vec<GroupView>) {
-        let is_open = |view: &GroupView| is_selected(view.id) && !view.is_synchronised();
+        let is_open =
+            |view: &GroupView| is_selected(view.id) && !view.is_unused && !view.is_synchronised();
         let views = self.survey(timeout, |views| !views.iter().any(is_open));
         let open = views.iter().filter(|view| is_open(view));
         (open.map(|view| view.id).collect(), views)

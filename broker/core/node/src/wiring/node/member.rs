@@ -75,10 +75,11 @@ impl Node {
         let repair = build!(Repair: base, groups, holders, directory, rpc, damage; recovery);
         let replicas =
             build!(Replicas: base, groups, holders, directory, rpc, roles, repair, damage);
-        let placement = build!(Placement: base, groups, holders, rpc, detector, leases, repair);
+        let queue_mover = build!(QueueMover: base, groups, rpc);
+        let placement =
+            build!(Placement: base, groups, holders, rpc, detector, leases, repair, queue_mover);
         let membership = build!(Membership: base, metadata, groups, holders, directory, rpc,
             detector, leases, leadership, failover, replicas, placement, repair);
-        let queue_mover = build!(QueueMover: base, groups, rpc);
         let endpoints = Arc::new(Endpoints {
             base: Arc::clone(base),
             groups: Arc::clone(groups),

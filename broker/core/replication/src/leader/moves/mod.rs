@@ -1,8 +1,9 @@
 //! A group's part in moving queues; see `docs/internals/moves.md`.
 //!
-//! This module fences a group and follows the metadata. `source` reads the copy, and `target`
-//! commits it.
+//! This module fences a group and follows the metadata. `size` measures the queues, `source`
+//! reads the copy, and `target` commits it.
 
+mod size;
 mod source;
 mod target;
 
@@ -11,6 +12,7 @@ use std::collections::BTreeSet;
 use leveret_queue::internal::MoveMark;
 use leveret_queue::{Machine, QueueId, Seq};
 
+pub use self::size::Bundle;
 pub use self::source::{Outgoing, Round};
 pub use self::target::{Step, StepState};
 use super::state::LeaderState;

@@ -1,7 +1,8 @@
 //! Reads moving queues from the source's replica in rounds, while they serve.
 //!
 //! A round has the next live messages, and the removals among those of earlier rounds. Its cost
-//! therefore does not depend on the backlog.
+//! therefore does not depend on the backlog. Queues that share messages advance together, so that
+//! the copy has each message once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +18,8 @@ use leveret_queue::{
     StoreError,
 };
 
-use super::Step;
+use super::size::OVERHEAD_BYTES;
+use super::{Bundle, Step};
 use crate::leader::ReplicatedGroup;
 use crate::{BodyStore, SegmentPin};
 
@@ -29,15 +31,15 @@ const ENTRY_BYTES: usize = 768 << 10;
 /// these two. A larger record could not be read ahead of consumers.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(8);
-/// Estimated bytes of a message besides its body.
-const OVERHEAD_BYTES: u64 = 128;
 
 /// The progress of one queue's copy.
 #[derive(Default)]
 struct Cursor {
-    /// The live messages below this number are in a round.
+    /// For each priority level, the number below which its live messages are copied.
+    copied: Vec<Seq>,
+    /// No round has had a message from this number on.
     end: Seq,
-    /// Those that were settled after their round began.
+    /// The messages below `end` that were settled since the last round began.
     settled: Vec<Range<Seq>>,
 }
 
@@ -69,9 +71,13 @@ impl Watch {
                     .queue(*id)
                     .into_iter()
                     .flat_map(|queue| &queue.levels)
-                    .all(|level| level.last().is_none_or(|run| run.end() <= cursor.end)),
-                "the copy of queue {id} lacks the messages from {} on",
-                cursor.end
+                    .zip(&cursor.copied)
+                    .all(|(level, end)| level.last().is_none_or(|run| run.end() <= *end))
+                    && replica
+                        .queue(*id)
+                        .is_none_or(|queue| queue.messages() == 0 || cursor.end > 0),
+                "the copy of queue {id} lacks the messages from {:?} on",
+                cursor.copied
             );
         }
     }
@@ -99,31 +105,22 @@ impl Cursor {
         }
     }
 
-    /// Advances by about `wanted` messages. Returns them, and the number of those that remain.
-    fn advance(&mut self, queue: &QueueState, wanted: u64) -> (QueueState, u64) {
-        let mut rest = queue.levels.clone();
-        rest.iter_mut()
-            .for_each(|level| drop(level.split_front(self.end)));
-        let mut taken = QueueState {
-            levels: vec![RunSet::default(); rest.len()],
-            ..QueueState::default()
-        };
+    /// The next `wanted` or more messages of a level, and the number of those behind them.
+    fn window(&mut self, level: usize, runs: &RunSet, wanted: u64) -> (RunSet, u64) {
+        if self.copied.len() <= level {
+            self.copied.resize(level + 1, 0);
+        }
+        let (mut rest, mut window) = (runs.clone(), RunSet::default());
+        drop(rest.split_front(self.copied[level]));
         for _ in 0..wanted.min(4096) {
-            let first = rest.iter().filter_map(RunSet::first_seq).min();
-            let Some(first) = first.filter(|_| taken.messages() < wanted) else {
+            let Some(first) = rest.first_seq().filter(|_| window.len() < wanted) else {
                 break;
             };
-            self.end = first.saturating_add(wanted).min(queue.next_seq);
-            for (level, rest) in taken.levels.iter_mut().zip(&mut rest) {
-                level.append(rest.split_front(self.end));
-            }
+            window.append(rest.split_front(first.saturating_add(wanted)));
         }
-        (taken, rest.iter().map(RunSet::len).sum())
+        self.end = self.end.max(window.last().map_or(0, |run| run.end()));
+        (window, rest.len())
     }
-}
-
-fn stored_bytes(queue: &QueueState) -> u64 {
-    queue.bytes + queue.messages() * OVERHEAD_BYTES
 }
 
 /// The changes that bring the copy up to one moment, or nearer to it.
@@ -131,10 +128,12 @@ fn stored_bytes(queue: &QueueState) -> u64 {
 pub struct Round {
     /// The messages that the queues have.
     pub messages: u64,
-    /// Those of them that are in this round.
+    /// Those of them that the round has read so far.
     pub taken: u64,
-    /// Those that are left for later rounds.
+    /// Those that are not in the copy yet.
     pub remaining: u64,
+    /// The bytes after which the round ends.
+    budget: u64,
     settled: Vec<(QueueId, Range<Seq>)>,
     body_bytes: BTreeMap<QueueId, u64>,
     /// The queues whose first message is in a later entry of this round. It is empty behind the
@@ -142,6 +141,11 @@ pub struct Round {
     unstarted: BTreeSet<QueueId>,
     /// The messages of each priority level.
     readers: Vec<(u8, CaptureReader)>,
+    /// The last message that the round has of a queue that shares further ones, by queue and level.
+    /// The round ends there, or the other queues would get those messages without this one.
+    stops: BTreeSet<(QueueId, u8, Seq)>,
+    /// The number behind the last message that was read, by queue and level.
+    copied: BTreeMap<(QueueId, u8), Seq>,
     _pin: SegmentPin,
 }
 
@@ -168,7 +172,7 @@ impl Round {
                 entry.remove(queue, seqs);
                 continue;
             }
-            let Some((level, reader)) = self.readers.last_mut() else {
+            let Some((level, reader)) = self.readers.last_mut().filter(|_| self.budget > 0) else {
                 break;
             };
             let Some(message) = reader.next(store, &mut positions)? else {
@@ -176,16 +180,21 @@ impl Round {
                 continue;
             };
             places.clear();
-            places.extend(
-                positions
-                    .iter()
-                    .map(|position| (position.queue, position.seq)),
-            );
-            started += places
-                .iter()
-                .filter(|(queue, _)| self.unstarted.remove(queue))
-                .count();
+            for position in &positions {
+                let queue = position.queue;
+                let seq = position.seq;
+                places.push((queue, seq));
+                started += usize::from(self.unstarted.remove(&queue));
+                self.copied.insert((queue, *level), seq + 1);
+                if self.stops.contains(&(queue, *level, seq)) {
+                    self.budget = 0;
+                }
+            }
+            self.taken += places.len() as u64;
+            self.remaining -= places.len() as u64;
+            let before = entry.bytes();
             entry.add(&places, *level, &message);
+            self.budget = self.budget.saturating_sub((entry.bytes() - before) as u64);
         }
         let body_bytes = |queue| self.body_bytes.get(&queue).copied().unwrap_or(0);
         Ok((entry.bytes() > empty).then(|| entry.finish(body_bytes)))
@@ -198,6 +207,8 @@ pub struct Outgoing {
     group: Arc<ReplicatedGroup>,
     id: u64,
     queues: Vec<QueueId>,
+    /// The same queues, grouped by the messages that they share.
+    bundles: Vec<Vec<QueueId>>,
     /// Each queue's next number at the fence. A recreated group's log may not have it.
     next_seqs: BTreeMap<QueueId, Seq>,
 }
@@ -209,9 +220,16 @@ impl Drop for Outgoing {
 }
 
 impl Outgoing {
-    /// Starts to watch those of `queues` that the replica has, and returns the first step. A node
-    /// has one at a time for a group.
-    pub fn begin(group: &Arc<ReplicatedGroup>, id: u64, queues: &[QueueId]) -> (Outgoing, Step) {
+    /// Starts to watch those of `queues` that the replica has, and returns the first step. `bundles`
+    /// must have all of them. A node has one at a time for a group.
+    pub fn begin(
+        group: &Arc<ReplicatedGroup>,
+        id: u64,
+        queues: &[QueueId],
+        bundles: &[Bundle],
+    ) -> (Outgoing, Step) {
+        let ids = |bundle: &Bundle| Vec::from_iter(bundle.queues.iter().map(|(id, _)| *id));
+        let bundles = bundles.iter().map(ids).collect();
         let mut state = group.state.lock_for("move");
         let created = Vec::from_iter(
             queues
@@ -226,6 +244,7 @@ impl Outgoing {
             group: Arc::clone(group),
             id,
             queues,
+            bundles,
             next_seqs: BTreeMap::new(),
         };
         (
@@ -239,84 +258,93 @@ impl Outgoing {
         )
     }
 
-    /// An estimate of the disk space that the queues need.
-    pub fn stored_bytes(&self) -> u64 {
-        let replica = &self.group.state.lock().replica;
-        self.queues
-            .iter()
-            .filter_map(|id| replica.queue(*id))
-            .map(stored_bytes)
-            .sum()
-    }
-
-    /// Begins the next round.
+    /// Begins the next round. The caller reads all its entries, and passes it to [`Self::finish`].
     pub fn round(&self) -> Option<Round> {
         let pins = self.group.store.pins();
         let _all = pins.pin_all();
         let mut guard = self.group.state.lock_for("move");
         let state = &mut *guard;
-        let mut captures = BTreeMap::<u8, Vec<QueueCapture>>::new();
+        let cursors = &mut state.moving.watch.as_mut()?.0;
+        let mut windows = BTreeMap::<u8, Vec<(QueueId, RunSet)>>::new();
         let (mut settled, mut body_bytes) = (Vec::new(), BTreeMap::new());
-        let (mut messages, mut all_taken, mut remaining) = (0, 0, 0);
+        let (mut messages, mut remaining) = (0, 0);
         let is_fenced = MoveMark::Fence.get(&state.replica) == self.id;
-        let mut unstarted = BTreeSet::new();
+        let (mut unstarted, mut stops) = (BTreeSet::new(), BTreeSet::new());
         // The simulation's backlogs are short.
-        let mut budget = if leveret_host::is_simulated() {
+        let budget: u64 = if leveret_host::is_simulated() {
             2 << 10
         } else {
             ROUND_BYTES
         };
-        for (id, cursor) in &mut state.moving.watch.as_mut()?.0 {
-            settled.extend(cursor.settled.drain(..).map(|seqs| (*id, seqs)));
-            let Some(queue) = state
-                .replica
-                .queue(*id)
-                .filter(|queue| queue.messages() > 0)
-            else {
-                continue;
-            };
-            let size = stored_bytes(queue) / queue.messages();
-            unstarted.extend((cursor.end == 0 && !is_fenced).then_some(*id));
-            let (taken, left) = cursor.advance(queue, budget.div_ceil(size));
-            all_taken += taken.messages();
-            budget = budget.saturating_sub(taken.messages() * size);
-            (messages, remaining) = (messages + queue.messages(), remaining + left);
-            body_bytes.insert(*id, queue.bytes);
-            for (level, runs) in (0..=u8::MAX)
-                .zip(taken.levels)
-                .filter(|(_, runs)| !runs.is_empty())
-            {
+        let mut left = budget;
+        for bundle in &self.bundles {
+            let mut largest = 0;
+            for id in bundle {
+                let Some(cursor) = cursors.get_mut(id) else {
+                    continue;
+                };
+                settled.extend(cursor.settled.drain(..).map(|seqs| (*id, seqs)));
+                let filled = state
+                    .replica
+                    .queue(*id)
+                    .filter(|queue| queue.messages() > 0);
+                let Some(queue) = filled else { continue };
+                let size = queue.bytes / queue.messages() + OVERHEAD_BYTES;
+                let is_new = cursor.copied.iter().all(|end| *end == 0);
+                unstarted.extend((is_new && !is_fenced).then_some(*id));
+                messages += queue.messages();
+                body_bytes.insert(*id, queue.bytes);
+                for (level, runs) in (0..=u8::MAX).zip(&queue.levels) {
+                    let (window, behind) = cursor.window(level.into(), runs, left.div_ceil(size));
+                    remaining += window.len() + behind;
+                    largest = largest.max(window.len() * size);
+                    let Some(last) = window.last() else { continue };
+                    if behind > 0 && bundle.len() > 1 {
+                        stops.insert((*id, level, last.end() - 1));
+                    }
+                    windows.entry(level).or_default().push((*id, window));
+                }
+            }
+            left = left.saturating_sub(largest);
+        }
+        drop(guard);
+        let (mut readers, mut segments) = (Vec::new(), BTreeSet::new());
+        for (level, windows) in windows {
+            let capture = |(id, runs): (QueueId, RunSet)| {
                 let part = QueueState {
                     levels: vec![runs],
                     ..QueueState::default()
                 };
-                captures
-                    .entry(level)
-                    .or_default()
-                    .push(QueueCapture::of_state(*id, &part, false));
-            }
+                QueueCapture::of_state(id, &part, false)
+            };
+            let captures = Vec::from_iter(windows.into_iter().map(capture));
+            segments.extend(captures.iter().flat_map(QueueCapture::segments));
+            readers.push((level, CaptureReader::new(captures)));
         }
-        drop(guard);
-        let _pin = pins.pin(
-            captures
-                .values()
-                .flatten()
-                .flat_map(QueueCapture::segments)
-                .collect(),
-        );
         Some(Round {
             messages,
-            taken: all_taken,
+            taken: 0,
             remaining,
+            budget,
             settled,
             body_bytes,
             unstarted,
-            readers: captures
-                .into_iter()
-                .map(|(level, queues)| (level, CaptureReader::new(queues)))
-                .collect(),
-            _pin,
+            readers,
+            stops,
+            copied: BTreeMap::new(),
+            _pin: pins.pin(segments),
         })
+    }
+
+    /// Advances the queues past the messages that a round has read.
+    pub fn finish(&self, round: Round) -> Option<()> {
+        let mut state = self.group.state.lock_for("move");
+        let cursors = &mut state.moving.watch.as_mut()?.0;
+        for ((id, level), end) in &round.copied {
+            *cursors.get_mut(id)?.copied.get_mut(usize::from(*level))? = *end;
+        }
+        drop(state);
+        Some(())
     }
 
     /// Fences the group once its leader serves. Returns whether the fence is committed.

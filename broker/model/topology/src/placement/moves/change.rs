@@ -1,8 +1,12 @@
 //! The commands that request, start, switch and abort moves.
 
+use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
-use super::{Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, OpenMove, ReplicaChoice};
+use super::{
+    Destination, GroupHistory, MOVE_QUEUES_MAX, MoveObstacle, MovePlan, OpenMove, ReplicaChoice,
+    SHARING_QUEUES_MAX,
+};
 use crate::model::{QueueId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT};
@@ -29,7 +33,12 @@ pub enum MoveChange {
         token: u64,
         /// The queues.
         queues: Vec<QueueId>,
+        /// The proposer's choice, from cluster version 9 on. Otherwise the state machine chooses.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        plan: Option<MovePlan>,
     },
+    /// Records why these queues cannot start to move. It needs cluster version 9.
+    Wait(Vec<QueueId>, MoveObstacle),
     /// Records [`OpenMove::percent`] for the move with this id.
     Progress(u64, u8),
     /// Closes a move, and gives its queues to the target. Both groups must have committed its fence.
@@ -117,8 +126,15 @@ impl Topology {
                 base,
                 token,
                 queues,
+                plan,
             } => {
-                self.start_move(index, (*source, *base), *token, queues)?;
+                let plan = plan
+                    .as_ref()
+                    .filter(|_| ClusterFeature::PlannedMoves.is_on(self));
+                self.start_move(index, (*source, *base), *token, queues, plan)?;
+            }
+            MoveChange::Wait(queues, obstacle) => {
+                self.table.moves.set_obstacle(queues, Some(obstacle));
             }
             MoveChange::Progress(id, percent) => {
                 let open = self.table.moves.open.iter_mut().find(|open| open.id == *id);
@@ -163,18 +179,19 @@ impl Topology {
         (source, base): (u32, u32),
         token: u64,
         queues: &[QueueId],
+        plan: Option<&MovePlan>,
     ) -> Result<(), Refusal> {
         let busy = || Refusal::precondition("no target group is free");
         let wishes = &self.table.moves.wishes;
         let known = queues
             .iter()
-            .take(MOVE_QUEUES_MAX)
+            .take(plan.map_or(MOVE_QUEUES_MAX, |_| SHARING_QUEUES_MAX))
             .filter_map(|id| self.queue_by_id(*id));
         let wishing = known.filter(|queue| queue.group == source && wishes.contains_key(&queue.id));
         let (misplaced, met): (Vec<_>, Vec<_>) =
             wishing.cloned().partition(|queue| self.is_misplaced(queue));
         if let Some(first) = misplaced.first() {
-            if !self.can_start_move(first, base) {
+            if plan.is_none() && !self.can_start_move(first, base) {
                 return Err(busy());
             }
             let wanted = self.destination_of(first);
@@ -184,10 +201,15 @@ impl Topology {
             let mut queues: Vec<QueueId> = along.map(|queue| queue.id).collect();
             queues.sort_unstable();
             queues.dedup();
-            let target = match wanted {
-                Destination::Group(group) => group,
-                Destination::Everywhere => base,
-                Destination::Class(class) => {
+            let target = match (plan, wanted) {
+                (Some(plan), wanted) => {
+                    let target = self.planned_target(id, source, &wanted, plan)?;
+                    self.table.moves.set_obstacle(&queues, None);
+                    target
+                }
+                (None, Destination::Group(group)) => group,
+                (None, Destination::Everywhere) => base,
+                (None, Destination::Class(class)) => {
                     let open = self.table.moves.open.iter();
                     let mut unfit = self.resized_groups();
                     unfit.extend(open.flat_map(|open| [open.source, open.target]));
@@ -204,6 +226,7 @@ impl Topology {
                 token,
                 queues,
                 percent: 0,
+                bytes: plan.map_or(0, |plan| plan.bytes),
             });
             self.table.moves.revision += 1;
         }

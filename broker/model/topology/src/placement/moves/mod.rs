@@ -2,9 +2,11 @@
 //!
 //! - `wishes` decides which queues are to move.
 //! - `change` has the commands that start, switch and abort a move.
+//! - `plan` checks the target that a planner has chosen.
 //! - `recovery` finds moved queues after a forced recovery.
 
 mod change;
+mod plan;
 mod recovery;
 mod wishes;
 
@@ -13,12 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::change::MoveChange;
+pub use self::plan::{MovePlan, MoveTarget};
 pub use self::wishes::{Destination, ReplicaChoice};
 use crate::model::QueueId;
 use crate::state::Topology;
 
 /// The most queues that one move carries.
 pub const MOVE_QUEUES_MAX: usize = 1024;
+/// The same for a planned move of queues that share their messages.
+pub const SHARING_QUEUES_MAX: usize = 16 * MOVE_QUEUES_MAX;
+
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
+}
 
 /// A queue's request to move. It lasts until the queue has moved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +36,12 @@ pub struct Wish {
     /// The group that `rebalance` has chosen. Otherwise any group of the requested class will do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
-    /// Why the last attempt was aborted.
+    /// Why the move cannot start, or why its last attempt was aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<MoveObstacle>,
 }
 
-/// Why a move was aborted. The source's leader tries again later.
+/// Why a move waits or was aborted. The source's leader tries again later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveObstacle {
@@ -68,6 +77,9 @@ pub struct OpenMove {
     pub queues: Vec<QueueId>,
     /// The share of the messages that the target has.
     pub percent: u8,
+    /// The disk space that the move has reserved on each node of the target.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub bytes: u64,
 }
 
 /// What past switches have left behind in one group.
@@ -96,6 +108,9 @@ pub struct Moves {
     pub wishes: BTreeMap<QueueId, Wish>,
     /// A group takes part in at most one of these.
     pub open: Vec<OpenMove>,
+    /// The sum of [`OpenMove::bytes`] over all closed moves. Each has left a copy to reclaim.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub released_bytes: u64,
     /// The groups that have taken part in a move.
     pub groups: BTreeMap<u32, GroupHistory>,
     /// The replicas that an operator has chosen for single queues.
@@ -156,7 +171,9 @@ impl Moves {
     fn close(&mut self, id: u64) -> Option<OpenMove> {
         let at = self.open.iter().position(|open| open.id == id)?;
         self.revision += 1;
-        Some(self.open.remove(at))
+        let open = self.open.remove(at);
+        self.released_bytes = self.released_bytes.wrapping_add(open.bytes);
+        Some(open)
     }
 
     pub(crate) fn forget_queue(&mut self, queue: QueueId, group: u32) {

@@ -43,6 +43,24 @@ impl Topology {
         self.has_placement() && !self.is_at(queue.group, &self.destination_of(queue))
     }
 
+    /// Whether a queue's group has fewer replicas than the queue asks for, or none on a node that
+    /// it names. Only a move changes that.
+    #[doc(hidden)]
+    pub fn lacks_replicas(&self, queue: &QueueInfo) -> bool {
+        if self.class_in(queue.group).is_none() || !self.is_misplaced(queue) {
+            return false;
+        }
+        let (destination, holders) = (self.destination_of(queue), self.holders_of(queue.group));
+        let (own, wanted) = (Destination::Group(queue.group), self.class_at(&destination));
+        let named = wanted.map_or(&[][..], |class| &class.nodes);
+        let mut others = self
+            .eligible_nodes()
+            .filter(|node| !holders.contains(&node.id));
+        wanted != self.class_in(queue.group)
+            && (self.replica_count(&destination) > self.replica_count(&own)
+                || others.any(|node| named.contains(&node.name)))
+    }
+
     /// The number of replicas that a queue has at a destination.
     #[doc(hidden)]
     pub fn replica_count(&self, destination: &Destination) -> usize {

@@ -87,6 +87,11 @@ impl Move {
         }
     }
 
+    /// Whether the node gets a replica.
+    pub(super) fn is_addition(&self) -> bool {
+        matches!(self.change, PlacementChange::Add { .. })
+    }
+
     /// The change to propose.
     pub fn change(&self) -> PlacementChange {
         self.change.clone()
@@ -99,7 +104,21 @@ impl Move {
 /// An optional move starts only when no other is in flight. A group without a majority neither
 /// moves nor holds up the others.
 pub fn next_move(topology: &Topology, conditions: &Conditions) -> Option<Move> {
-    let hosts = hosts(topology, conditions);
+    next_fitting_move(topology, conditions, &[])
+}
+
+/// Like [`next_move`], but adds none of the `too_large` groups to the node that it is listed with.
+pub(super) fn next_fitting_move(
+    topology: &Topology,
+    conditions: &Conditions,
+    too_large: &[(GroupId, u64)],
+) -> Option<Move> {
+    let mut hosts = hosts(topology, conditions);
+    for (group, node) in too_large {
+        if let Some(host) = hosts.get_mut(node) {
+            host.too_large.push(*group);
+        }
+    }
     let all = groups(topology, &hosts);
     if let Some(cancellation) = all.iter().find_map(cancellation) {
         return Some(cancellation);

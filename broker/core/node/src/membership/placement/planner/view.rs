@@ -21,6 +21,8 @@ pub(super) struct Host {
     pub(super) is_down: bool,
     pub(super) is_drained: bool,
     pub(super) is_full: bool,
+    /// The groups whose messages do not fit on its disk.
+    pub(super) too_large: Vec<GroupId>,
     /// The numbers of its replicas of non-durable and of durable groups.
     load: [isize; 2],
 }
@@ -65,6 +67,7 @@ pub(super) fn hosts(topology: &Topology, conditions: &Conditions) -> Hosts {
             is_down: !info.up && !is_reachable,
             is_drained: info.maintenance,
             is_full: conditions.full.contains(&info.id),
+            too_large: Vec::new(),
             load: [0; 2],
         }
     };
@@ -161,7 +164,8 @@ impl<'a> Group<'a> {
     /// The nodes that can get a replica now.
     pub(super) fn candidates(&self) -> impl Iterator<Item = &'a Host> {
         let outsiders = self.outsiders();
-        outsiders.filter(|host| host.can_receive() && !self.must_go(host))
+        let fitting = outsiders.filter(|host| !host.too_large.contains(&self.id));
+        fitting.filter(|host| host.can_receive() && !self.must_go(host))
     }
 
     /// Whether a node outside the group may get a replica, now or once it is available.
@@ -177,7 +181,7 @@ impl<'a> Group<'a> {
     /// A vacated or excluded node that keeps the group when [`Self::needs_refuge`].
     pub(super) fn refuge(&self) -> Option<&'a Host> {
         let mut outsiders = self.outsiders().filter(|_| self.needs_refuge());
-        outsiders.find(|host| host.can_receive())
+        outsiders.find(|host| host.can_receive() && !host.too_large.contains(&self.id))
     }
 
     /// The node among `choices` that best completes `members`.

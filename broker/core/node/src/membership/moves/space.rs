@@ -1,0 +1,129 @@
+//! Gathers the planner's inputs: the free space of the nodes, and the sizes of queues. All of it
+//! blocks.
+
+use std::time::Duration;
+
+use leveret_cluster::GroupId;
+use leveret_replication::internal::Bundle;
+use leveret_topology::internal::{Moves, SHARING_QUEUES_MAX};
+use leveret_topology::{QueueId, ReplicaState};
+
+use super::QueueMover;
+use super::planner::Space;
+use super::requests::Request;
+use crate::replicas::rpc::PeerRequest;
+
+/// How long a node may take to report its free space.
+pub(super) const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leader may take to measure queues.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Moves leave this share of a segment to publishers, and to the compaction of the source.
+const MARGIN_SHARE: u64 = 2;
+/// A move of up to this share of a segment may use a part of that margin.
+const SMALL_SHARE: u64 = 64;
+
+impl QueueMover {
+    /// The bytes that moves may add to this node: 0 with an alarm, and otherwise at least 1.
+    pub(super) fn own_space(&self) -> Option<u64> {
+        let alarms = self.base.alarms();
+        if alarms.memory() || alarms.disk() {
+            return Some(0);
+        }
+        let limit_bytes = alarms.limits().disk_bytes();
+        let headroom = self.base.store().journal().headroom(limit_bytes).ok()?;
+        let segment_bytes = self.base.config.journal.segment_size_bytes;
+        let small = (segment_bytes / SMALL_SHARE).min(headroom / 2);
+        Some(
+            headroom
+                .saturating_sub(segment_bytes / MARGIN_SHARE)
+                .max(small)
+                .max(1),
+        )
+    }
+
+    /// Asks all nodes for their free space, and subtracts what running copies have reserved.
+    pub(crate) fn space(&self) -> Space {
+        let mut space = Space::default();
+        // The reservations are read first, so that a copy that ends meanwhile is not missed.
+        let mut receivers = Vec::new();
+        {
+            let topology = self.base.topology();
+            for open in &Moves::of(&topology).open {
+                let holders = topology.holders_of(open.target);
+                holders
+                    .iter()
+                    .for_each(|node| space.reserve(*node, open.bytes));
+            }
+            for (group, placed) in topology.placed_groups() {
+                let replicas = placed.replicas.iter();
+                let adding = replicas.filter(|(_, replica)| replica.state == ReplicaState::Adding);
+                receivers.extend(adding.map(|(node, _)| (*node, group)));
+            }
+        }
+        for (node, group) in receivers {
+            space.reserve(node, self.group_bytes(group));
+        }
+        let request = Request::FreeSpace.encode();
+        let asked = self.rpc.send_to_all(&PeerRequest::Move(&request));
+        if let Some(own) = self.own_space() {
+            space.free.insert(self.groups.id(), own);
+        }
+        for (node, answer) in asked.wait(SPACE_TIMEOUT) {
+            if let Some(bytes) = answer.first_chunk() {
+                space.free.insert(node, u64::from_le_bytes(*bytes));
+            }
+        }
+        space
+    }
+
+    /// Measures queues on the leader of their group. Returns `None` if that does not answer.
+    pub(crate) fn measure(&self, group: GroupId, queues: &[QueueId]) -> Option<Vec<Bundle>> {
+        let leader = self.groups.session(group)?.leader()?.node;
+        let mut bundles = Vec::new();
+        for part in queues.chunks(SHARING_QUEUES_MAX) {
+            let ids = Vec::from_iter(part.iter().map(|id| id.0));
+            if leader == self.groups.id() {
+                bundles.extend(self.groups.mirrored(group)?.group.measure(&ids));
+                continue;
+            }
+            let request = Request::Measure(group, ids).encode();
+            let answer = self
+                .rpc
+                .ask(leader, &PeerRequest::Move(&request), MEASURE_TIMEOUT)?;
+            bundles.extend(serde_json::from_slice::<Vec<Bundle>>(&answer).ok()?);
+        }
+        Some(bundles)
+    }
+
+    /// The space that a further replica of a group needs, or 0 if its leader does not answer.
+    fn group_bytes(&self, group: GroupId) -> u64 {
+        let (mut queues, incoming) = {
+            let topology = self.base.topology();
+            let open = Moves::of(&topology).of_group(group);
+            let incoming = open
+                .filter(|open| open.target == group)
+                .map_or(0, |open| open.bytes);
+            if topology.queue_count(group) == 0 {
+                return incoming;
+            }
+            let own = topology.queues().filter(|queue| queue.group == group);
+            (Vec::from_iter(own.map(|queue| queue.id)), incoming)
+        };
+        queues.sort_unstable();
+        let bundles = self.measure(group, &queues).unwrap_or_default();
+        incoming + bundles.iter().map(|bundle| bundle.bytes).sum::<u64>()
+    }
+
+    /// Whether a node has the space for a replica of a group. An unknown answer counts as yes.
+    pub(crate) fn has_room_for_replica(&self, group: GroupId, node: u64) -> bool {
+        let bytes = self.group_bytes(group);
+        let available = self.space().available(node);
+        available.is_none_or(|available| available > bytes)
+    }
+
+    /// The ids of the base groups.
+    pub(crate) fn base_groups(&self) -> Vec<GroupId> {
+        let groups = self.groups.base_groups().iter();
+        groups.map(|mirrored| mirrored.group.id()).collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! The target that a planner has chosen for a move, and the facts that it chooses by.
+//!
+//! The planner knows the nodes' free space, which the state machine does not. The state machine
+//! checks only that the plan is current and has the replicas that the queues ask for.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Destination;
+use super::change::is_durable;
+use crate::placement::{PLACED_DURABLE, PLACED_TRANSIENT, ReplicaClass};
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The group to which queues move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveTarget {
+    /// An existing group.
+    Group(u32),
+    /// A new group on these nodes, its first leader first.
+    New(Vec<u64>),
+}
+
+/// A planner's decision to start a move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovePlan {
+    /// The [revision](super::Moves::revision) whose reservations the planner has counted. Two
+    /// planners therefore never reserve the same space.
+    pub revision: u64,
+    /// The target.
+    pub target: MoveTarget,
+    /// See [`OpenMove::bytes`](super::OpenMove::bytes).
+    pub bytes: u64,
+}
+
+impl Topology {
+    /// The class of the groups that can be a destination, or `None` for the base groups.
+    #[doc(hidden)]
+    pub fn class_at<'a>(&'a self, destination: &'a Destination) -> Option<&'a ReplicaClass> {
+        match destination {
+            Destination::Group(group) => self.class_in(*group),
+            Destination::Everywhere => None,
+            Destination::Class(class) => Some(class),
+        }
+    }
+
+    /// The other groups of a class that can take queues of `source`, and whether the class can get
+    /// a further group.
+    #[doc(hidden)]
+    pub fn move_targets(&self, class: &ReplicaClass, source: u32) -> (Vec<u32>, bool) {
+        let (durable, resized) = (is_durable(source), self.resized_groups());
+        let groups = self.groups_of(class, durable).map(|(id, _)| id);
+        let groups = groups.filter(|id| *id != source && !resized.contains(id));
+        let ids = if durable {
+            PLACED_DURABLE
+        } else {
+            PLACED_TRANSIENT
+        };
+        let has_id = self.placed_group(ids.end - 1).is_none() || self.unused_group(ids).is_some();
+        (groups.collect(), has_id)
+    }
+
+    /// The nodes of a new group for queues of `source`. A node of a lower `unfitness` is preferred,
+    /// unless the class names the other one.
+    #[doc(hidden)]
+    pub fn nodes_for_move(
+        &self,
+        class: &ReplicaClass,
+        source: u32,
+        unfitness: &dyn Fn(u64) -> u8,
+    ) -> Vec<u64> {
+        self.ranked_nodes(class, is_durable(source), unfitness)
+    }
+
+    /// Checks a plan for the move `id`, and creates its target if that is new.
+    pub(super) fn planned_target(
+        &mut self,
+        id: u64,
+        source: u32,
+        destination: &Destination,
+        plan: &MovePlan,
+    ) -> Result<u32, Refusal> {
+        let outdated = || Refusal::precondition("the plan of the move is outdated");
+        let moves = &self.table.moves;
+        if plan.revision != moves.revision || moves.of_group(source).is_some() {
+            return Err(outdated());
+        }
+        let class = self.class_at(destination);
+        let target = match &plan.target {
+            MoveTarget::Group(group) => {
+                let is_free = *group != source && moves.of_group(*group).is_none();
+                let is_alike = is_durable(*group) == is_durable(source);
+                (is_free && is_alike && self.class_in(*group) == class).then_some(*group)
+            }
+            MoveTarget::New(nodes) => {
+                let eligible = self.eligible_nodes().map(|node| node.id);
+                let known = BTreeSet::from_iter(eligible.filter(|node| nodes.contains(node)));
+                let class = class.filter(|_| known.len() == nodes.len()).cloned();
+                class.and_then(|class| self.add_group(id, class, is_durable(source), nodes))
+            }
+        };
+        target.ok_or_else(outdated)
+    }
+}
