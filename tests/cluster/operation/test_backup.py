@@ -72,6 +72,8 @@ def parse(data):
         payload, at = data[at + 9 : at + 9 + length], at + 13 + length
         if kind == 2:
             definitions.append(json.loads(payload)["command"])
+            # A queue's group has another number on other nodes.
+            definitions[-1].get("DeclareQueue", {}).pop("placement", None)
         elif kind == 3:
             names.append(json.loads(payload)["name"])
         elif kind == 4:

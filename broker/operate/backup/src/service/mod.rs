@@ -3,6 +3,7 @@
 mod batch;
 mod holders;
 mod leases;
+mod neighbours;
 mod notes;
 mod one_queue;
 mod part;

@@ -1,6 +1,6 @@
 //! Produces the bytes of a backup, one chunk per request, from the definitions and the parts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use leveret_cluster::internal::ClusterFeature;
@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 
 use super::holders::Holder;
 use super::part::{Activity, CHUNK_BYTES, is_saved};
-use super::{refused, temporary};
+use super::{neighbours, refused, temporary};
 use crate::definitions::{Definitions, retain_vhost};
 use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_1, Writer};
 use crate::protocol::{CapturedQueue, Done, IS_NOTE, PartStep, malformed};
@@ -87,7 +87,13 @@ impl Source {
         };
         let defined = definitions.queues().iter();
         let mut defined: FxHashMap<QueueId, &QueueInfo> = defined.map(|q| (q.id.0, &**q)).collect();
+        let mut filled = BTreeMap::new();
         for (mut holder, queues) in captured {
+            let with_messages = queues.iter().filter(|queue| queue.messages > 0);
+            let with_messages = with_messages.filter_map(|queue| defined.get(&queue.id));
+            filled.extend(
+                with_messages.map(|info| ((info.vhost.clone(), info.name.clone()), info.group)),
+            );
             // A queue that is not defined was deleted during the capture.
             let add =
                 |queue: &CapturedQueue| Some(source.add_queue(defined.remove(&queue.id)?, queue));
@@ -117,6 +123,7 @@ impl Source {
             );
         }
         let mut commands = definitions.into_commands().map_err(refused)?;
+        neighbours::mark(&mut commands, &filled);
         commands.extend(positions);
         commands.extend(pauses.into_iter().map(Command::PauseLink));
         commands.extend(

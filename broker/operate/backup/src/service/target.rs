@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::batch::{self, Append};
 use super::leases::Leases;
+use super::neighbours::{Neighbours, Origin};
 use super::{notes, refused, temporary};
 use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
 use crate::format::PAYLOAD_BYTES_MAX;
@@ -64,6 +65,7 @@ pub(super) fn run(
     match (step, is_filled) {
         (RestoreStep::Begin { body_bytes_max }, _) => {
             done.is_filled = begin(node, id, is_filled, body_bytes_max)?;
+            node.extension::<Neighbours>().clear();
         }
         (RestoreStep::Finish(commands), Some(_)) => finish(node, id, &commands)?,
         (_, None | Some(true)) => {
@@ -207,7 +209,9 @@ fn begin(
 fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     let (sessions, commands): (Vec<_>, Vec<_>) =
         commands.into_iter().partition(Command::is_session_change);
+    let neighbours: &Neighbours = node.extension();
     for mut command in commands {
+        let mut origin = None;
         // An earlier release would store the settings as an argument.
         if !ClusterFeature::GivenSettings.is_on(node.base()) {
             command.set_given(None);
@@ -218,10 +222,19 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
                 apply(node, &command)?;
                 command = RestoreHold::Held.impose(&vhost);
             }
-            Command::DeclareQueue(declare) => adapt(node, declare),
+            Command::DeclareQueue(declare) => {
+                origin = Origin::of(declare);
+                adapt(node, declare);
+                origin
+                    .iter()
+                    .for_each(|origin| neighbours.join(origin, declare));
+            }
             other => expect_phase(other, Phase::Early)?,
         }
         apply(node, &command)?;
+        if let (Some(origin), Command::DeclareQueue(declare)) = (origin, &command) {
+            neighbours.note(node, origin, declare);
+        }
     }
     let now_ms = node.queue_time().now_ms();
     let restored = sessions
