@@ -22,6 +22,7 @@ def test_older_node_counts_for_a_majority_and_refuses_a_dry_run(pytestconfig, tm
         ctl(new, "add_vhost", "kept")
         for via in (old, new):
             assert "needs a node of release 0.5.0" in ctl(via, "-n", name_of(old), "delete_vhost", "kept", "--dry-run", code=69)
+            assert "nothing was done" in ctl(via, "-n", name_of(old), "set_policy", "p", "", '{"max-length": 0}', "--dry-run", code=69)
         assert "would lose no messages" in ctl(old, "-n", name_of(new), "delete_vhost", "kept", "--dry-run")
         assert "kept" in ctl(old, "list_vhosts")
     finally:

@@ -77,6 +77,14 @@ impl Metadata for NodeSubjects {
         self.wait(durable)
     }
 
+    fn preview_policy(
+        &self,
+        command: &leveret_topology::internal::Command,
+    ) -> Result<serde_json::Value, Refusal> {
+        let preview = leveret_node::internal::PolicyPreview::of(self.node.admin(), command)?;
+        Ok(serde_json::json!(preview))
+    }
+
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String> {
         let imported = self.node.definitions().import(file, vhost, Some(user))?;
         self.wait(imported.durable).map_err(|refusal| refusal.text)

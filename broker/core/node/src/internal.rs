@@ -3,6 +3,7 @@
 
 pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use crate::admin::moves::{PlannedMove, QueueMoves};
+pub use crate::admin::policy_preview::PolicyPreview;
 pub use crate::admin::queues::check_delete;
 pub use crate::admin::redundancy::MirrorReport;
 pub use crate::base::cluster_config::port_between_nodes;

@@ -1,4 +1,4 @@
-//! `--dry-run` of the commands that lose messages.
+//! `--dry-run` of the commands that lose messages or change a policy.
 //!
 //! A node ignores switches that it does not know, so an older node would run the command itself.
 //! The client therefore sends a command of its own, which such a node refuses.

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::call::Call;
+use crate::handlers::policies::has_dry_run;
 use crate::reply::{Failure, Reply, Result};
 use crate::text;
 
@@ -66,7 +67,8 @@ pub(crate) fn run(
     handler: impl FnOnce() -> Option<Result>,
 ) -> Option<Result> {
     let trail = call.api.security.audit();
-    let Some(trail) = trail.filter(|_| is_audited(call.method, route)) else {
+    let is_dry_run = has_dry_run(route) && call.is_set("dry_run");
+    let Some(trail) = trail.filter(|_| is_audited(call.method, route) && !is_dry_run) else {
         return handler();
     };
     let origin = Origin::new(Via::Http, &call.caller.name, call.caller.peer);

@@ -67,6 +67,8 @@ pub trait Metadata: Send + Sync {
     fn topology(&self) -> RwLockReadGuard<'_, Topology>;
     /// Applies a command, and waits until it is durable.
     fn commit(&self, command: &Command) -> Result<(), Refusal>;
+    /// What a command that sets or deletes a policy would do, in the API's format.
+    fn preview_policy(&self, command: &Command) -> Result<Value, Refusal>;
     /// Imports definitions, whole or into one virtual host. `user` gets all permissions in new
     /// virtual hosts. On an error, the objects before the refused one are imported.
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;

@@ -22,6 +22,9 @@ pub fn run(node: &Node, request: &Request) -> Result {
     if command.verb == "rebalance" {
         return super::moves::list_plan(node, &command);
     }
+    if let Some(change) = super::policies::change_of(node, &command)? {
+        return super::policy_preview::show(node, &command, &change);
+    }
     let mut losses = predict(node, &command)?;
     if let Some(name) = disconnected_node(node, &command)? {
         // The sort is stable, so the loss of a whole queue replaces a smaller loss.

@@ -36,6 +36,7 @@ mod peek;
 mod permissions;
 pub(super) mod plugins;
 mod policies;
+mod policy_preview;
 mod queues;
 mod replicas;
 mod serving;

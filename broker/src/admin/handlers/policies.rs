@@ -3,8 +3,9 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::policies_of;
 use leveret_node::Node;
+use leveret_topology::internal::Command;
 use leveret_topology::internal::setting::{self, Setting};
-use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
+use leveret_topology::{ApplyTo, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
 use super::checks::{failed, passed};
@@ -12,7 +13,7 @@ use super::moves::naming_shrunk_queues;
 use super::operations::{changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
-pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
+fn parse_policy(node: &Node, request: &Request, operator: bool) -> Result<SetPolicy> {
     let vhost = request.vhost();
     expect_vhost(&node.topology(), vhost)?;
     let definition = json_object(arg(request, 2)?, "definition not an object")?;
@@ -25,7 +26,7 @@ pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
         Failure::new(exit::UNAVAILABLE, text)
     })?;
     let priority = request.option("priority").and_then(|p| p.parse().ok());
-    let set = SetPolicy {
+    Ok(SetPolicy {
         vhost: Name::from(vhost),
         name: Name::from(arg(request, 0)?),
         operator,
@@ -33,7 +34,30 @@ pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
         definition,
         priority: priority.unwrap_or(0),
         apply_to,
-    };
+    })
+}
+
+/// The metadata command of a request that sets or clears a policy; `None` for any other request.
+pub(super) fn change_of(node: &Node, request: &Request) -> Result<Option<Command>> {
+    let operator = request.verb.ends_with("_operator_policy");
+    Ok(match request.verb.as_str() {
+        "set_policy" | "set_operator_policy" => {
+            Some(Command::SetPolicy(parse_policy(node, request, operator)?))
+        }
+        "clear_policy" | "clear_operator_policy" => {
+            vhost_to_clear(node, request.vhost())?;
+            Some(Command::DeletePolicy(DeletePolicy {
+                vhost: Name::from(request.vhost()),
+                name: Name::from(arg(request, 0)?),
+                operator,
+            }))
+        }
+        _ => None,
+    })
+}
+
+pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
+    let set = parse_policy(node, request, operator)?;
     naming_shrunk_queues(node, || changed(operations(node).set_policy(set)))
 }
 

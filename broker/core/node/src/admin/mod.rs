@@ -18,6 +18,7 @@ mod membership;
 pub(crate) mod moves;
 mod overview;
 pub(crate) mod peers;
+pub(crate) mod policy_preview;
 pub(crate) mod queues;
 pub(crate) mod redundancy;
 mod serving;
@@ -26,11 +27,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use leveret_host::sync::WaitMutex;
 use leveret_storage::Location;
 
 use crate::membership::drain::Drainer;
 use crate::membership::formation::Formation;
 use crate::membership::members::Membership;
+use crate::membership::moves::QueueMover;
 use crate::replicas::mode::{MemberPart, Mode};
 use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
@@ -59,6 +62,9 @@ pub struct Admin {
     mode: Arc<Mode>,
     drainer: MemberPart<Drainer>,
     membership: MemberPart<Membership>,
+    queue_mover: MemberPart<QueueMover>,
+    /// A preview of a policy copies the metadata, so only one runs at a time.
+    preview_lock: WaitMutex<()>,
     overview: Overview,
     peers: Arc<Peers>,
     accounts: Accounts,
@@ -75,7 +81,11 @@ impl Admin {
         metadata: Arc<MetadataLog>,
         formation: Arc<Formation>,
         lock: Arc<AdminLock>,
-        (drainer, membership): (MemberPart<Drainer>, MemberPart<Membership>),
+        (drainer, membership, queue_mover): (
+            MemberPart<Drainer>,
+            MemberPart<Membership>,
+            MemberPart<QueueMover>,
+        ),
     ) -> Admin {
         let peers = Arc::new(Peers::new(base.clone(), mode.clone()));
         Admin {
@@ -93,6 +103,8 @@ impl Admin {
             mode,
             drainer,
             membership,
+            queue_mover,
+            preview_lock: WaitMutex::default(),
         }
     }
 

@@ -3,10 +3,11 @@
 use super::Property::*;
 use super::description::{Command, command};
 use crate::args::{Switch, flag, integer, text};
+use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues};
 use crate::validate;
 
-const POLICY_SWITCHES: &[Switch] = &[integer("priority"), text("apply-to")];
+const POLICY_SWITCHES: &[Switch] = &[integer("priority"), text("apply-to"), DRY_RUN];
 
 pub(super) const POLICIES: &[Command] = &[
     command("list_policies")
@@ -27,8 +28,8 @@ pub(super) const POLICIES: &[Command] = &[
     command("set_policy")
         .about("Sets a policy")
         .usage(
-            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] <name> <pattern> \
-             <definition>",
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run] <name> \
+             <pattern> <definition>",
         )
         .args(3, 3)
         .switches(POLICY_SWITCHES)
@@ -39,8 +40,9 @@ pub(super) const POLICIES: &[Command] = &[
         .examples(&[r#"--apply-to queues expiry '^notifications[.]' '{"message-ttl": 600000}'"#]),
     command("clear_policy")
         .about("Clears a policy")
-        .usage("[--vhost <vhost>] <name>")
+        .usage("[--vhost <vhost>] [--dry-run] <name>")
         .args(1, 1)
+        .switches(&[DRY_RUN])
         .banner("Clearing policy \"{0}\" on vhost \"{vhost}\" ...")
         .examples(&["expiry"]),
     command("list_operator_policies")
@@ -52,8 +54,8 @@ pub(super) const POLICIES: &[Command] = &[
     command("set_operator_policy")
         .about("Sets an operator policy")
         .usage(
-            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] <name> <pattern> \
-             <definition>",
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] [--dry-run] <name> \
+             <pattern> <definition>",
         )
         .args(3, 3)
         .switches(POLICY_SWITCHES)
@@ -64,8 +66,9 @@ pub(super) const POLICIES: &[Command] = &[
         .examples(&[r#"cap '.*' '{"max-length": 1000000}'"#]),
     command("clear_operator_policy")
         .about("Clears an operator policy")
-        .usage("[--vhost <vhost>] <name>")
+        .usage("[--vhost <vhost>] [--dry-run] <name>")
         .args(1, 1)
+        .switches(&[DRY_RUN])
         .banner("Clearing operator policy \"{0}\" on vhost \"{vhost}\" ..."),
     command("list_policies_with_classic_queue_mirroring")
         .about("Lists the policies with an ha-mode, in all virtual hosts")

@@ -1,6 +1,7 @@
 //! Policies and operator policies.
 
-use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, VHost};
+use leveret_topology::internal::Command;
+use leveret_topology::{ApplyTo, DeletePolicy, Name, Policy, SetPolicy, VHost};
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -39,6 +40,19 @@ fn find(call: &Call, operator: bool) -> Result<Value> {
         .ok_or_else(Failure::missing)
 }
 
+/// Whether a request asks for a dry run. A misspelled value must not change the policy.
+fn is_dry_run(call: &Call) -> Result<bool> {
+    match call.query("dry_run") {
+        Some("true") => Ok(true),
+        Some("false") | None => Ok(false),
+        Some(_) => Err(Failure::bad_request("dry_run must be true or false")),
+    }
+}
+
+fn preview(call: &Call, command: &Command) -> Result {
+    Ok(Reply::Json(call.api.metadata.preview_policy(command)?))
+}
+
 fn put_of(call: &Call, operator: bool) -> Result {
     call.parent_vhost()?;
     let body = call.json()?;
@@ -67,7 +81,7 @@ fn put_of(call: &Call, operator: bool) -> Result {
             ))
         })?,
     };
-    let made = call.operations().set_policy(SetPolicy {
+    let set = SetPolicy {
         vhost: Name::from(call.vhost()),
         name: Name::from(call.param("name")),
         operator,
@@ -75,15 +89,35 @@ fn put_of(call: &Call, operator: bool) -> Result {
         definition: definition.clone(),
         priority,
         apply_to,
-    })?;
+    };
+    if is_dry_run(call)? {
+        return preview(call, &Command::SetPolicy(set));
+    }
+    let made = call.operations().set_policy(set)?;
     Ok(Reply::Put { made })
 }
 
 fn delete_of(call: &Call, operator: bool) -> Result {
     find(call, operator)?;
+    if is_dry_run(call)? {
+        let delete = DeletePolicy {
+            vhost: Name::from(call.vhost()),
+            name: Name::from(call.param("name")),
+            operator,
+        };
+        return preview(call, &Command::DeletePolicy(delete));
+    }
     call.parent_vhost()?
         .clear_policy(call.param("name"), operator)?;
     Ok(Reply::Done)
+}
+
+/// Whether the PUT and the DELETE of a route take the parameter `dry_run`.
+pub(crate) fn has_dry_run(route: &str) -> bool {
+    matches!(
+        route,
+        "/policies/{vhost}/{name}" | "/operator-policies/{vhost}/{name}"
+    )
 }
 
 pub fn list(call: &Call) -> Result {

@@ -337,6 +337,13 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters
             .push(json!({"name": "id", "in": "query", "description": about, "schema": schema}));
     }
+    if op.method != "GET" && crate::handlers::policies::has_dry_run(path) {
+        let about = "`true`: changes nothing, and answers with what the request would do.";
+        let schema = json!({"type": "string", "enum": ["true", "false"]});
+        parameters.push(
+            json!({"name": "dry_run", "in": "query", "description": about, "schema": schema}),
+        );
+    }
     if path.starts_with("/doctor") {
         let about = "Seconds over which growth and lack of progress are judged; 60 by default.";
         let schema = json!({"type": "integer", "minimum": 10, "maximum": 600});

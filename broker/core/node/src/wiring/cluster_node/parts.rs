@@ -149,6 +149,10 @@ impl ClusterNode {
         &self.parts().membership
     }
 
+    pub(crate) fn queue_mover(&self) -> &Arc<crate::membership::moves::QueueMover> {
+        &self.parts().queue_mover
+    }
+
     /// Drains and revives this node.
     pub fn drainer(&self) -> &Arc<Drainer> {
         &self.parts().drainer

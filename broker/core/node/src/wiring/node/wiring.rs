@@ -39,6 +39,7 @@ impl Node {
         let (rules, cluster) = (Arc::new(rules), Arc::default());
         let membership = || member_part(&cluster, |it| it.membership().clone());
         let drainer = member_part(&cluster, |it| it.drainer().clone());
+        let queue_mover = member_part(&cluster, |cluster| cluster.queue_mover().clone());
         let placement = member_part(&cluster, |it| it.placement().clone());
         let copies = member_part::<dyn CopySource>(&cluster, |it| it.repair().clone());
         let damage = Arc::new(Damage::open(&base, disk));
@@ -90,7 +91,7 @@ impl Node {
                 metadata.clone(),
                 formation.clone(),
                 admin_lock,
-                (drainer, membership()),
+                (drainer, membership(), queue_mover),
             ),
             formation,
             damage,

@@ -81,6 +81,15 @@ impl Metadata for FromBroker {
     fn commit(&self, command: &leveret_topology::internal::Command) -> Result<(), Refusal> {
         self.0.propose(command.released())
     }
+
+    fn preview_policy(
+        &self,
+        _: &leveret_topology::internal::Command,
+    ) -> Result<serde_json::Value, Refusal> {
+        Err(Refusal::precondition(
+            "this broker has no dry run of policies",
+        ))
+    }
 }
 
 impl Settings for FromBroker {

@@ -1,0 +1,207 @@
+//! Counts the messages that the new settings of queues would remove.
+//!
+//! A new `message-ttl` removes none, because a message keeps the TTL that it had when it arrived.
+
+use std::sync::Arc;
+
+use leveret_queue::Seq;
+use leveret_topology::internal::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
+use leveret_topology::{Overflow, QueueInfo, QueueType};
+
+use super::PreviewedDrop;
+use crate::QueueReports;
+use crate::admin::Admin;
+use crate::queues::reports::contents::{QueueCensus, QueueCounts};
+use crate::queues::search::{Filter, Finder, Scan};
+
+/// The pages of up to 1,000 messages that one preview reads. It estimates the rest.
+const PAGES_MAX: usize = 200;
+
+/// The limits at which a queue removes its oldest messages.
+#[derive(Clone, Copy)]
+struct Limits {
+    age_ms: u64,
+    messages: u64,
+    bytes: u64,
+    /// The time after which an unused queue is deleted.
+    unused_ms: u64,
+}
+
+impl Limits {
+    fn of(queue: &QueueInfo) -> Limits {
+        let settings = &queue.settings;
+        let limit =
+            |value: Option<u64>, applies: bool| value.filter(|_| applies).unwrap_or(u64::MAX);
+        let drops_head = settings.overflow == Overflow::DropHead;
+        Limits {
+            age_ms: limit(settings.max_age_ms, queue.kind == QueueType::Stream),
+            messages: limit(settings.max_length, drops_head),
+            bytes: limit(settings.max_length_bytes, drops_head),
+            unused_ms: limit(settings.expires_ms, true),
+        }
+    }
+}
+
+/// Whether a queue gets a lower limit of any kind.
+pub(super) fn may_drop(before: &QueueInfo, after: &QueueInfo) -> bool {
+    let (before, after) = (Limits::of(before), Limits::of(after));
+    after.age_ms < before.age_ms
+        || after.messages < before.messages
+        || after.bytes < before.bytes
+        || after.unused_ms < before.unused_ms
+}
+
+/// The drops of queues, each of which is given before and after the change.
+pub(super) fn predict(
+    admin: &Admin,
+    census: &QueueCensus,
+    queues: &[(Arc<QueueInfo>, Arc<QueueInfo>)],
+) -> Vec<PreviewedDrop> {
+    let finder = Finder::new(&admin.base, &admin.queues);
+    let (mut drops, mut pages) = (Vec::new(), PAGES_MAX);
+    for (before, queue) in queues {
+        let Some(counts) = census.of(queue) else {
+            continue;
+        };
+        let mut trim = Trim::new(queue, &counts);
+        if queue.kind == QueueType::Stream && trim.limits.bytes < u64::MAX {
+            let length = QueueReports::new(&admin.base, &admin.queues).length_everywhere(queue);
+            let overhead = length.map_or(0, |(_, bytes)| bytes.saturating_sub(trim.bytes));
+            trim.average_overhead = overhead / trim.messages.max(1);
+        }
+        trim.run(&finder, &mut pages);
+        let depth = &counts.view.depth;
+        if trim.limits.unused_ms < Limits::of(before).unused_ms && depth.consumers == 0 {
+            trim.remove(EXPIRES.key, trim.messages, trim.bytes, false);
+        }
+        drops.append(&mut trim.drops);
+    }
+    drops
+}
+
+/// Removes a queue's oldest messages in thought.
+struct Trim<'a> {
+    queue: &'a QueueInfo,
+    limits: Limits,
+    /// The messages that are left, and the size of their bodies.
+    messages: u64,
+    bytes: u64,
+    /// What the limit of bytes counts for a message besides its body.
+    average_overhead: u64,
+    drops: Vec<PreviewedDrop>,
+}
+
+impl<'a> Trim<'a> {
+    fn new(queue: &'a QueueInfo, counts: &QueueCounts<'_>) -> Trim<'a> {
+        Trim {
+            queue,
+            limits: Limits::of(queue),
+            messages: counts.view.depth.ready + counts.retrying,
+            bytes: counts.view.depth.ready_bytes,
+            average_overhead: 0,
+            drops: Vec::new(),
+        }
+    }
+
+    fn counted_bytes(&self) -> u64 {
+        self.bytes + self.messages * self.average_overhead
+    }
+
+    /// The key that removes the oldest message, which has this age.
+    fn reason(&self, age_ms: u64) -> Option<&'static str> {
+        let rules = [
+            (age_ms > self.limits.age_ms, MAX_AGE.key),
+            (self.messages > self.limits.messages, MAX_LENGTH.key),
+            (
+                self.counted_bytes() > self.limits.bytes,
+                MAX_LENGTH_BYTES.key,
+            ),
+        ];
+        let (_, key) = rules.into_iter().find(|(applies, _)| *applies)?;
+        (self.messages > 0).then_some(key)
+    }
+
+    fn remove(&mut self, reason: &'static str, messages: u64, bytes: u64, estimated: bool) {
+        if messages == 0 {
+            return;
+        }
+        self.messages = self.messages.saturating_sub(messages);
+        self.bytes = self.bytes.saturating_sub(bytes);
+        if let Some(known) = self.drops.iter_mut().find(|known| known.reason == reason) {
+            known.messages += messages;
+            known.bytes += bytes;
+            known.estimated |= estimated;
+            return;
+        }
+        let has_exchange = self.queue.settings.dead_letter_exchange.is_some();
+        self.drops.push(PreviewedDrop {
+            queue: self.queue.name.clone(),
+            messages,
+            bytes,
+            reason,
+            dead_lettered: has_exchange && reason != EXPIRES.key,
+            estimated,
+        });
+    }
+
+    fn remove_average(&mut self, reason: &'static str, messages: u64) {
+        let messages = messages.min(self.messages);
+        let bytes =
+            u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages.max(1));
+        self.remove(reason, messages, bytes as u64, true);
+    }
+
+    fn run(&mut self, finder: &Finder, pages: &mut usize) {
+        let mut scan = Scan::new(Filter::default(), 0);
+        // A scan has the order of arrival, and a queue with priorities drops in another order.
+        let has_priorities = self.queue.settings.max_priority.is_some();
+        while *pages > 0
+            && !has_priorities
+            && !scan.is_finished()
+            && self.reason(u64::MAX).is_some()
+        {
+            *pages -= 1;
+            let Ok(page) = finder.next_page(self.queue, &mut scan) else {
+                break;
+            };
+            for found in page.found {
+                let Some(reason) = self.reason(found.age_ms) else {
+                    return;
+                };
+                let estimated = reason == MAX_LENGTH_BYTES.key && self.average_overhead > 0;
+                self.remove(reason, 1, found.size.into(), estimated);
+            }
+        }
+        if self.limits.age_ms < u64::MAX && self.messages > 0 && !scan.is_finished() {
+            let aged = self.count_aged(finder, scan.seqs.start);
+            self.remove_average(MAX_AGE.key, aged.unwrap_or(0));
+        }
+        self.remove_average(
+            MAX_LENGTH.key,
+            self.messages.saturating_sub(self.limits.messages),
+        );
+        let counted = self.counted_bytes();
+        let excess = u128::from(counted.saturating_sub(self.limits.bytes));
+        let messages = (excess * u128::from(self.messages)).div_ceil(counted.max(1).into());
+        self.remove_average(MAX_LENGTH_BYTES.key, messages as u64);
+    }
+
+    /// Finds by bisection how many messages of a stream, from the number `from` on, are too old.
+    fn count_aged(&self, finder: &Finder, from: Seq) -> Option<u64> {
+        let first_from = |seq: Seq| {
+            let mut scan = Scan::new(Filter::default(), 0);
+            (scan.seqs.start, scan.limit) = (seq, 1);
+            finder.next_page(self.queue, &mut scan).ok()?.found.pop()
+        };
+        let first = first_from(from)?.seq;
+        let (mut aged, mut end) = (0, self.messages);
+        while aged < end {
+            let middle = aged.midpoint(end);
+            match first_from(first + middle) {
+                Some(found) if found.age_ms > self.limits.age_ms => aged = middle + 1,
+                _ => end = middle,
+            }
+        }
+        Some(aged)
+    }
+}

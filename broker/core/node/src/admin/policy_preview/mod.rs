@@ -1,0 +1,195 @@
+//! Predicts what a change of a policy would do. Nothing here changes any state, and all of it blocks.
+//!
+//! The command runs on a copy of the metadata, so the prediction cannot differ from the real rules.
+//! `moves` then runs the planner on that copy, and `drops` applies the new limits to the messages.
+
+mod drops;
+mod moves;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_protocol::ReplyCode;
+use leveret_topology::internal::{Command, MoveDestination, Moves};
+use leveret_topology::{Name, QueueInfo, Refusal, Topology};
+use serde::Serialize;
+
+use super::Admin;
+use crate::QueueReports;
+use crate::queues::reports::contents::QueueCensus;
+
+/// The most entries of each list.
+const LISTED_MAX: usize = 1000;
+
+/// The effects of setting or clearing a policy. The field names are those of the HTTP API.
+#[derive(Debug, Default, Serialize)]
+pub struct PolicyPreview {
+    /// The queues to which the policy applies, before or afterwards.
+    pub queues: Vec<PreviewedQueue>,
+    /// The queues that would move to other replicas.
+    pub moves: Vec<PreviewedMove>,
+    /// The space that those moves need on each node. It is empty without moves.
+    pub nodes: Vec<PreviewedNode>,
+    /// The messages that would leave their queues.
+    pub drops: Vec<PreviewedDrop>,
+    /// The sums, which also count what the lists omit.
+    pub totals: PreviewTotals,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PreviewedQueue {
+    pub name: Name,
+    pub policy_before: Option<Name>,
+    pub policy_after: Option<Name>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PreviewedMove {
+    pub queue: Name,
+    pub from: Vec<Name>,
+    pub to: Vec<Name>,
+    /// The queue's part of the copy. Queues divide the messages that they share.
+    pub bytes: u64,
+    pub waits_for: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PreviewedNode {
+    pub name: Name,
+    pub bytes_needed: u64,
+    /// It is 0 for a node that has an alarm or does not answer.
+    pub bytes_available: u64,
+    pub reachable: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PreviewedDrop {
+    pub queue: Name,
+    pub messages: u64,
+    /// The size of their bodies.
+    pub bytes: u64,
+    /// The policy key that removes them.
+    pub reason: &'static str,
+    /// They go to the queue's dead-letter exchange.
+    pub dead_lettered: bool,
+    /// The figures assume messages of the average size.
+    pub estimated: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct PreviewTotals {
+    pub queues: usize,
+    pub moves: usize,
+    pub dropped_messages: u64,
+    /// The queues whose messages are missing from the figures, because they have no leader.
+    pub uncounted_queues: usize,
+}
+
+/// A queue before the change, and where it was moving then.
+type Earlier = (Arc<QueueInfo>, Option<MoveDestination>);
+
+fn pending_destination(topology: &Topology, queue: &QueueInfo) -> Option<MoveDestination> {
+    let is_moving = Moves::of(topology).wishes.contains_key(&queue.id);
+    is_moving.then(|| topology.destination_of(queue))
+}
+
+impl PolicyPreview {
+    /// Predicts the effects of a command that sets or deletes a policy.
+    ///
+    /// # Errors
+    /// The command would be refused.
+    pub fn of(admin: &Admin, command: &Command) -> Result<PolicyPreview, Refusal> {
+        let (vhost, name, is_operator) = match command {
+            Command::SetPolicy(set) => (&set.vhost, &set.name, set.operator),
+            Command::DeletePolicy(delete) => (&delete.vhost, &delete.name, delete.operator),
+            _ => return Err(Refusal::precondition("only a policy has a dry run")),
+        };
+        admin.metadata.check_proposal(command, 0)?;
+        let _one_at_a_time = admin.preview_lock.lock();
+        let (mut topology, index) = copy_metadata(admin)?;
+        let queues = topology
+            .vhost(vhost)
+            .map(|vhost| vhost.queues())
+            .unwrap_or_default();
+        let earlier = queues.into_iter().map(|queue| {
+            let destination = pending_destination(&topology, &queue);
+            (queue.name.clone(), (queue, destination))
+        });
+        let earlier: BTreeMap<Name, Earlier> = earlier.collect();
+        command.apply(&mut topology, index)?;
+
+        let policy_of = |queue: &QueueInfo| {
+            if is_operator {
+                queue.operator_policy.clone()
+            } else {
+                queue.policy.clone()
+            }
+        };
+        let (mut preview, mut moving, mut limited) = (Self::default(), Vec::new(), Vec::new());
+        for (before, destination) in earlier.into_values() {
+            let Some(after) = topology.queue_by_id(before.id) else {
+                continue;
+            };
+            let (policy_before, policy_after) = (policy_of(&before), policy_of(after));
+            if [&policy_before, &policy_after]
+                .iter()
+                .any(|policy| policy.as_ref() == Some(name))
+            {
+                preview.queues.push(PreviewedQueue {
+                    name: after.name.clone(),
+                    policy_before,
+                    policy_after,
+                });
+            }
+            let pending = pending_destination(&topology, after);
+            if pending.is_some() && pending != destination {
+                moving.push(Arc::clone(after));
+            }
+            if drops::may_drop(&before, after) {
+                limited.push((before, Arc::clone(after)));
+            }
+        }
+        if !moving.is_empty() || !limited.is_empty() {
+            let census = QueueCensus::take(&QueueReports::new(&admin.base, &admin.queues));
+            let affected = moving.iter().chain(limited.iter().map(|(_, after)| after));
+            let uncounted = affected.filter(|queue| census.of(queue).is_none());
+            let uncounted = std::collections::BTreeSet::from_iter(uncounted.map(|queue| queue.id));
+            preview.totals.uncounted_queues = uncounted.len();
+            preview.drops = drops::predict(admin, &census, &limited);
+            if let Some(mover) = (admin.queue_mover)().filter(|_| !moving.is_empty()) {
+                (preview.moves, preview.nodes) =
+                    moves::predict(&mover, &census, topology, index, &moving);
+            }
+        }
+        preview.summarize();
+        Ok(preview)
+    }
+
+    /// Adds the lists up, and keeps their most important entries.
+    fn summarize(&mut self) {
+        self.totals.queues = self.queues.len();
+        self.totals.moves = self.moves.len();
+        self.totals.dropped_messages = self.drops.iter().map(|dropped| dropped.messages).sum();
+        let rank = |planned: &PreviewedMove| (planned.waits_for.is_none(), planned.queue.clone());
+        self.moves.sort_by_cached_key(rank);
+        self.drops
+            .sort_by_key(|dropped| std::cmp::Reverse(dropped.messages));
+        self.queues.truncate(LISTED_MAX);
+        self.moves.truncate(LISTED_MAX);
+        self.drops.truncate(LISTED_MAX);
+    }
+}
+
+/// A copy of the metadata, and the index of its next command.
+fn copy_metadata(admin: &Admin) -> Result<(Topology, u64), Refusal> {
+    let metadata = admin.base.topology.lock_metadata();
+    let (frozen, index) = (admin.base.topology().freeze(), metadata.next_index);
+    drop(metadata);
+    let copy = Topology::restore(&frozen.encode()).map_err(|error| {
+        Refusal::new(
+            ReplyCode::InternalError,
+            format!("cannot copy the metadata: {error}"),
+        )
+    })?;
+    Ok((copy, index))
+}
