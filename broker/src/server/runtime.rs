@@ -24,7 +24,7 @@ pub(super) struct WorkerRuntime {
 impl WorkerRuntime {
     pub(super) fn start(config: &Configuration) -> std::io::Result<WorkerRuntime> {
         let count = leveret_node::internal::worker_threads(config);
-        let workers = Workers::new(count);
+        let workers = Workers::new(count, leveret_node::release_thread_pages);
         let [started, parked, unparked] = [(); 3].map(|()| Arc::clone(&workers));
         let busy_polls = config.busy_polls;
         let runtime = Builder::new_multi_thread()

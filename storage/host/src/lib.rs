@@ -34,7 +34,9 @@ pub mod internal {
         set_user_timeout, short_path_of, threads,
     };
     pub use crate::serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};
-    pub use crate::workers::{BusyTime, Pacing, StallMeter, Workers, active_workers};
+    pub use crate::workers::{
+        BusyTime, Pacing, StallMeter, Workers, active_workers, run_hook_on_suspended_workers,
+    };
 }
 
 use std::cell::{Cell, RefCell};

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::time::ClockId;
 use tokio::runtime::Handle;
 
@@ -29,6 +29,9 @@ const COUNT_BITS: u32 = 11;
 /// A worker can escape the task that is to suspend it. The task tries this many times.
 const ATTEMPTS: usize = 8;
 
+/// The number of calls of [`run_hook_on_suspended_workers`].
+static HOOK_REQUESTS: AtomicU64 = AtomicU64::new(0);
+
 thread_local! {
     static CURRENT: OnceCell<Arc<Workers>> = const { OnceCell::new() };
 }
@@ -37,6 +40,7 @@ thread_local! {
 #[derive(Debug)]
 pub struct Workers {
     count: usize,
+    before_sleep: fn(),
     origin: Instant,
     /// The sum of the ends of all idle periods, less the sum of their starts, in microseconds; and
     /// the number of open periods. One word holds both, so that a reader gets a consistent pair.
@@ -87,11 +91,18 @@ pub fn active_workers() -> Option<usize> {
     CURRENT.try_with(read).ok().flatten()
 }
 
+/// Makes each suspended worker of this process call its `before_sleep` again, within 100 ms.
+pub fn run_hook_on_suspended_workers() {
+    HOOK_REQUESTS.fetch_add(1, Relaxed);
+}
+
 impl Workers {
-    /// Manages a runtime with `count` workers, at most 2,047.
-    pub fn new(count: usize) -> Arc<Workers> {
+    /// Manages a runtime with `count` workers, at most 2,047. A worker calls `before_sleep` when it
+    /// is suspended.
+    pub fn new(count: usize, before_sleep: fn()) -> Arc<Workers> {
         Arc::new(Workers {
             count,
+            before_sleep,
             origin: Instant::now(),
             idle: AtomicU64::new(0),
             active: AtomicUsize::new(count),
@@ -161,6 +172,7 @@ impl Workers {
     fn run_pacer(self: &Arc<Self>, runtime: &Handle, minimum: usize) {
         let mut policy = Policy::new(minimum..=self.count);
         let mut stalls = StallMeter::default();
+        let mut requests_before = HOOK_REQUESTS.load(Relaxed);
         let mut busy_before = self.busy_time();
         let mut processor_before = crate::serial::read_clock(ClockId::ProcessCPUTime);
         loop {
@@ -172,6 +184,10 @@ impl Workers {
                 return;
             }
             drop(suspension);
+            let requests = HOOK_REQUESTS.load(Relaxed);
+            if std::mem::replace(&mut requests_before, requests) != requests {
+                self.resumed.notify_all();
+            }
             let busy = self.busy_time();
             let processor = crate::serial::read_clock(ClockId::ProcessCPUTime);
             let used = processor.saturating_sub(processor_before);
@@ -218,8 +234,12 @@ impl Workers {
         let mut suspension = self.suspension.lock();
         suspension.suspended += 1;
         self.on_park(Duration::ZERO);
-        self.resumed
-            .wait_while(&mut suspension, |state| state.suspended <= state.wanted);
+        while suspension.suspended <= suspension.wanted {
+            MutexGuard::unlocked(&mut suspension, self.before_sleep);
+            if suspension.suspended <= suspension.wanted {
+                self.resumed.wait(&mut suspension);
+            }
+        }
         self.on_unpark();
         suspension.suspended -= 1;
     }
@@ -289,7 +309,7 @@ impl StallMeter {
         // The count is even while a worker is not parked.
         let pairs = progress.iter().zip(&self.progress);
         let blocked = pairs.filter(|(now, before)| now == before && now.0.is_multiple_of(2));
-        let suspended = workers.map_or(0, |workers| workers.suspension.lock().tasks);
+        let suspended = workers.map_or(0, |workers| workers.suspension.lock().suspended);
         let stalled = blocked
             .count()
             .saturating_sub(suspended.max(self.suspended));

@@ -8,7 +8,11 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(count: usize) -> (Runtime, Arc<Workers>) {
-    let workers = Workers::new(count);
+    start_with_hook(count, || ())
+}
+
+fn start_with_hook(count: usize, before_sleep: fn()) -> (Runtime, Arc<Workers>) {
+    let workers = Workers::new(count, before_sleep);
     let [started, parked, unparked] = [(); 3].map(|()| Arc::clone(&workers));
     let runtime = Builder::new_multi_thread()
         .worker_threads(count)
@@ -125,7 +129,7 @@ fn suspended_workers_are_neither_stalled_nor_busy() {
 
 #[test]
 fn load_is_the_mean_number_of_workers_that_do_not_wait() {
-    let workers = Workers::new(5);
+    let workers = Workers::new(5, || ());
     (0..3).for_each(|_| workers.on_park(Duration::ZERO));
     workers.on_unpark();
     let before = workers.busy_time();
@@ -133,4 +137,17 @@ fn load_is_the_mean_number_of_workers_that_do_not_wait() {
     assert!((workers.busy_time().load_since(before) - 3.0).abs() < 0.01);
     workers.on_park(TIMEOUT * 10);
     assert_eq!(workers.busy_time().load_since(before), 0.0);
+}
+
+#[test]
+fn suspended_workers_run_their_hook_again_on_request() {
+    static CALLS: AtomicU64 = AtomicU64::new(0);
+    let (runtime, workers) = start_with_hook(3, || _ = CALLS.fetch_add(1, Relaxed));
+    let _pacing = workers.pace(runtime.handle(), 1).unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    while CALLS.load(Relaxed) < 6 {
+        assert!(Instant::now() < deadline, "{workers:?}");
+        run_hook_on_suspended_workers();
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
