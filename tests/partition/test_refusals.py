@@ -48,7 +48,7 @@ def confirming(node):
 def test_refused_node_keeps_its_lease_and_its_exclusive_queues(make, peer):
     if peer:
         pytest.skip("a promise of Leveret only")
-    nodes = make(**{"cluster.minority_grace_ms": 8000})
+    nodes = make(**{"cluster.minority_grace_ms": 8000, "cluster.queue_groups": 8})
     healthy, refused = (Wire.opened(Broker.parse(nodes[at].url())).channel() for at in (0, 2))
     healthy.declare("audit", durable=True)
     refused.declare("mine", exclusive=True)

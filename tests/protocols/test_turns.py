@@ -22,7 +22,8 @@ def server(request, launch, pytestconfig, tmp_path_factory):
             protocols.enable(node)
             yield node.start()
         return
-    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("turns"))
+    # An explicit number of groups spreads the queues over the leaders.
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("turns"), **{"cluster.queue_groups": 8})
     protocols.enable(cluster.nodes[0])
     try:
         balance_leaders(cluster.start().nodes)

@@ -75,19 +75,26 @@ impl Queues {
         if usage == QueueUse::Unknown && !has_few_lasting_queues(&topology, durable) {
             return None;
         }
-        let shared = largest_group(groups, &topology, durable);
-        // A durable bulk load would delay the syncs and commits of its whole group. The groups of
-        // one leader still share their rounds and writes.
-        let needs_own_log = durable && usage == QueueUse::Unknown;
-        if let Some(shared) = shared.filter(|_| !needs_own_log) {
+        let largest = largest_group(groups, &topology, durable);
+        // A durable bulk load would delay the commits of its whole group, so a durable queue of
+        // unknown use gets another group of the same leader. A few such queues make no shared group.
+        let is_apart = durable && usage == QueueUse::Unknown;
+        let queues_min = if durable { UNKNOWN_QUEUES_MAX + 1 } else { 1 };
+        let shared = largest.filter(|id| topology.queue_count(*id) >= queues_min as u64);
+        if let Some(shared) = shared.filter(|_| !is_apart) {
             return (topology.queue_count(shared) < QUEUES_MAX).then_some(shared);
         }
         let neighbour = shared.or_else(|| largest_group(groups, &topology, !durable));
-        let leader = neighbour.and_then(leader_of).unwrap_or(groups.id());
+        let leader = neighbour.or(largest).and_then(leader_of);
+        let leader = leader.unwrap_or(groups.id());
         let class = groups.groups_of_class(durable);
         let led = class.clone().filter(|id| leader_of(*id) == Some(leader));
-        let emptiest = led.min_by_key(|id| topology.queue_count(*id));
-        emptiest.or((!needs_own_log).then_some(class.start))
+        let for_calls = shared.or(led.clone().next()).unwrap_or(class.start);
+        if is_apart {
+            let others = led.filter(|id| *id != for_calls);
+            return others.min_by_key(|id| topology.queue_count(*id));
+        }
+        Some(for_calls)
     }
 }
 

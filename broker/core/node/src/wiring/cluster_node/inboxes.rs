@@ -71,8 +71,9 @@ impl Inboxes {
         let inbox = self.0.entry(group);
         let inbox = inbox.or_insert_with(|| Inbox::start(parts, session));
         inbox.shared.unfinished.fetch_add(1, Ordering::AcqRel);
-        let sent = inbox.sender.send(forwarded).await;
-        sent.map(|()| None).or(Err("the node is stopping"))
+        // The inbox's task ends first only when the runtime shuts down.
+        let _ = inbox.sender.send(forwarded).await;
+        Ok(None)
     }
 
     /// Waits until all frames that were taken are admitted.
