@@ -253,6 +253,11 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// The findings that this one has caused, worst first.
+    pub fn effects(&self) -> &[Finding] {
+        &self.effects
+    }
+
     /// A finding whose summary is `subject` followed by `predicate`.
     pub(crate) fn new(
         kind: impl Into<AnyKind>,

@@ -103,6 +103,8 @@ fn group(rest: &[Finding]) -> Option<Finding> {
         .because(subjects)
         .fix(advice, command);
     group.count = rest.len();
+    let effects = rest.iter().flat_map(|finding| &finding.effects);
+    group.effects = effects.cloned().collect();
     Some(group)
 }
 
