@@ -96,6 +96,8 @@ def haproxy(ports: list[int], folder: Path) -> Iterator[list[int]]:
     front = free_port()
     text = (ROOT / "broker/packaging/haproxy.cfg").read_text()
     text = text.replace("bind :5670", f"bind 127.0.0.1:{front}").replace("maxconn 20000", "maxconn 200")
+    # Other brokers refuse a PROXY header that they do not expect.
+    text = text.replace(" send-proxy-v2 check-send-proxy", "")
     for number, port in enumerate(ports, 1):
         text = text.replace(f"10.0.0.1{number}:5672", f"127.0.0.1:{port}")
     assert "10.0.0." not in text

@@ -131,7 +131,7 @@ MISTAKES = {
     "calls on": (64, "run `leveret calls_on -p VHOST`"),
     "trace off": (64, "Did you mean 'trace_off'?"),
     "list_connections -p nova": (0, "ignores --vhost"),
-    "apply_replica_policies -p nova": (64, "Choose them with --vhost-pattern"),
+    "apply_replica_policies -p nova": (0, "choose them with --vhost-pattern"),
 }
 
 

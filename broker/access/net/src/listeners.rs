@@ -416,7 +416,8 @@ async fn prepare<S: Transport>(
         let header = timeout(limit, proxy::read_header(&mut stream)).await;
         let header = header.map_err(|_| Failure::Slow("the PROXY header", limit.as_millis()))?;
         if let Some(addresses) = header? {
-            (peer, local) = addresses.seen_through(socket_peer.ip());
+            peer = canonical(addresses.source);
+            local = canonical(addresses.destination);
             proxy = Some(socket_peer);
         }
     }

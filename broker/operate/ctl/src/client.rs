@@ -159,7 +159,7 @@ fn execute(
     }
     let is_for_person = explain::is_for_person(tool, invocation, format);
     if is_for_person {
-        explain::check_vhost(&request, console)?;
+        explain::check_vhost(&request, console);
     }
     let typed = is_for_person.then(|| request.clone());
     dry_run::rewrite(&mut request);

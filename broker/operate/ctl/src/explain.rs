@@ -77,27 +77,21 @@ fn takes_vhost(request: &Request) -> bool {
     usage.contains("--vhost <") || command.banner_template(request).contains("{vhost")
 }
 
-/// Objects to `--vhost` on a command that would ignore it.
-///
-/// # Errors
-/// The command would change the queues of all virtual hosts instead.
-pub(crate) fn check_vhost(request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
+/// Warns of `--vhost` on a command that ignores it.
+pub(crate) fn check_vhost(request: &Request, console: &mut Console<'_>) {
     let verb = &request.verb;
     if !request.flag("vhost") || takes_vhost(request) {
-        return Ok(());
+        return;
     }
-    if describe(verb).verb.usage.contains("--vhost-pattern") {
-        let text = format!(
-            "nothing was done: {verb} acts on all virtual hosts, and does not take --vhost. Choose \
-             them with --vhost-pattern"
-        );
-        return Err(Failure::new(exit::USAGE, text));
-    }
+    let reason = if describe(verb).verb.usage.contains("--vhost-pattern") {
+        "acts on all virtual hosts unless you choose them with --vhost-pattern"
+    } else {
+        "applies to no single virtual host"
+    };
     let _ = writeln!(
         console.err,
-        "Warning: {verb} applies to no single virtual host, and ignores --vhost."
+        "Warning: {verb} {reason}, and ignores --vhost."
     );
-    Ok(())
 }
 
 /// Improves a reply. Returns a line for standard error, which follows the output.
