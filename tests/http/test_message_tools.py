@@ -218,6 +218,14 @@ def test_move_is_refused_if_the_destination_would_discard_it(queue):
         assert "length limit" in source.cli("move", "--to", target.name, code=69)
 
 
+@one_node
+def test_move_into_a_stream_counts_the_headers(queue):
+    source, stream = queue().fill("abc", headers={"context": "x" * 1000}), queue(queue_type="stream", max_length_bytes=2500)
+    assert "length limit" in source.cli("move", "--to", stream.name, code=69)
+    source.cli("move", "--to", stream.name, "--limit", 2)
+    assert source.bodies() == ["c"]
+
+
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
 def test_replay_counts_the_messages_that_its_destination_has(queue, overflow):
     dlq = queue()

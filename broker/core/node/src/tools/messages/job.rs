@@ -384,9 +384,13 @@ impl Job {
                     );
                     Refusal::new(refusal.reply_code, text)
                 })?;
+                let overhead = routed.overhead();
                 for queue in routed.queues {
                     if self.plan.order.action != "copy" {
-                        self.check_fits(&mut loads, &queue, found.size)?;
+                        let is_whole = queue.kind == QueueType::Stream
+                            && self.tools.base.bodies.counts_overhead();
+                        let overhead = if is_whole { overhead } else { 0 };
+                        self.check_fits(&mut loads, &queue, found.size.saturating_add(overhead))?;
                     }
                     let destinations = &mut self.status.lock().destinations;
                     if let Some(count) = destinations.get_mut(&*queue.name) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_protocol::{PropertiesRef, ReplyCode};
+use leveret_queue::internal::FIXED_OVERHEAD_BYTES;
 use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::internal::{Budget, Routing};
@@ -43,6 +44,14 @@ pub(super) struct Routed {
     checks: Option<Arc<DuplicateChecks>>,
     content: Content,
     expiration_ms: Option<u64>,
+}
+
+impl Routed {
+    /// What a stream's size limit counts of the copy besides its body.
+    pub fn overhead(&self) -> u32 {
+        let bytes = self.content.len() - self.content.body.len();
+        u32::try_from(bytes).map_or(u32::MAX, |bytes| bytes.saturating_add(FIXED_OVERHEAD_BYTES))
+    }
 }
 
 /// Publishes on behalf of one user.
