@@ -128,7 +128,9 @@ impl Tracked for Mirrored {
     fn backlog_bytes(&self) -> u64 {
         /// Estimated journal bytes of a message besides its body.
         const OVERHEAD_BYTES: u64 = 128;
-        self.state.bytes + self.state.messages() * OVERHEAD_BYTES
+        let counted = self.notes.as_ref().and_then(|notes| notes.overhead);
+        let estimate = self.state.messages() * OVERHEAD_BYTES;
+        self.state.bytes + estimate.max(counted.map_or(0, |count| count.bytes))
     }
 }
 

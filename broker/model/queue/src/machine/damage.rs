@@ -190,11 +190,8 @@ fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
     if let Some(keys) = &mut queue.keys {
         keys.release(std::iter::once(run.first..run.end()));
     }
-    let counted = if queue.overhead.includes(run.first) {
-        u64::from(run.count)
-    } else {
-        0
-    };
+    let first_counted = queue.overhead.first_seq().unwrap_or(u64::MAX);
+    let counted = run.end().saturating_sub(first_counted.max(run.first));
     if !run.location.is_journaled() {
         let overhead_max = u64::from(bytes) + counted * u64::from(FIXED_OVERHEAD_BYTES);
         queue.overhead.remove_transient(overhead_max);
