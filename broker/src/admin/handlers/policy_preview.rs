@@ -96,7 +96,7 @@ fn describe(verb: &str, preview: &PolicyPreview) -> Vec<String> {
     if totals.uncounted_queues > 0 {
         let uncounted = queues(totals.uncounted_queues);
         lines.push(format!(
-            "These figures omit the messages of {uncounted} without a leader."
+            "These figures omit the messages of {uncounted} that could not be counted."
         ));
     }
     lines

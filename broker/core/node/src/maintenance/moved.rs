@@ -9,6 +9,22 @@ const ROUNDS: u32 = 4;
 /// While no move waits, rounds follow once moves have left this share of a segment behind.
 const RELEASED_SHARE: u64 = 4;
 
+/// The bytes that the journal can take before the disk alarm, less the reservations of open moves.
+pub(super) fn unreserved_bytes(base: &Base) -> u64 {
+    let limit_bytes = base.alarms().limits().disk_bytes();
+    let headroom = base.store().journal().headroom(limit_bytes);
+    let topology = base.topology();
+    let is_own = |id: &u64| {
+        topology
+            .node(*id)
+            .is_some_and(|node| *node.name == *base.name())
+    };
+    let open = Moves::of(&topology).open.iter();
+    let incoming = open.filter(|open| topology.holders_of(open.target).iter().any(is_own));
+    let reserved = incoming.map(|open| open.bytes).sum();
+    headroom.unwrap_or(u64::MAX).saturating_sub(reserved)
+}
+
 /// Watches the moves in the metadata.
 #[derive(Default)]
 pub(super) struct MoveWatch {

@@ -8,7 +8,7 @@ use leveret_host::Age;
 use leveret_storage::{Location, SegmentInfo};
 
 use super::idle::{IdleWatch, sealed_bytes};
-use super::moved::MoveWatch;
+use super::moved::{MoveWatch, unreserved_bytes};
 use crate::recovery::local_damage::Damage;
 use crate::{Base, ResourceMonitor, Storage};
 
@@ -232,7 +232,7 @@ impl Reclaimer {
         self.was_disk_low = is_disk_low;
         let started = leveret_host::now();
         // A budget of one byte for each byte written keeps up with any traffic, because compaction
-        // frees more than twice what it writes.
+        // frees more than twice what it writes, except near the disk limit.
         let relocate_bytes_max = match is_early {
             true => written,
             false => written.max(RELOCATE_BYTES_MAX),
@@ -245,6 +245,10 @@ impl Reclaimer {
             let journal = self.base.store().journal();
             log_keep_bytes = log_keep_bytes.min(self.damage.replayed.log_keep_bytes(journal));
         }
+        self.base
+            .bodies()
+            .compactor()
+            .set_room(unreserved_bytes(&self.base));
         let done = self.storage.run_round(relocate_bytes_max, log_keep_bytes);
         self.last_failed = done.is_err();
         let is_unfinished = done.is_ok() && self.base.bodies().compactor().is_unfinished();

@@ -13,7 +13,7 @@ import { plainTable } from "../table.js";
  * @typedef {object} Effect
  * @property {{name: string, policy_before: ?string, policy_after: ?string}[]} queues
  * @property {{queue: string, from: string[], to: string[], bytes: number, waits_for: ?string}[]} moves
- * @property {{name: string, bytes_needed: number, bytes_available: ?number, reachable?: boolean}[]} nodes
+ * @property {{name: string, bytes_needed: number, bytes_available?: number, reachable?: boolean}[]} nodes
  * @property {{queue: string, messages: number, bytes: number, reason: string, dead_lettered?: boolean, estimated?: boolean}[]} drops
  * @property {{queues: number, moves: number, dropped_messages: number, uncounted_queues?: number}} totals
  */
@@ -63,7 +63,7 @@ export function effectView({ queues, moves, nodes, drops, totals }) {
   return h(".effect", {},
     h("p", {}, `This affects ${counted(totals.queues, "queue")}, moves ${count(totals.moves)}, and `,
       h(totals.dropped_messages > 0 ? "b.bad" : "span", {}, `drops ${counted(totals.dropped_messages, "message")}`), "."),
-    totals.uncounted_queues ? h("p.warn", {}, `These figures leave out ${counted(totals.uncounted_queues, "queue")} without a leader.`) : null,
+    totals.uncounted_queues ? h("p.warn", {}, `These figures leave out ${counted(totals.uncounted_queues, "queue")} that could not be counted.`) : null,
     table("Dropped messages", DROPS, drops),
     table("Moves", MOVES, moves, totals.moves),
     totals.moves > 0 && table("Disk space for the moves", NODES, nodes),

@@ -50,7 +50,17 @@ fn is_dry_run(call: &Call) -> Result<bool> {
 }
 
 fn preview(call: &Call, command: &Command) -> Result {
-    Ok(Reply::Json(call.api.metadata.preview_policy(command)?))
+    let mut preview = call.api.metadata.preview_policy(command)?;
+    // As in `/nodes`, only a monitoring user sees the state of nodes.
+    if !call.caller.is_monitor()
+        && let Some(Value::Array(nodes)) = preview.get_mut("nodes")
+    {
+        for node in nodes.iter_mut().filter_map(Value::as_object_mut) {
+            node.remove("bytes_available");
+            node.remove("reachable");
+        }
+    }
+    Ok(Reply::Json(preview))
 }
 
 fn put_of(call: &Call, operator: bool) -> Result {

@@ -2,11 +2,12 @@
 //!
 //! A new `message-ttl` removes none, because a message keeps the TTL that it had when it arrived.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_queue::Seq;
 use leveret_topology::internal::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
-use leveret_topology::{Overflow, QueueInfo, QueueType};
+use leveret_topology::{Overflow, QueueId, QueueInfo, QueueType};
 
 use super::PreviewedDrop;
 use crate::QueueReports;
@@ -16,6 +17,21 @@ use crate::queues::search::{Filter, Finder, Scan};
 
 /// The pages of up to 1,000 messages that one preview reads. It estimates the rest.
 const PAGES_MAX: usize = 200;
+/// The reads of one message, or of a length, that one preview spends on estimates for streams.
+const PROBES_MAX: usize = 1000;
+
+/// The reads that a preview has left.
+struct Budget {
+    pages: usize,
+    probes: usize,
+}
+
+impl Budget {
+    fn take_probe(&mut self) -> Option<()> {
+        self.probes = self.probes.checked_sub(1)?;
+        Some(())
+    }
+}
 
 /// The limits at which a queue removes its oldest messages.
 #[derive(Clone, Copy)]
@@ -51,25 +67,38 @@ pub(super) fn may_drop(before: &QueueInfo, after: &QueueInfo) -> bool {
         || after.unused_ms < before.unused_ms
 }
 
-/// The drops of queues, each of which is given before and after the change.
+/// The drops of queues, each of which is given before and after the change. Adds the streams that
+/// exceed the budget to `uncounted`.
 pub(super) fn predict(
     admin: &Admin,
     census: &QueueCensus,
     queues: &[(Arc<QueueInfo>, Arc<QueueInfo>)],
+    uncounted: &mut BTreeSet<QueueId>,
 ) -> Vec<PreviewedDrop> {
     let finder = Finder::new(&admin.base, &admin.queues);
-    let (mut drops, mut pages) = (Vec::new(), PAGES_MAX);
+    let mut drops = Vec::new();
+    let mut budget = Budget {
+        pages: PAGES_MAX,
+        probes: PROBES_MAX,
+    };
     for (before, queue) in queues {
         let Some(counts) = census.of(queue) else {
             continue;
         };
         let mut trim = Trim::new(queue, &counts);
         if queue.kind == QueueType::Stream && trim.limits.bytes < u64::MAX {
+            if budget.take_probe().is_none() {
+                uncounted.insert(queue.id);
+                continue;
+            }
             let length = QueueReports::new(&admin.base, &admin.queues).length_everywhere(queue);
             let overhead = length.map_or(0, |(_, bytes)| bytes.saturating_sub(trim.bytes));
             trim.average_overhead = overhead / trim.messages.max(1);
         }
-        trim.run(&finder, &mut pages);
+        if trim.run(&finder, &mut budget).is_none() {
+            uncounted.insert(queue.id);
+            continue;
+        }
         let depth = &counts.view.depth;
         if trim.limits.unused_ms < Limits::of(before).unused_ms && depth.consumers == 0 {
             trim.remove(EXPIRES.key, trim.messages, trim.bytes, false);
@@ -151,30 +180,31 @@ impl<'a> Trim<'a> {
         self.remove(reason, messages, bytes as u64, true);
     }
 
-    fn run(&mut self, finder: &Finder, pages: &mut usize) {
+    /// Returns `None` if the budget does not suffice for an estimate.
+    fn run(&mut self, finder: &Finder, budget: &mut Budget) -> Option<()> {
         let mut scan = Scan::new(Filter::default(), 0);
         // A scan has the order of arrival, and a queue with priorities drops in another order.
         let has_priorities = self.queue.settings.max_priority.is_some();
-        while *pages > 0
+        while budget.pages > 0
             && !has_priorities
             && !scan.is_finished()
             && self.reason(u64::MAX).is_some()
         {
-            *pages -= 1;
+            budget.pages -= 1;
             let Ok(page) = finder.next_page(self.queue, &mut scan) else {
                 break;
             };
             for found in page.found {
                 let Some(reason) = self.reason(found.age_ms) else {
-                    return;
+                    return Some(());
                 };
                 let estimated = reason == MAX_LENGTH_BYTES.key && self.average_overhead > 0;
                 self.remove(reason, 1, found.size.into(), estimated);
             }
         }
         if self.limits.age_ms < u64::MAX && self.messages > 0 && !scan.is_finished() {
-            let aged = self.count_aged(finder, scan.seqs.start);
-            self.remove_average(MAX_AGE.key, aged.unwrap_or(0));
+            let aged = self.count_aged(finder, scan.seqs.start, budget)?;
+            self.remove_average(MAX_AGE.key, aged);
         }
         self.remove_average(
             MAX_LENGTH.key,
@@ -184,18 +214,23 @@ impl<'a> Trim<'a> {
         let excess = u128::from(counted.saturating_sub(self.limits.bytes));
         let messages = (excess * u128::from(self.messages)).div_ceil(counted.max(1).into());
         self.remove_average(MAX_LENGTH_BYTES.key, messages as u64);
+        Some(())
     }
 
     /// Finds by bisection how many messages of a stream, from the number `from` on, are too old.
-    fn count_aged(&self, finder: &Finder, from: Seq) -> Option<u64> {
+    fn count_aged(&self, finder: &Finder, from: Seq, budget: &mut Budget) -> Option<u64> {
         let first_from = |seq: Seq| {
             let mut scan = Scan::new(Filter::default(), 0);
             (scan.seqs.start, scan.limit) = (seq, 1);
             finder.next_page(self.queue, &mut scan).ok()?.found.pop()
         };
-        let first = first_from(from)?.seq;
+        budget.take_probe()?;
+        let Some(first) = first_from(from).map(|found| found.seq) else {
+            return Some(0);
+        };
         let (mut aged, mut end) = (0, self.messages);
         while aged < end {
+            budget.take_probe()?;
             let middle = aged.midpoint(end);
             match first_from(first + middle) {
                 Some(found) if found.age_ms > self.limits.age_ms => aged = middle + 1,

@@ -6,7 +6,7 @@
 mod drops;
 mod moves;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
@@ -81,7 +81,8 @@ pub struct PreviewTotals {
     pub queues: usize,
     pub moves: usize,
     pub dropped_messages: u64,
-    /// The queues whose messages are missing from the figures, because they have no leader.
+    /// The queues whose messages are missing from the figures, because they have no leader, or are
+    /// streams beyond the limit of reads.
     pub uncounted_queues: usize,
 }
 
@@ -153,9 +154,9 @@ impl PolicyPreview {
             let census = QueueCensus::take(&QueueReports::new(&admin.base, &admin.queues));
             let affected = moving.iter().chain(limited.iter().map(|(_, after)| after));
             let uncounted = affected.filter(|queue| census.of(queue).is_none());
-            let uncounted = std::collections::BTreeSet::from_iter(uncounted.map(|queue| queue.id));
+            let mut uncounted = BTreeSet::from_iter(uncounted.map(|queue| queue.id));
+            preview.drops = drops::predict(admin, &census, &limited, &mut uncounted);
             preview.totals.uncounted_queues = uncounted.len();
-            preview.drops = drops::predict(admin, &census, &limited);
             if let Some(mover) = (admin.queue_mover)().filter(|_| !moving.is_empty()) {
                 (preview.moves, preview.nodes) =
                     moves::predict(&mover, &census, topology, index, &moving);

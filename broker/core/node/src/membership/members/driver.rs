@@ -38,6 +38,8 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const FORGOTTEN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause in a group after a leadership transfer or a failed step.
 const STEP_BACKOFF: Duration = Duration::from_millis(500);
+/// How long the addition of a replica waits for the compaction of its group's log.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last membership command proposed, kept to rate-limit retries.
 #[derive(Default)]
@@ -169,6 +171,10 @@ impl Membership {
             let this = Arc::clone(self);
             leveret_host::spawn(async move {
                 tracing::info!(group, ?step, "changing the members of a group");
+                if matches!(step, Step::Add(_)) && leveret_cluster::is_placed(group) {
+                    // The node has room for the live messages. The log also has removed ones.
+                    let _ = tokio::time::timeout(COMPACTION_TIMEOUT, raft.compact_log()).await;
+                }
                 let taken = match step {
                     Step::HandOver(to) => {
                         handover::transfer(this.groups.mirrored(group), &raft, to).await

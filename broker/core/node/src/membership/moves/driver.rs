@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_host::Age;
 use leveret_replication::internal::{Bundle, Outgoing, Step};
 use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
@@ -146,6 +147,12 @@ fn bundles_of(open: &OpenMove, measured: &[Bundle]) -> Vec<Bundle> {
     bundles
 }
 
+/// The size of the round after one that took `taken` messages in `bytes`, and left `remaining`.
+fn next_round_bytes(bytes: u64, taken: u64, remaining: u64) -> u64 {
+    let average = bytes.div_ceil(taken.max(1));
+    average.saturating_mul(remaining).min(bytes)
+}
+
 struct Driver<'a> {
     mover: &'a QueueMover,
     open: &'a OpenMove,
@@ -153,8 +160,9 @@ struct Driver<'a> {
     /// The step that is being filled.
     step: Step,
     is_fenced: bool,
-    /// The queues' messages at the last round, and how many of them that round left.
+    /// The queues' messages at the last round, and how many of them that round took and left.
     messages: u64,
+    taken: u64,
     remaining: u64,
     /// The expected size of the copy, the bytes sent so far, and those at the last check of space.
     expected_bytes: u64,
@@ -197,6 +205,7 @@ impl<'a> Driver<'a> {
             step,
             is_fenced: false,
             messages: 0,
+            taken: 0,
             remaining: 0,
             expected_bytes,
             sent_bytes: 0,
@@ -313,7 +322,9 @@ impl<'a> Driver<'a> {
     /// Waits until the target's reachable nodes have stored a large copy. The reservation ends with
     /// the move, and the next planner would take their space for free.
     fn await_followers(&self) {
-        if self.sent_bytes < self.check_interval_bytes() {
+        if self.sent_bytes < self.check_interval_bytes()
+            || !ClusterFeature::PlannedMoves.is_on(&self.mover.base)
+        {
             return;
         }
         let mover = self.mover;
@@ -351,7 +362,7 @@ impl<'a> Driver<'a> {
                 continue;
             }
             // The estimate may be too low, and publishers add messages, so a further round must fit.
-            let next_round = if self.remaining > 0 { bytes as u64 } else { 0 };
+            let next_round = next_round_bytes(bytes as u64, self.taken, self.remaining);
             self.check_room(
                 self.expected_bytes
                     .saturating_sub(self.sent_bytes)
@@ -382,6 +393,7 @@ impl<'a> Driver<'a> {
             self.step.entries.push(entry);
         }
         (self.messages, self.remaining) = (round.messages, round.remaining);
+        self.taken = round.taken;
         self.duty_cycle.end_round(round.taken, round.remaining);
         self.source.finish(round).ok_or(MoveObstacle::Interrupted)?;
         Ok(bytes)
@@ -448,5 +460,17 @@ impl<'a> Driver<'a> {
                 mover.ask_leader(target, &request, STEP_TIMEOUT)
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::next_round_bytes;
+
+    #[test]
+    fn last_round_needs_room_only_for_the_remaining_messages() {
+        assert_eq!(next_round_bytes(16 << 20, 16, 1), 1 << 20);
+        assert_eq!(next_round_bytes(16 << 20, 16, 100), 16 << 20);
+        assert_eq!(next_round_bytes(16 << 20, 16, 0), 0);
     }
 }

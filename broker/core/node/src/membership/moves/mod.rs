@@ -72,6 +72,8 @@ pub(crate) struct QueueMover {
     /// When the catch-up rate allows this node's next step.
     next_step: Mutex<Instant>,
     fences: Fences,
+    /// The recently measured size of each group, and the time of that measurement.
+    group_sizes: Mutex<LiteMap<GroupId, (u64, Instant)>>,
 }
 
 impl QueueMover {
@@ -84,6 +86,7 @@ impl QueueMover {
             pauses: Mutex::default(),
             next_step: Mutex::new(leveret_host::now()),
             fences: Fences::default(),
+            group_sizes: Mutex::default(),
         })
     }
 

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
+use leveret_host::Age;
 use leveret_replication::internal::Bundle;
 use leveret_topology::internal::{Moves, SHARING_QUEUES_MAX};
 use leveret_topology::{QueueId, ReplicaState};
@@ -17,6 +19,8 @@ use crate::replicas::rpc::PeerRequest;
 pub(super) const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leader may take to measure queues.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the measured size of a group is reused.
+const SIZE_LIFETIME: Duration = Duration::from_secs(2);
 /// Moves leave this share of a segment to publishers, and to the compaction of the source.
 const MARGIN_SHARE: u64 = 2;
 /// A move of up to this share of a segment may use a part of that margin.
@@ -76,9 +80,13 @@ impl QueueMover {
         space
     }
 
-    /// Measures queues on the leader of their group. Returns `None` if that does not answer.
+    /// Measures queues on the leader of their group. Returns `None` if that does not answer, or
+    /// is a peer that cannot be asked at this cluster version.
     pub(crate) fn measure(&self, group: GroupId, queues: &[QueueId]) -> Option<Vec<Bundle>> {
         let leader = self.groups.session(group)?.leader()?.node;
+        if leader != self.groups.id() && !ClusterFeature::PlannedMoves.is_on(&self.base) {
+            return None;
+        }
         let mut bundles = Vec::new();
         for part in queues.chunks(SHARING_QUEUES_MAX) {
             let ids = Vec::from_iter(part.iter().map(|id| id.0));
@@ -106,16 +114,27 @@ impl QueueMover {
             if topology.queue_count(group) == 0 {
                 return incoming;
             }
+            let mut sizes = self.group_sizes.lock();
+            sizes.retain(|_, (_, measured_at)| measured_at.age() < SIZE_LIFETIME);
+            if let Some((bytes, _)) = sizes.get(&group) {
+                return incoming + bytes;
+            }
+            drop(sizes);
             let own = topology.queues().filter(|queue| queue.group == group);
             (Vec::from_iter(own.map(|queue| queue.id)), incoming)
         };
         queues.sort_unstable();
         let bundles = self.measure(group, &queues).unwrap_or_default();
-        incoming + bundles.iter().map(|bundle| bundle.bytes).sum::<u64>()
+        let bytes = bundles.iter().map(|bundle| bundle.bytes).sum();
+        let measured = (bytes, leveret_host::now());
+        self.group_sizes.lock().insert(group, measured);
+        incoming + bytes
     }
 
     /// Whether a node has the space for a replica of a group. An unknown answer counts as yes.
     pub(crate) fn has_room_for_replica(&self, group: GroupId, node: u64) -> bool {
+        // A queue may have arrived since the last measurement.
+        self.group_sizes.lock().remove(&group);
         let bytes = self.group_bytes(group);
         let available = self.space().available(node);
         available.is_none_or(|available| available > bytes)

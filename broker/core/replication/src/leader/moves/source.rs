@@ -279,6 +279,12 @@ impl Outgoing {
         let mut left = budget;
         for bundle in &self.bundles {
             let mut largest = 0;
+            // The round ends with the window of a shared bundle, so that window must not be small.
+            let allowed = if bundle.len() > 1 && left > 0 {
+                budget
+            } else {
+                left
+            };
             for id in bundle {
                 let Some(cursor) = cursors.get_mut(id) else {
                     continue;
@@ -295,7 +301,8 @@ impl Outgoing {
                 messages += queue.messages();
                 body_bytes.insert(*id, queue.bytes);
                 for (level, runs) in (0..=u8::MAX).zip(&queue.levels) {
-                    let (window, behind) = cursor.window(level.into(), runs, left.div_ceil(size));
+                    let (window, behind) =
+                        cursor.window(level.into(), runs, allowed.div_ceil(size));
                     remaining += window.len() + behind;
                     largest = largest.max(window.len() * size);
                     let Some(last) = window.last() else { continue };
