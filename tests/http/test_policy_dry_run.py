@@ -78,6 +78,14 @@ def test_dry_run_counts_the_retention_of_a_stream(api, vhost, definition):
     await_lengths(api, vhost, {"log": 10 - drop["messages"]})
 
 
+def test_dry_run_leaves_the_streams_beyond_its_reads_uncounted(api, vhost):
+    streams = [{"name": f"log{number}", "durable": True, "arguments": {"x-queue-type": "stream"}} for number in range(1003)]
+    assert api.post(f"/definitions/{vhost}", {"queues": streams}).status == 204
+    policy = {"pattern": "", "definition": {"max-length-bytes": 700}}
+    totals = api.put(f"/policies/{vhost}/retention?dry_run=true", policy).json["totals"]
+    assert (totals["queues"], totals["uncounted_queues"]) == (1003, 3)
+
+
 def test_dry_run_is_refused_like_the_real_request(api, vhost, name):
     valid = {"pattern": "", "definition": {"max-length": 1}}
     for policy in ({**valid, "pattern": "("}, {**valid, "definition": {"max-length": "many"}}):

@@ -127,6 +127,11 @@ def test_dry_run_lists_the_moves_and_counts_headers(cluster):
         assert 1_000_000 < move["bytes"] < 1_010_000
         assert {node["name"]: node["bytes_needed"] for node in preview["nodes"]} == {names[0]: 0, names[1]: move["bytes"], names[2]: 0}
         assert all(node["bytes_available"] > move["bytes"] for node in preview["nodes"])
+    ctl(first, "add_user", "maker", "secret")
+    ctl(first, "set_user_tags", "maker", "policymaker")
+    ctl(first, "set_permissions", "maker", ".*", ".*", ".*")
+    preview = cluster.apis[0].user("maker").put("/policies/%2F/one?dry_run=true", {"pattern": "^readings$", "definition": on_node(second)}).json
+    assert [set(node) for node in preview["nodes"]] == [{"name", "bytes_needed"}] * 3
     assert rows(first, "list_policies") == [] and listed(first, "replica_move") == {"readings": ""}
 
     set_policy(first, "readings", on_node(second))
@@ -153,3 +158,16 @@ def test_checks_name_a_restored_queue_that_lacks_replicas_and_its_empty_group_ra
     await_sizes(first, {"orders": 3})
     ctl(first, "sync_queue", "orders")
     ctl(first, "check_mirrors")
+
+
+def test_new_replica_receives_no_removed_messages(cluster):
+    first, second, _ = cluster.nodes
+    set_policy(first, "jobs", on_node(first))
+    connection, channel = opened(first)
+    channel.queue_declare("jobs", durable=True)
+    for _ in range(20):
+        channel.basic_publish("", "jobs", bytes(50_000), PERSISTENT)
+    channel.queue_purge("jobs")
+    connection.close()
+    assert written_by(cluster, lambda: ctl(first, "add_member", "jobs", name_of(second))) < 500_000
+    assert members(first)["jobs"] == {name_of(first), name_of(second)}

@@ -123,11 +123,34 @@ def test_deleting_the_smaller_of_two_backlogs_ends_the_disk_alarm(launch, tmp_pa
             sent.append(b"%d" % len(sent) + bytes(kept_bytes // 4))
             channel.basic_publish("", "kept", sent[-1], PERSISTENT)
             channel.basic_publish("", "deleted", bytes(5000), PERSISTENT)
+        if not is_durable:
+            # Messages that reached the pager later would take the space that the deletion frees.
+            node.api.eventually("/queues", lambda queues: sum(queue.get("messages_paged_out", 0) for queue in queues) == 2 * len(sent))
         ctl(node.server, "set_disk_free_limit", str(shutil.disk_usage(tmp_path / "disk").free + MIB))
         node.api.eventually("/nodes", lambda nodes: nodes[0]["disk_free_alarm"])
         channel.queue_delete("deleted")
         node.api.eventually("/nodes", lambda nodes: not nodes[0]["disk_free_alarm"])
         assert bodies(channel, "kept", len(sent)) == sent
+
+
+def test_compaction_just_above_the_disk_limit_raises_no_alarm(launch, tmp_path):
+    """Five sixths of every segment stay live, and a further segment would raise the alarm."""
+    settings = {"journal.segment_size_bytes": MIB, "journal.checkpoint_interval_ms": 200, "disk_free_limit.absolute": MIB, "memory_monitor_interval": 50}
+    with mounted(tmp_path / "disk"), (node := management.start(launch, data_dir=tmp_path / "disk" / "data", **settings)).server:
+        channel = connect(node.server).channel()
+        channel.confirm_delivery()
+        for queue in "kept", "deleted":
+            channel.queue_declare(queue, durable=True)
+        # The messages end in the middle of a segment.
+        for _ in range(190):
+            channel.basic_publish("", "kept", bytes(25_000), PERSISTENT)
+            channel.basic_publish("", "deleted", bytes(5000), PERSISTENT)
+        until(lambda: metrics(node)["live_bytes"] > 4.5 * MIB, "a round has seen the backlogs", describe=lambda: metrics(node))
+        ctl(node.server, "set_disk_free_limit", str(shutil.disk_usage(tmp_path / "disk").free - MIB // 8))
+        channel.queue_delete("deleted")
+        until(lambda: metrics(node)["live_bytes"] < 4.5 * MIB, "a round has seen the deletion", describe=lambda: metrics(node))
+        assert metrics(node)["relocated_bytes_total"] == 0
+        assert "publishers are blocked" not in node.server.log_path.read_text()
 
 
 def test_limit_of_a_stream_bounds_the_disk(managed):
