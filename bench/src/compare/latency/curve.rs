@@ -187,7 +187,8 @@ impl Curve {
                 )
             }
         };
-        let (load, broker) = (&self.load, &self.broker);
+        let load = &self.load;
+        let broker = &self.broker;
         format!(
             "{load:<8} {broker:<18} {step:<18} round {}/{rounds} {result}",
             number + 1

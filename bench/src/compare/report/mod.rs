@@ -161,7 +161,8 @@ impl Report<'_> {
         }
         for record in records.iter().filter(|r| r.error.is_some()) {
             let error = record.error.clone().unwrap_or_default();
-            let (scenario, broker) = (&record.scenario, &record.broker);
+            let scenario = &record.scenario;
+            let broker = &record.broker;
             let round = record.round + 1;
             self.line(&format!(
                 "- FAILED: {scenario} on {broker}, round {round}: {error}"
@@ -176,7 +177,8 @@ impl Report<'_> {
             .filter(|r| !r.broker.starts_with("limit"))
         {
             if let Some(warning) = record.generator_warning() {
-                let (scenario, broker) = (&record.scenario, &record.broker);
+                let scenario = &record.scenario;
+                let broker = &record.broker;
                 let round = record.round + 1;
                 self.line(&format!(
                     "- In {scenario} on {broker}, round {round}, {warning}."
