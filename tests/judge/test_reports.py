@@ -27,7 +27,7 @@ OF_OBJECTS = {
     ),
     "http.more-fields": OneSided(
         leveret=any_of(f"""
-            disk_reads disk_writes message_account oldest_message_age_ms paused global_prefetch_count
+            disk_reads disk_writes message_account oldest_message_age_ms paused stored_bytes global_prefetch_count
             leader members online recoverable_slaves slave_nodes synchronised_slave_nodes
             channels/[^/]*/user_provided_name channel_details/user_provided_name
             exclusive_consumer_tag single_active_consumer_tag head_message_timestamp listed.queues/[^/]*/(operator_)?policy
