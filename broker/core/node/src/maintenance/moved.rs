@@ -9,20 +9,20 @@ const ROUNDS: u32 = 4;
 /// While no move waits, rounds follow once moves have left this share of a segment behind.
 const RELEASED_SHARE: u64 = 4;
 
-/// The bytes that the journal can take before the disk alarm, less the reservations of open moves.
+/// The bytes that the journal can take before the disk alarm, or 0 while queues move. A move that
+/// starts during a round does not know what that round will write.
 pub(super) fn unreserved_bytes(base: &Base) -> u64 {
+    let topology = base.topology();
+    let moves = Moves::of(&topology);
+    let mut obstacles = moves.wishes.values().map(|wish| &wish.obstacle);
+    let may_start = obstacles.any(|obstacle| !matches!(obstacle, Some(MoveObstacle::NoRoom(_))));
+    if may_start || !moves.open.is_empty() {
+        return 0;
+    }
+    drop(topology);
     let limit_bytes = base.alarms().limits().disk_bytes();
     let headroom = base.store().journal().headroom(limit_bytes);
-    let topology = base.topology();
-    let is_own = |id: &u64| {
-        topology
-            .node(*id)
-            .is_some_and(|node| *node.name == *base.name())
-    };
-    let open = Moves::of(&topology).open.iter();
-    let incoming = open.filter(|open| topology.holders_of(open.target).iter().any(is_own));
-    let reserved = incoming.map(|open| open.bytes).sum();
-    headroom.unwrap_or(u64::MAX).saturating_sub(reserved)
+    headroom.unwrap_or(u64::MAX)
 }
 
 /// Watches the moves in the metadata.
