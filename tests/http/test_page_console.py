@@ -292,12 +292,27 @@ def test_menu_search_and_consumers(page, api, vhost, name, channel):
     api.delete(f"/users/{q(wanted)}")
 
 
+def test_search_that_is_due_does_not_change_the_next_address(page):
+    tab = page.tab
+    page.open("search?q=amq.topic")
+    tab.clock.install()
+    tab.clock.pause_at(tab.evaluate("Date.now()") / 1000 + 1)
+    tab.get_by_role("search").get_by_role("searchbox").fill("amq.topi")
+    page.open("exchanges")
+    # The view has not opened yet when the timer of the typing ends.
+    tab.route("**/api/vhosts?*", lambda route: None, times=1)
+    with tab.expect_request("**/api/vhosts?*"):
+        tab.go_back()
+    tab.clock.run_for(300)
+    assert "q=amq.topic" in tab.url
+
+
 def test_no_view_scrolls_sideways_on_a_phone(page, managed, api, vhost, name, channel):
     channel.declare(LONG, arguments={"x-message-ttl": 600_000, "x-dead-letter-exchange": LONG})
     channel.bind(LONG, "amq.topic", LONG)
+    channel.put(LONG, LONG.encode(), LONG.encode())
     channel.qos(1)
     channel.consume(LONG, LONG)
-    channel.put(LONG, LONG.encode(), LONG.encode())
     ctl(managed.server, "set_policy", "-p", name, LONG, LONG, '{"max-length": 9}')
     assert api.put(f"/calls/{vhost}").status == 204
     assert api.put(f"/vhost-limits/{vhost}/max-queues", {"value": 9}).status == 204

@@ -39,6 +39,7 @@ const input = /** @type {HTMLInputElement} */ (document.getElementById("find"));
 let typing = 0;
 
 function search() {
+  clearTimeout(typing);
   if (viewPath() === ADDRESS) {
     options().set({ q: input.value });
     again();
@@ -56,7 +57,11 @@ input.addEventListener("input", () => {
   // In another view the search waits for Enter, because leaving that view would discard its forms.
   typing = window.setTimeout(() => viewPath() === ADDRESS && search(), 250);
 });
-addEventListener("hashchange", () => { if (viewPath() !== ADDRESS) input.value = ""; });
+addEventListener("hashchange", () => {
+  // A search that is still due belongs to the previous address, and would replace the text of this one.
+  clearTimeout(typing);
+  if (viewPath() !== ADDRESS) input.value = "";
+});
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.ctrlKey || event.metaKey || document.activeElement?.matches("input, select, textarea")) return;
   event.preventDefault();
