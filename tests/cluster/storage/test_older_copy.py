@@ -610,7 +610,10 @@ def test_messages_that_are_set_aside_keep_their_age(make):
     publish(first, b"before")
     first.restart()
     take_copy(first)
-    wait_for_voters(cluster.add().start(), 2)
+    second = cluster.add().start()
+    # The new node has the cluster's time before it serves, so it keeps that time without the first node.
+    assert "corrected the time by which messages expire" in second.log().partition("listening for AMQP")[0]
+    wait_for_voters(second, 2)
     put_back(first)
     await_log(first.start(), RECOVERED)
     first.wait_serving()

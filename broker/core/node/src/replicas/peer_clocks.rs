@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_cluster::ids::Boot;
@@ -30,6 +31,9 @@ use crate::replicas::rpc::{PeerRequest, PeerRpc};
 const ROUND_TRIP_MAX_MS: u64 = 500;
 /// A peer's queue time counts for this long after it was requested.
 const TIME_VALID_MS: u64 = 2_000;
+/// A starting node asks for its peers' clocks at intervals that double between these bounds.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const LAST_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Differences between the hosts' clocks are logged from this size on.
 const SKEW_WARNING_MS: u64 = 2_000;
 /// Minimum interval between two warnings about the same peer.
@@ -177,6 +181,23 @@ impl PeerClocks {
         let times = self.clocks.times(&voters, self.base.now_ms());
         let is_voter = voters.contains(&self.groups.id());
         self.base.queue_time.agree(&times, is_voter, voters.len());
+    }
+
+    /// Waits until this node has compared its queue time with that of the voters. Until then, a new
+    /// node has only its host's clock, by which the cluster's messages may have expired.
+    pub(crate) async fn await_agreed_time(self: &Arc<Self>) {
+        let is_agreed = || {
+            self.agree_on_time();
+            self.base.queue_time.report().1 == Basis::Agreed
+        };
+        let mut pause = FIRST_POLL_INTERVAL;
+        while !is_agreed() {
+            let mut peers = self.groups.voters();
+            peers.remove(&self.groups.id());
+            peers.into_iter().for_each(|node| self.request_clock(node));
+            tokio::time::sleep(pause).await;
+            pause = LAST_POLL_INTERVAL.min(2 * pause);
+        }
     }
 
     /// How far this node's clock is ahead of that of a session's process; `None` if unknown.

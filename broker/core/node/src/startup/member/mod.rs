@@ -241,13 +241,11 @@ impl Member {
                 .forget_others(&*files.disk, &files.dir)
                 .await?;
         }
+        // A ready node leads queue groups, which expire messages, and date due ones and dead letters.
+        cluster.clocks().await_agreed_time().await;
         if has_run {
             cluster.repair().save_applied_boot().await;
-            // A ready node leads queue groups, which date due messages and dead letters.
             let base = Arc::clone(&node.base);
-            if cluster.membership().is_only_voter() {
-                base.queue_time.agree(&[], true, 1);
-            }
             leveret_host::spawn_blocking(move || base.queue_time.save_estimate())
                 .await
                 .map_err(|e| e.to_string())?;

@@ -20,6 +20,7 @@ use crate::replicas::leadership::{Leadership, Roles};
 use crate::replicas::lease::Leases;
 use crate::replicas::mirror_check::MirrorCheck;
 use crate::replicas::mode::ClusterParts;
+use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::PeerRpc;
 use crate::session::Sessions;
 use crate::wiring::cluster_node::ClusterNode;
@@ -127,6 +128,11 @@ impl ClusterNode {
     /// The comparison of replicas.
     pub fn mirror_check(&self) -> &Arc<MirrorCheck> {
         &self.parts().mirror_check
+    }
+
+    /// The peers' clocks.
+    pub(crate) fn clocks(&self) -> &Arc<PeerClocks> {
+        &self.parts().clocks
     }
 
     /// Repairs from peers.
