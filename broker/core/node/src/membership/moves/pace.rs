@@ -6,7 +6,7 @@ use leveret_host::Age;
 use parking_lot::Mutex;
 
 /// The cluster's copies together work for one part in this many of the time.
-const TIME_PARTS: u32 = 3;
+const TIME_PARTS: u32 = 5;
 /// Bounds the rest after a step that has mostly waited, for example for an election.
 const REST_MAX: Duration = Duration::from_millis(250);
 /// A smaller step costs about as much as a client's publish.
