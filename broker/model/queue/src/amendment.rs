@@ -96,8 +96,14 @@ fn pairs(annotations: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// The failures, the requeues and the annotations of neighbouring messages.
-type Chunk = BTreeMap<Seq, (u32, u32, Bytes)>;
+/// The amendments of neighbouring messages.
+#[derive(Clone, Debug, Default)]
+struct Chunk {
+    /// The failures, the requeues and the annotations of each message.
+    messages: BTreeMap<Seq, (u32, u32, Bytes)>,
+    /// The size of its annotations.
+    bytes: usize,
+}
 
 /// The amendments of one queue. Backups and checkpoints clone them under the group's lock, so a
 /// clone shares the chunks, and a later change copies only its own chunk.
@@ -111,7 +117,8 @@ pub(crate) struct QueueAmendments {
 
 impl QueueAmendments {
     pub fn get(&self, seq: Seq) -> Option<Amendment<'_>> {
-        let (failures, requeues, annotations) = self.chunks.get(&(seq / CHUNK_SEQS))?.get(&seq)?;
+        let chunk = self.chunks.get(&(seq / CHUNK_SEQS))?;
+        let (failures, requeues, annotations) = chunk.messages.get(&seq)?;
         Some(Amendment {
             failures: *failures,
             requeues: *requeues,
@@ -130,16 +137,18 @@ impl QueueAmendments {
     }
 
     fn iter(&self) -> impl Iterator<Item = (&Seq, &(u32, u32, Bytes))> {
-        self.chunks.values().flat_map(|chunk| chunk.iter())
+        self.chunks.values().flat_map(|chunk| &chunk.messages)
     }
 
-    /// The size of all annotations, or 0 while a message below `from` has an amendment. Telling the
-    /// two parts apart would visit every amendment.
-    pub fn bytes_unless_any_below(&self, from: Seq) -> u64 {
-        match self.iter().next() {
-            Some((first, _)) if *first >= from => self.bytes as u64,
-            _ => 0,
-        }
+    /// The size of the annotations of the messages from `from` on. Visits only earlier amendments,
+    /// and at most one chunk of those one by one.
+    pub fn bytes_from(&self, from: Seq) -> u64 {
+        let key = from / CHUNK_SEQS;
+        let whole = self.chunks.range(..key).map(|(_, chunk)| chunk.bytes);
+        let split = self.chunks.get(&key).into_iter();
+        let split = split.flat_map(|chunk| chunk.messages.range(..from));
+        let earlier = whole.chain(split.map(|(_, (.., annotations))| annotations.len()));
+        (self.bytes - earlier.sum::<usize>()) as u64
     }
 
     fn chunk_mut(&mut self, seq: Seq) -> &mut Chunk {
@@ -148,20 +157,22 @@ impl QueueAmendments {
 
     pub fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
         let annotations = Bytes::copy_from_slice(amendment.annotations);
-        self.bytes += annotations.len();
-        let replaced = self
-            .chunk_mut(seq)
-            .insert(seq, (amendment.failures, amendment.requeues, annotations));
-        self.bytes -= replaced.map_or(0, |(.., annotations)| annotations.len());
+        let added = annotations.len();
+        let chunk = self.chunk_mut(seq);
+        let value = (amendment.failures, amendment.requeues, annotations);
+        let replaced = chunk.messages.insert(seq, value);
+        let removed = replaced.map_or(0, |(.., annotations)| annotations.len());
+        chunk.bytes = chunk.bytes + added - removed;
+        self.bytes = self.bytes + added - removed;
     }
 
     pub fn count_failure(&mut self, seq: Seq) {
-        let (failures, ..) = self.chunk_mut(seq).entry(seq).or_default();
+        let (failures, ..) = self.chunk_mut(seq).messages.entry(seq).or_default();
         *failures = failures.saturating_add(1);
     }
 
     pub fn count_requeue(&mut self, seq: Seq) {
-        let (_, requeues, _) = self.chunk_mut(seq).entry(seq).or_default();
+        let (_, requeues, _) = self.chunk_mut(seq).messages.entry(seq).or_default();
         *requeues = requeues.saturating_add(1);
     }
 
@@ -191,11 +202,14 @@ impl QueueAmendments {
     pub fn remove(&mut self, seqs: Range<Seq>) -> bool {
         let mut keys = seqs.start / CHUNK_SEQS..seqs.end.div_ceil(CHUNK_SEQS);
         while let Some((&key, chunk)) = self.chunks.range_mut(keys.clone()).next() {
-            while let Some((&seq, (.., annotations))) = chunk.range(seqs.clone()).next() {
-                self.bytes -= annotations.len();
-                Arc::make_mut(chunk).remove(&seq);
+            while let Some((&seq, (.., annotations))) = chunk.messages.range(seqs.clone()).next() {
+                let removed = annotations.len();
+                let chunk = Arc::make_mut(chunk);
+                chunk.messages.remove(&seq);
+                chunk.bytes -= removed;
+                self.bytes -= removed;
             }
-            if chunk.is_empty() {
+            if chunk.messages.is_empty() {
                 self.chunks.remove(&key);
             }
             keys.start = key + 1;
@@ -293,6 +307,17 @@ mod tests {
         let failures = |of: &QueueAmendments| [1, 2].map(|seq| of.get(seq).map(|it| it.failures));
         assert_eq!(failures(&all), [Some(1), None]);
         assert_eq!(failures(&captured), [Some(0), Some(0)]);
+    }
+
+    #[test]
+    fn earlier_amendments_do_not_hide_the_annotations_that_count() {
+        let end = 3 * CHUNK_SEQS;
+        let mut all = annotated(1..end);
+        assert!(all.annotate(1, ANNOTATION));
+        all.remove(2..5);
+        for from in [5, CHUNK_SEQS, CHUNK_SEQS + 7, end] {
+            assert_eq!(all.bytes_from(from), (end - from) * ANNOTATION.len() as u64);
+        }
     }
 
     #[test]

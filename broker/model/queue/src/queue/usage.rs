@@ -176,7 +176,7 @@ impl Queue {
     /// The stored size of all messages that the queue holds, with the annotations of consumers.
     pub fn stored_bytes(&self) -> u64 {
         let amended = self.amendments.as_ref().zip(self.overhead.first_seq());
-        let annotations = amended.map_or(0, |(all, from)| all.bytes_unless_any_below(from));
+        let annotations = amended.map_or(0, |(all, from)| all.bytes_from(from));
         self.body_bytes() + self.overhead.bytes() + annotations
     }
 
