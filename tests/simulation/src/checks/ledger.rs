@@ -209,6 +209,8 @@ pub(crate) struct Ledger {
     restored_alone: Vec<(CopyId, u64)>,
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
+    /// The nodes on which `check --repair` may have given up entries.
+    repaired: BTreeSet<NodeId>,
     is_closed: bool,
 }
 
@@ -239,6 +241,11 @@ pub(crate) fn note_member_start(node: NodeId) {
     if super::raft::is_lone_copy(node) {
         LEDGER.with_borrow_mut(|ledger| ledger.set_lone_copy_aside(node));
     }
+}
+
+/// Call when `check --repair` has run on a node.
+pub(crate) fn note_repair(node: NodeId) {
+    LEDGER.with_borrow_mut(|ledger| ledger.repaired.insert(node));
 }
 
 /// Ends the recording, before a backup of the queues is restored on another broker.

@@ -12,7 +12,7 @@ use leveret_storage::record::HEADER_BYTES;
 use leveret_storage::{Location, Record, RecordKind};
 
 use super::Fault;
-use crate::checks::raft;
+use crate::checks::{ledger, raft};
 use crate::disk::{JOURNAL_DIR, RESERVE_DIR};
 use crate::operator::ctl;
 use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
@@ -345,6 +345,7 @@ impl Fault {
         let text = repair.await.unwrap_or_default();
         // A filler may replace an entry that the node applied from memory after the damage.
         raft::forget(node);
+        ledger::note_repair(node);
         self.world
             .note(format_args!("n{node} check --repair: {text}"));
         self.world.reached("recovery: check --repair");

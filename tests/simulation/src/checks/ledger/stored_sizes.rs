@@ -1,9 +1,9 @@
 //! Compares each queue's count of overhead with the messages that the ledger has for it.
 
-use leveret_queue::Message;
 use leveret_queue::internal::OverheadCount;
+use leveret_queue::{Message, Seq};
 
-use super::{Ledger, Machine, MessageCopy, State};
+use super::{CopyId, Ledger, Machine, MessageCopy, State};
 use crate::checks::{Check, raft};
 use crate::world::NodeId;
 
@@ -45,6 +45,19 @@ impl Ledger {
         machine.overhead_from = count.map(|count| count.from);
         if let Some(count) = count.filter(|_| !lifetime.has_uncertain_size) {
             let expected = machine.overhead_bytes(&self.copies);
+            if count.bytes != expected && self.repaired.contains(&node) {
+                // A repair that gives up an entry loses the sizes of its messages with them.
+                let is_lost = |(seq, id): (&Seq, &CopyId)| {
+                    let copy = &self.copies[*id];
+                    let was_held = copy.stored_ms.is_some() && copy.left_ms.is_none();
+                    was_held && !machine.live.contains_key(seq)
+                };
+                let has_gap = lifetime.copies.iter().any(is_lost);
+                lifetime.has_uncertain_size = has_gap;
+                if has_gap {
+                    return;
+                }
+            }
             Check::StoredSize.enforce(count.bytes == expected, || {
                 format!(
                     "{:?} on n{node} has {count:?} instead of {expected}",
