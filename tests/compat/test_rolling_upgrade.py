@@ -14,7 +14,7 @@ import pika
 import pytest
 import upgrade_steps
 from harness.benchmark import report_figure
-from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, wait_for_voters, wipe
 from harness.history import Confirm, Send
 from harness.management import Three
 from harness.options import address
@@ -289,6 +289,38 @@ def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
     restart_with(previous, new)
     until(lambda: "$ leveret ctl finalize_upgrade" in ctl(asked, "doctor", code=None), "doctor asks to finalize")
     assert gap not in ctl(asked, "doctor", code=None)
+
+
+@pytest.mark.parametrize("release", RELEASES[4:], ids=lambda release: release.name)
+def test_queues_move_and_policies_are_previewed_beside_the_previous_release(old, new, tmp_path, closing):
+    cluster = closing(Cluster(new, tmp_path))
+    asked, _, previous = cluster.nodes
+    previous.binary = old
+    cluster.start()
+    queues, sent = [f"q{number}" for number in range(6)], [b"%d" % number for number in range(50)]
+
+    def await_replicas(count):
+        def placed():
+            return [(len(row["members"]), row["replica_move"] or None) for row in rows(asked, "list_queues", "members", "replica_move")]
+
+        until(lambda: placed() == [(count, None)] * len(queues), f"the queues have {count} replicas")
+
+    with pika.BlockingConnection(pika.URLParameters(previous.url())) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue in queues:
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "amq.fanout")
+        for body in sent:
+            channel.basic_publish("amq.fanout", "", body, pika.BasicProperties(delivery_mode=2))
+        preview = ctl(asked, "set_policy", "--dry-run", "one", "^q", '{"ha-mode": "exactly", "ha-params": 1}')
+        assert all(queue in preview for queue in queues) and not rows(previous, "list_policies")
+        for node, count in (asked, 1), (previous, 3):
+            ctl(node, "set_policy", "replicas", "^q", f'{{"ha-mode": "exactly", "ha-params": {count}}}')
+            await_replicas(count)
+        assert equal_mirrors(cluster.nodes)
+        for queue in queues:
+            assert [channel.basic_get(queue, auto_ack=True)[2] for _ in range(len(sent) + 1)] == [*sent, None]
 
 
 @EVERY_RELEASE

@@ -8,7 +8,8 @@ import subprocess
 import pika
 import pytest
 from harness import management
-from harness.cluster import ctl, equal_mirrors
+from harness.cluster import ctl, equal_mirrors, status
+from test_filled_disk import move_to
 from test_nodes import PERSISTENT, bodies, connect, until
 
 pytestmark = pytest.mark.leveret_only
@@ -130,6 +131,32 @@ def test_deleting_the_smaller_of_two_backlogs_ends_the_disk_alarm(launch, tmp_pa
         node.api.eventually("/nodes", lambda nodes: nodes[0]["disk_free_alarm"])
         channel.queue_delete("deleted")
         node.api.eventually("/nodes", lambda nodes: not nodes[0]["disk_free_alarm"])
+        assert bodies(channel, "kept", len(sent)) == sent
+
+
+def test_deleting_the_smaller_of_two_backlogs_ends_the_disk_alarm_of_a_replica(cluster_of, tmp_path):
+    """Only the third node has a small disk. Its segments stay three fifths live."""
+    nodes = cluster_of({"journal.segment_size_bytes": MIB, "disk_free_limit.absolute": MIB, "memory_monitor_interval": 50}).nodes
+    disk, full = tmp_path / "disk", nodes[2]
+    with mounted(disk):
+        full.kill()
+        move_to(full, disk / "data")
+        full.start()
+        channel = connect(nodes[0]).channel()
+        channel.confirm_delivery()
+        for queue in "kept", "deleted":
+            channel.queue_declare(queue, durable=True)
+        sent = []
+        while shutil.disk_usage(disk).free > 42 * MIB:
+            sent.append(b"%d" % len(sent) + bytes(60_000))
+            channel.basic_publish("", "kept", sent[-1], PERSISTENT)
+            channel.basic_publish("", "deleted", bytes(40_000), PERSISTENT)
+        assert equal_mirrors(nodes)
+        ctl(full, "set_disk_free_limit", str(shutil.disk_usage(disk).free + 3 * MIB))
+        until(lambda: status(full)["alarms"], "the alarm")
+        channel.queue_delete("deleted")
+        until(lambda: not status(full)["alarms"], "the alarm ends")
+        assert equal_mirrors(nodes)
         assert bodies(channel, "kept", len(sent)) == sent
 
 
