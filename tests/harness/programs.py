@@ -49,9 +49,11 @@ FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 NPM_LIBRARIES = {
     "rhea": ["rhea@3.0.5", "debug@4.4.3", "ms@2.1.3"],
     "amqp-client": ["@cloudamqp/amqp-client@4.1.1"],
-    "amqplib": ["amqplib@2.4.4"],
+    "amqplib": ["amqplib@2.4.6"],
     "stream-js": ["rabbitmq-stream-js-client@1.0.0", "semver@7.8.6"],
 }
+# Python libraries that the manual needs in a newer release than requirements.txt has.
+PYTHON_LIBRARIES = {"pika-1.5": "pika==1.5.2"}
 
 
 def install_python_packages() -> None:
@@ -87,6 +89,8 @@ def provide(programs: Iterable[str]) -> None:
                 wrap(program)
             elif program in NPM_LIBRARIES:
                 node_modules(program)
+            elif program in PYTHON_LIBRARIES:
+                python_path(program)
             elif program == "rabbitmq-4":
                 install_rabbitmq_4()
             elif program == "rabbitmqadmin-2":
@@ -165,6 +169,18 @@ def link_from_npm(program: str) -> None:
     subprocess.run(["npm", "install", *options, FROM_NPM[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).symlink_to(prefix / "node_modules" / ".bin" / program)
+
+
+def python_path(library: str) -> str:
+    """Installs one of PYTHON_LIBRARIES unless it is there, and returns the PYTHONPATH for it."""
+    prefix = TOOLS / PYTHON_LIBRARIES[library]
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with (TOOLS / f"{library}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not prefix.exists():
+            pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check"]
+            subprocess.run([*pip, "--target", prefix, PYTHON_LIBRARIES[library]], check=True)
+    return str(prefix)
 
 
 def node_modules(library: str) -> str:

@@ -49,19 +49,23 @@ def follow_lesson(reader, language, lesson):
             wait(lambda found=continued.findall: len(set(found(output()))) == 2, "a client does not continue")
             confirmed = numbers("Confirmed")
             wait(lambda sent=confirmed: sent <= numbers("Received"), "a confirmed number is missing")
+        elif "--peek" in block:
+            wait(lambda peek=script: reader.run(peek), "no dead letter arrives")
+            reader.follow(script)
         else:
             reader.follow(script)
     expected = code_blocks(page, "text")
     if lesson == "retries":
         # On a slow machine, a retry can become due before the next message is delivered.
-        lines = sorted("".join(expected).splitlines())
+        # The replayed message is tried three more times.
+        lines = sorted("".join(expected).splitlines() + ["Cannot mail nobody"] * 3)
         wait(lambda: sorted(line for line in output().splitlines() if line in lines) == lines, "the output differs")
     else:
         wait(lambda: all(text in output() for text in expected), "the output differs")
     for terminal in terminals:
         reader.running[terminal].send_signal(signal.SIGINT)
         assert reader.running[terminal].wait(DEADLINE_S) == -signal.SIGINT, output()
-    assert "Traceback" not in output()
+    assert not re.search("Traceback|Warning:", output()), output()
 
 
 def test_course_in_three_languages(pytestconfig, tmp_path):
