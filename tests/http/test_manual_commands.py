@@ -81,8 +81,7 @@ def test_pages_that_need_no_setup(follow):
         "clients/retries.md": ['Setting policy "retry"', 'Setting policy "mail"'],
         "reference/dead-letters.md": ["name\tmessages\tmessages_dlx\n"],
         "clients/streams.md": ["\none\ntwo\nthree\nthree\n"],
-        "clients/deduplication.md": ['Setting policy "once"'],
-        "reference/deduplication.md": ["Listing deduplication keys"],
+        "clients/deduplication.md": ['Setting policy "once"', "Listing deduplication keys"],
         "operate/tracing.md": ["5 bytes, routed to orders\n", "routing_key: publish.\n"],
         "operate/queue-activity.md": ["Messages: 1.", "\t1\tguest"],
         "clients/keys.md": ['Setting policy "orders"'],
@@ -149,7 +148,6 @@ def test_shovels(local, remote, follow):
 def test_federation(local, remote, follow):
     assert local.api.put("/exchanges/%2F/events", {"type": "topic", "durable": True}).status == 201
     follow("operate/federation.md", remote)
-    follow("reference/federation.md", remote)
     running(local.api, "%2F")
     remote.api.eventually("/queues", lambda queues: "federation: events -> paris" in [queue["name"] for queue in queues])
 

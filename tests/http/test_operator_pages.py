@@ -72,13 +72,13 @@ def test_commands_work(launch, run, tmp_path):
         run(f"leveret consume user-events --count 1 --url {node.server.url()}")
         assert re.search(r"^\| jobs +\|", follow("reference/cli.md"), re.MULTILINE)
         assert (tmp_path / "copy.json").read_text() == '{"id": 1}'
-        output = follow("operate/monitoring.md") + follow("operate/health-checks.md")
+        output = follow("operate/monitoring.md")
         assert output.count('"status":"ok"') == 2 and "rabbitmq_identity_info" in output
         assert "Running Nodes" in follow("operate/troubleshooting.md")
         for page, expected in {
             "failures": "what is wrong",
             "memory": "message_bodies",
-            "moving-replicas": "name\tmembers",
+            "placement": "name\trequested_replicas\tmembers",
             "production": "name\tdurable\tpolicy",
             "safe-steps": "Nothing was changed",
             "vhost-bytes": "max-bytes",
@@ -103,7 +103,7 @@ def test_configuration_examples_pass_the_check(run, tmp_path):
     assert "amqp/ssl on port 5671 of all interfaces" in output and "https on 127.0.0.1:15671" in output
     assert "http on " not in output
 
-    chain, oauth, sign_on, ldap, http = settings("external-logins", "oauth2", "ldap", "http-logins")
+    chain, http, oauth, sign_on, ldap = settings("external-logins", "oauth2", "ldap")
     for blocks in ((ldap,), (ldap, chain), (oauth, sign_on), (http,)):
         check(*blocks)
 
