@@ -154,6 +154,12 @@ def rebalance(client: Client) -> Any:
     return seen, client.read_through(b"a", 1), list(client.delivered[0]), client.code(Key.UNSUBSCRIBE, 1), client.answer_update()
 
 
+def mixed_group(client: Client) -> Any:
+    name = f"{client.stream}-super"
+    client.code(Key.CREATE_SUPER_STREAM, name, [f"{name}-0"], ["0"], {})
+    return [client.subscribe(number, FIRST, GROUP | more, stream=f"{name}-0") for number, more in enumerate([{}, {"super-stream": name}])]
+
+
 def login(user: str, password: str, mechanism: str, client: Client) -> Any:
     with closing(Client(client.side)) as other:
         return other.login(user, password, mechanism)
@@ -195,6 +201,8 @@ CASES: dict[str, Case] = {
     "subscribe twice": lambda client: [client.subscribe(), client.subscribe(), client.subscribe(stream="missing")],
     "subscribe without properties": lambda client: client.code(Key.SUBSCRIBE, 0, client.stream, FIRST, b"\0\1"),
     "long consumer name": lambda client: client.subscribe(0, FIRST, GROUP | {"name": "r" * 256}),
+    "long name without a group": lambda client: client.subscribe(0, FIRST, {"name": "r" * 256}),
+    "command versions": lambda client: client.call(Key.EXCHANGE_COMMAND_VERSIONS, []).read(),
     "credit": credit,
     "credit of no subscription": credit_of_no_subscription,
     "stats of an empty stream": partial(stats, []),
@@ -205,6 +213,7 @@ CASES: dict[str, Case] = {
     "takeover after a disconnect": partial(takeover, Client.close, at_offset(2)),
     "takeover after unsubscribe": partial(takeover, lambda client: client.code(Key.UNSUBSCRIBE, 0), UNCHANGED),
     "rebalance": rebalance,
+    "members with and without a super stream": mixed_group,
     **{f"super stream {given}": partial(super_stream, *given) for given in (("cab", "xyz"), ("ab", "xx"), ("ab", "x"), ("aa", "xy"), ("", ""))},
     "super stream over a stream": lambda client: client.code(Key.CREATE_SUPER_STREAM, "over", [client.stream], ["0"], {}),
     "super stream with a reserved name": lambda client: client.code(Key.CREATE_SUPER_STREAM, "amq.super", ["part"], ["0"], {}),

@@ -118,10 +118,13 @@ def await_port(port):
 
 
 @contextmanager
-def three_nodes(binary, folder, settings=None):
+def three_nodes(binary, folder, settings=None, has_one_address=False):
+    """With `has_one_address`, all nodes send their clients to the first."""
     settings = {"cluster_partition_handling": "ignore", "cluster.silence_ms": 5000, **(settings or {})}
     with closing(Cluster(binary, folder, **settings)) as cluster:
         nodes = [with_listener(node) for node in cluster.nodes]
+        for node in nodes if has_one_address else ():
+            node.settings["stream.advertised_port"] = nodes[0].stream_port
         cluster.start()
         for node in nodes:
             wait_for_voters(node, 3)
@@ -165,7 +168,7 @@ def test_workers_resume_after_a_kill_a_restart_and_a_restore(libraries, binary, 
 
 def test_workers_stay_connected_through_a_failover(libraries, binary, tmp_path):
     applications = Applications(libraries)
-    with three_nodes(binary, tmp_path) as (first, second, leader):
+    with three_nodes(binary, tmp_path, has_one_address=True) as (first, second, leader):
         applications.declare(first)
         with applications.connected(first.stream_port):
             lead_all_streams(leader)

@@ -63,12 +63,40 @@ def rich_message(body=b"body"):
     return bytes(proton.Message(body, inferred=True, id="m1", subject="s", ttl=0.001, properties={"k": 1}, annotations=annotations).encode())
 
 
-def test_create_compares_and_checks_its_arguments(nodes, wire, name):
+def test_create_compares_and_checks_its_arguments(wire, name):
     assert refusal(wire.create, name) == Code.STREAM_EXISTS
     for stream, arguments in (name, {"max-age": "1h"}), ("amq.s", {}), ("s" * 256, {}), ("new", {"max-length-bytes": "x"}), ("new", {"max-age": "x"}):
         assert refusal(wire.create, stream, arguments) == Code.PRECONDITION_FAILED
-    address = "127.0.0.1", nodes[0].server.ports["stream"]
-    assert wire.metadata(name, "new") == {name: (Code.OK, address, []), "new": (Code.NO_STREAM, None, [])}
+    found = wire.metadata(name, "new")
+    assert (found[name][0], found["new"]) == (Code.OK, (Code.NO_STREAM, None, []))
+
+
+def test_subscription_that_could_not_work_is_refused(wire, connect, name):
+    assert refusal(wire.subscribe, name, properties={"name": "n" * 256}) == Code.PRECONDITION_FAILED
+    wire.create_super_stream(f"{name}-all", [partition := f"{name}-0"], ["0"])
+    group = {"single-active-consumer": "true", "name": "n" * 255}
+    wire.subscribe(partition, properties=group)
+    assert refusal(connect().subscribe, partition, properties=group | {"super-stream": f"{name}-all"}) == Code.PRECONDITION_FAILED
+
+
+def test_pipelined_commands_of_one_stream_keep_their_order(wire, name):
+    requests = [
+        (Key.DELETE_PUBLISHER, b"\0"),
+        (Key.DELETE, string(name)),
+        (Key.CREATE, string(name) + array([])),
+        (Key.DECLARE_PUBLISHER, b"\0" + string("") + string(name)),
+    ]
+    wire.socket.sendall(b"".join(sized(struct.pack(">HHI", key, 1, 0) + fields) for key, fields in requests))
+    wire.publish(b"new")
+    assert [wire.expect(key | RESPONSE).numbers("IH")[1] for key, _ in requests] == [Code.OK] * 4
+    wire.subscribe(name)
+    assert wire.receive(1) == [(0, b"new")]
+
+
+def test_stream_keeps_more_than_10_000_stored_offsets(wire, name):
+    stores = (struct.pack(">HH", Key.STORE_OFFSET, 1) + string(f"reader-{number}") + string(name) + struct.pack(">Q", number) for number in range(10_100))
+    wire.socket.sendall(b"".join(map(sized, stores)))
+    assert [wire.stored_offset(name, f"reader-{number}") for number in (0, 10_099)] == [0, 10_099]
 
 
 def test_consumer_gets_exactly_the_published_bytes(wire, connect, name):

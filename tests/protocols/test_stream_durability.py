@@ -73,6 +73,30 @@ def test_frame_keeps_its_reservation_until_its_last_batch(launch, tmp_path):
         until(lambda: state() == "blocked", "the frame waits")
 
 
+def test_lag_counts_the_messages_around_a_gap(launch):
+    """After a crash, the offsets jump far ahead."""
+    with (node := start_with_protocols(launch)).server:
+        with stream_client(node.server) as client:
+            client.create("orders")
+            client.declare_publisher("orders")
+            client.publish(*[b"before"] * 5)
+        node.server.kill()
+        node.server.start()
+        with stream_client(node.server) as client:
+            client.declare_publisher("orders")
+            client.publish(b"after", b"after")
+            client.subscribe("orders", 4, credit=0)
+            last = client.stats("orders")["last_chunk_id"]
+            stored = {"early": 2, "within the gap": 100, "late": last + 10}
+            for reference, offset in stored.items():
+                client.store_offset("orders", reference, offset)
+            assert last > 100 and client.stored_offset("orders", "early") == 2
+            tracking = node.api.eventually("/stream/%2F/orders/tracking?lags=true", bool)
+            assert tracking["lags"] == {"early": 4, "within the gap": 2, "late": 0}
+            assert [row["offset_lag"] for row in node.api.get("/stream/consumers").json] == [3]
+            assert b"\nrabbitmq_stream_consumer_max_offset_lag 3\n" in node.metrics.send("GET", "/metrics").body
+
+
 def test_restore_into_an_existing_stream_adds_the_positions_that_cost_no_message(launch, tmp_path):
     def run(*words):
         command = [node.server.binary, *words, "--data-dir", node.server.data_dir, tmp_path / "backup"]

@@ -197,6 +197,29 @@ def test_alarm_refuses_new_publishers_and_lets_consumers_store_offsets(node, wir
     wire.publish(b"after the alarm")
 
 
+@pytest.mark.parametrize(("mode", "last_key", "further_stats"), [("rabbitmq-4", 30, set()), ("rabbitmq-4.3", 31, {"committed_offset"})])
+def test_commands_and_statistics_are_those_of_the_announced_version(launch, mode, last_key, further_stats):
+    with (node := start_with_protocols(launch, {"leveret.compatibility": mode})).server, dial(node).connect() as wire:
+        listed = wire.call(Key.EXCHANGE_COMMAND_VERSIONS, bytes(4))
+        assert listed.array(lambda: listed.numbers("HHH"))[-1] == (last_key, 1, 1)
+        wire.create("orders")
+        for publisher in range(3):
+            wire.declare_publisher("orders", publisher=publisher)
+        wire.publish(b"a")
+        assert wire.stats("orders") == dict.fromkeys({"first_chunk_id", "committed_chunk_id", "last_chunk_id"} | further_stats, 0)
+        wire.call(Key.DELETE_PUBLISHER, b"\0")
+        assert b'rabbitmq_global_publishers{protocol="stream"} 2\n' in node.metrics.send("GET", "/metrics").body
+
+
+def test_full_stream_names_the_stored_offset_that_it_loses(node, wire, name):
+    fitting = (16 << 20) // (255 + 128)
+    stores = (struct.pack(">HH", Key.STORE_OFFSET, 1) + string(f"{number:0255}") + string(name) + bytes(8) for number in range(fitting + 1))
+    wire.socket.sendall(b"".join(map(sized, stores)))
+    assert wire.stored_offset(name, f"{1:0255}") == 0
+    line = until(lambda: [line for line in node.server.log().splitlines() if "too many stored offsets" in line], "the node warns")[0]
+    assert name in line and "0" * 255 in line
+
+
 def test_configured_host_is_advertised(node, wire, name):
     assert wire.advertised["advertised_host"] == "mq.example"
     assert wire.metadata(name)[name] == (Code.OK, ("mq.example", node.server.ports["stream"]), [])

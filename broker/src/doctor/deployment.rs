@@ -25,6 +25,12 @@ pub(super) fn detect(data_dir: Option<&Path>) -> Deployment {
     deployment
 }
 
+/// Whether a container engine or Kubernetes has started this process.
+pub(crate) fn is_in_container() -> bool {
+    let launcher = detect(None).launcher;
+    matches!(launcher, Launcher::Container { .. } | Launcher::Kubernetes)
+}
+
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -6,7 +6,7 @@
 mod absence;
 mod arguments;
 mod clients;
-mod deployment;
+pub(crate) mod deployment;
 mod message_keys;
 mod moves;
 pub(crate) mod probe;

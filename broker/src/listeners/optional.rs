@@ -86,6 +86,17 @@ pub(crate) async fn close(node: &Node) {
         let stopped = open.stop().await;
         sockets.stopped.insert(protocol, stopped);
     }
+    announce_streams(node, &sockets);
+}
+
+/// Tells the peers where this node accepts stream clients, so that they can send clients here.
+fn announce_streams(node: &Node, sockets: &Sockets) {
+    let is_open = sockets.open.contains_key(&Service::Stream);
+    let all = addresses(node).into_iter();
+    let open = all.filter(|(protocol, _)| is_open && *protocol == Service::Stream);
+    let open = Vec::from_iter(open.map(|(_, at)| (at.address, at.tls)));
+    let is_in_container = is_open && crate::doctor::deployment::is_in_container();
+    node.sessions().set_stream_listeners(&open, is_in_container);
 }
 
 /// Applies a change of the enabled plugins. Blocks.
@@ -198,4 +209,5 @@ async fn reconcile(node: &Arc<Node>) {
             ),
         }
     }
+    announce_streams(node, &sockets);
 }

@@ -22,8 +22,8 @@ use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::internal::{
-    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamExtent,
-    StreamPublisherReport, StreamTrackingReport, WaitReport,
+    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamPublisherReport,
+    StreamTrackingReport, WaitReport,
 };
 use leveret_stats::{
     ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
@@ -601,8 +601,8 @@ impl Streams for NodeSubjects {
         streams::tracking(&self.node, stream)
     }
 
-    fn extent(&self, stream: &QueueInfo) -> Option<StreamExtent> {
-        streams::extent_of(&self.node, stream)
+    fn lags(&self, stream: &QueueInfo, offsets: &[u64]) -> Option<Vec<Option<u64>>> {
+        streams::lags(&self.node, stream, offsets)
     }
 
     fn errors(&self, code: u16) -> Option<u64> {

@@ -277,8 +277,11 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     listeners
 }
 
-/// The number of a connection's channels that have published.
-fn publishers(connection: &ConnectionInfo) -> u64 {
+/// The number of a connection's channels that have published, or of its declared stream publishers.
+fn publishers(node: &Node, connection: &ConnectionInfo) -> u64 {
+    if connection.protocol().family() == "stream" {
+        return super::streams::own(node).publisher_count(connection.id);
+    }
     let flows = connection.flows.lock();
     let publish = flows.values().filter(|flow| flow.stats().publish > 0);
     publish.count() as u64
@@ -323,7 +326,7 @@ pub(crate) fn by_protocol(node: &Node) -> Vec<(&'static str, NodeReport)> {
             routed: counts.messages_routed,
             received_confirm: counts.messages_received_confirm,
             message_bytes: message_bytes(&counts),
-            publishers: own.map(|connection| publishers(connection)).sum(),
+            publishers: own.map(|connection| publishers(node, connection)).sum(),
             ..NodeReport::default()
         };
         (label, report)
@@ -382,7 +385,7 @@ pub fn own(node: &Node) -> NodeReport {
         connections: connections.len() as u64,
         connection_max: node.configuration().net.connection_max,
         channels: channels.map(|n| n as u64).sum(),
-        publishers: connections.iter().map(|c| publishers(c)).sum(),
+        publishers: connections.iter().map(|c| publishers(node, c)).sum(),
         stats: message_stats(&counts),
         routed: counts.messages_routed,
         received_confirm: counts.messages_received_confirm,

@@ -1,6 +1,6 @@
 //! Collects the publishers and consumers of the stream protocol, here and from the peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +9,8 @@ use leveret_config::internal::StreamSettings;
 use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_node::internal::StreamClients;
-use leveret_node::internal::streams::{StreamAdmin, StreamStats};
-use leveret_stats::internal::{
-    StreamConsumerReport, StreamExtent, StreamPublisherReport, StreamTrackingReport,
-};
+use leveret_node::internal::streams::StreamAdmin;
+use leveret_stats::internal::{StreamConsumerReport, StreamPublisherReport, StreamTrackingReport};
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::queries::gather;
@@ -61,14 +59,6 @@ pub(crate) fn consumers(node: &Node, reach: Reach) -> Vec<StreamConsumerReport> 
     all
 }
 
-fn extent(stats: StreamStats) -> StreamExtent {
-    StreamExtent {
-        // The next offset can be far ahead of the last message.
-        end: stats.last.map_or(stats.next, |last| last + 1),
-        messages: stats.messages,
-    }
-}
-
 /// The offset of a stream's last committed message, or -1 if it has none. Returns `None` for
 /// another type of queue, and if the leader does not answer.
 pub(crate) fn last_offset(node: &Node, queue: Arc<QueueInfo>) -> Option<i64> {
@@ -79,26 +69,42 @@ pub(crate) fn last_offset(node: &Node, queue: Arc<QueueInfo>) -> Option<i64> {
     Some(stats.last.map_or(-1, u64::cast_signed))
 }
 
-/// Asks the streams' leaders for their ends, and gives each consumer its lag.
+/// Asks the streams' leaders for their messages, and gives each consumer its lag.
 pub(crate) fn with_lag(
     node: &Node,
     mut consumers: Vec<StreamConsumerReport>,
 ) -> Vec<StreamConsumerReport> {
-    let ids = BTreeSet::from_iter(consumers.iter().map(|consumer| consumer.endpoint.stream_id));
-    let find = |id| node.topology().queue_by_id(QueueId(id)).cloned();
-    let streams = Vec::from_iter(ids.into_iter().filter_map(find));
-    let stats = StreamAdmin::stats_of(node.queues(), &streams, LEADERS_TIMEOUT);
-    let answered = streams
-        .iter()
-        .zip(stats)
-        .filter_map(|(stream, stats)| Some((stream.id.0, extent(stats?))));
-    let extents = BTreeMap::from_iter(answered);
+    let mut active = BTreeMap::<_, Vec<_>>::new();
     for consumer in &mut consumers {
-        if !consumer.is_active {
+        if consumer.is_active {
+            active
+                .entry(consumer.endpoint.stream_id)
+                .or_default()
+                .push(consumer);
+        } else {
             consumer.lag = Some(0);
-        } else if let Some(extent) = extents.get(&consumer.endpoint.stream_id) {
-            // A consumer to which no message has come waits at the end.
-            consumer.lag = Some(extent.lag(*consumer.next_offset.get_or_insert(extent.end)));
+        }
+    }
+    let find = |id: &u64| node.topology().queue_by_id(QueueId(*id)).cloned();
+    let streams = Vec::from_iter(active.keys().filter_map(find));
+    let stats = StreamAdmin::stats_of(node.queues(), &streams, LEADERS_TIMEOUT);
+    let deadline = leveret_host::now() + LEADERS_TIMEOUT;
+    for (stream, stats) in streams.iter().zip(stats) {
+        let Some((stats, readers)) = stats.zip(active.remove(&stream.id.0)) else {
+            continue;
+        };
+        // A consumer to which no message has come waits behind the last one.
+        let end = stats.last.map_or(stats.next, |last| last + 1);
+        let offsets = Vec::from_iter(
+            readers
+                .iter()
+                .map(|reader| reader.next_offset.unwrap_or(end)),
+        );
+        let lags =
+            StreamAdmin::new(node.queues(), stream).messages_from(&stats, &offsets, deadline);
+        for (reader, lag) in readers.into_iter().zip(lags) {
+            reader.next_offset.get_or_insert(end);
+            reader.lag = lag;
         }
     }
     consumers
@@ -118,8 +124,9 @@ pub(crate) fn tracking(node: &Node, stream: &QueueInfo) -> Option<StreamTracking
     })
 }
 
-/// The offsets that a stream has, or `None` if it has no leader.
-pub(crate) fn extent_of(node: &Node, stream: &QueueInfo) -> Option<StreamExtent> {
-    let stats = StreamAdmin::new(node.queues(), stream).stats();
-    stats.ok().map(extent)
+/// The number of a stream's messages from each of these offsets on, or `None` if it has no leader.
+pub(crate) fn lags(node: &Node, stream: &QueueInfo, offsets: &[u64]) -> Option<Vec<Option<u64>>> {
+    let admin = StreamAdmin::new(node.queues(), stream);
+    let stats = admin.stats().ok()?;
+    Some(admin.messages_from(&stats, offsets, leveret_host::now() + LEADERS_TIMEOUT))
 }

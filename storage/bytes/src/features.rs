@@ -243,5 +243,11 @@ features! {
         /// The queues count the overhead of new messages, and the limits that protect the disk
         /// include it.
         StoredSizes = 9,
+        /// Nodes tell each other the addresses of their stream listeners.
+        StreamAddresses = 9,
+        /// A stream's stored offsets and publisher sequences are bounded by their bytes.
+        ManyStreamReferences = 9,
+        /// A stream's leader counts the messages from given offsets on.
+        StreamCounts = 9,
     }
 }

@@ -47,4 +47,6 @@ pub mod streams {
     pub use crate::session::channel::streams::member::GroupMember;
     pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
     pub use crate::session::channel::streams::reader::StreamReader;
+    pub use crate::session::channel::streams::suspended::SuspendedRequest;
+    pub use crate::session::stream_addresses::{StreamAddress, StreamLocator, StreamNodes};
 }

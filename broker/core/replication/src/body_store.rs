@@ -69,6 +69,7 @@ pub struct BodyStore {
     dispatch: DispatchRules,
     pub(crate) tenants: Arc<Tenants>,
     discards: Mutex<leveret_queue::Discards>,
+    pub(crate) reference_warnings: crate::references::ReferenceWarnings,
 }
 
 /// What was written to one pager segment. A message counts once for each queue that holds it.
@@ -138,6 +139,7 @@ impl BodyStore {
             retries: Retries::default(),
             dispatch: DispatchRules::default(),
             discards: Mutex::default(),
+            reference_warnings: Default::default(),
             fatal,
             read_failures: ReadFailures::default(),
             paged: Mutex::default(),
@@ -171,6 +173,7 @@ impl BodyStore {
     #[inline]
     pub fn allow_overhead(&self, effects: &mut leveret_queue::Effects) {
         effects.allow_overhead(|| self.counts_overhead());
+        self.follow_stream_references(effects);
     }
 
     /// Whether new messages count with their overhead.
@@ -201,6 +204,7 @@ impl BodyStore {
         if let Some(more) = effects.take_discards() {
             self.discards.lock().add(&more);
         }
+        self.follow_stream_references(effects);
     }
 
     /// The messages that this node's queues have discarded since it started.

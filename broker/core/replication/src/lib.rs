@@ -87,6 +87,7 @@ mod pins;
 pub mod proposals;
 mod protocol;
 mod reader;
+mod references;
 mod relocate;
 mod reply;
 pub mod retries;

@@ -16,7 +16,9 @@ pub use crate::overhead::{FIXED_OVERHEAD_BYTES, OverheadCount, observe_overhead}
 pub use crate::replica::whole::WholeQueue;
 pub use crate::settled::{SettleCause, SettledRange};
 pub use crate::streams::groups::{GroupRole, MemberLink, Membership};
-pub use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats, StreamTracking};
-pub use crate::streams::tracking::{REFERENCE_BYTES_MAX, tracking_in};
+pub use crate::streams::query::{
+    COUNTED_OFFSETS_MAX, StreamAnswer, StreamQuery, StreamStats, StreamTracking,
+};
+pub use crate::streams::tracking::{ForgottenReference, REFERENCE_BYTES_MAX, tracking_in};
 pub use crate::table::{Changed, Cursor};
 pub use crate::tenant::{Budgets, Tenant};

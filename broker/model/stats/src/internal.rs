@@ -6,5 +6,5 @@ pub use crate::activity::{
 };
 pub use crate::connection::{ConnectionProfile, ConnectionStatus};
 pub use crate::streams::{
-    StreamConsumerReport, StreamEndpoint, StreamExtent, StreamPublisherReport, StreamTrackingReport,
+    StreamConsumerReport, StreamEndpoint, StreamPublisherReport, StreamTrackingReport,
 };

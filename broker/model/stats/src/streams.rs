@@ -59,7 +59,7 @@ pub struct StreamConsumerReport {
     pub is_active: bool,
     /// The first offset that was neither sent nor filtered out, once the connection knows it.
     pub next_offset: Option<u64>,
-    /// The number of offsets from its position to the stream's end, if both are known.
+    /// The number of the stream's messages from its position on, if that is known.
     pub lag: Option<u64>,
 }
 
@@ -93,21 +93,4 @@ pub struct StreamTrackingReport {
     pub offsets: BTreeMap<String, u64>,
     /// The highest publishing id of each named publisher.
     pub writers: BTreeMap<String, u64>,
-}
-
-/// The committed messages of a stream.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct StreamExtent {
-    /// The offset behind its last message.
-    pub end: u64,
-    /// The number of its messages.
-    pub messages: u64,
-}
-
-impl StreamExtent {
-    /// The lag of a consumer that continues at `next_offset`. Offsets can have gaps, so this is an
-    /// upper bound on its unread messages.
-    pub fn lag(self, next_offset: u64) -> u64 {
-        self.end.saturating_sub(next_offset).min(self.messages)
-    }
 }

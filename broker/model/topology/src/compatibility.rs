@@ -102,6 +102,10 @@ table! {
     shows_delivery_limit: bool = [false, true, true],
     /// The health check of protocols reports the missing ones as a list, even if there is one.
     lists_missing_protocols: bool = [false, false, true],
+    /// The stream protocol lists the command ResolveOffsetSpec.
+    lists_resolve_offset_spec: bool = [false, false, true],
+    /// StreamStats has `committed_offset`, and `stream_status` has `committed_chunk_id`.
+    shows_committed_offset: bool = [false, false, true],
     /// How many of the sets of feature flags, those of 3.13, 4.2 and 4.3, tools see.
     feature_flag_sets: usize = [1, 2, 3],
 }

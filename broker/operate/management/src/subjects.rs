@@ -11,8 +11,8 @@ use std::sync::Arc;
 use leveret_calls::internal::{Metrics, Summary};
 use leveret_config::Restrictions;
 use leveret_stats::internal::{
-    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamExtent,
-    StreamPublisherReport, StreamTrackingReport, WaitReport,
+    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamPublisherReport,
+    StreamTrackingReport, WaitReport,
 };
 use leveret_stats::{
     AccountReport, ChannelReport, ChannelTotals, Channels, Counted, DamageReport, DedupReport,
@@ -351,8 +351,9 @@ pub trait Streams: Send + Sync {
     fn consumers(&self, reach: Reach) -> Vec<StreamConsumerReport>;
     /// A stream's stored offsets and publisher sequences, or `None` if it has no leader.
     fn tracking(&self, stream: &QueueInfo) -> Option<StreamTrackingReport>;
-    /// The offsets that a stream has, or `None` if it has no leader.
-    fn extent(&self, stream: &QueueInfo) -> Option<StreamExtent>;
+    /// The number of a stream's messages from each of these offsets on, where it is known, or `None`
+    /// if the stream has no leader.
+    fn lags(&self, stream: &QueueInfo, offsets: &[u64]) -> Option<Vec<Option<u64>>>;
     /// The number of errors with this response code that this node has sent; `None` if the broker
     /// lacks the stream protocol.
     fn errors(&self, code: u16) -> Option<u64>;

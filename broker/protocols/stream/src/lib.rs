@@ -15,4 +15,5 @@ mod error;
 #[doc(hidden)]
 pub mod internal;
 mod subscription;
+mod timer;
 mod writer;

@@ -1,7 +1,6 @@
 //! One subscription: its credit, and the reader from which it takes a stream's messages.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leveret_amqp10_codec::internal::StreamFilter;
@@ -11,31 +10,12 @@ use leveret_node::session::{ClientSession, SessionChannel};
 use leveret_topology::QueueInfo;
 
 use crate::chunks::{CHUNK_BYTES_MAX, Chunks, encode_block};
+use crate::timer::Timer;
 use crate::writer::Writer;
 
 /// A pause between the response to Subscribe and the subscription's first chunk. If one read has
 /// both, the JavaScript client calls the application's handler before it has returned the consumer.
-pub(crate) struct StartDelay(Arc<AtomicBool>);
-
-impl StartDelay {
-    const LENGTH: Duration = Duration::from_millis(10);
-
-    /// Starts the pause, whose end wakes the connection.
-    pub fn begin(client: &ClientSession) -> StartDelay {
-        let delay = StartDelay(Arc::default());
-        let (is_over, outbox) = (Arc::clone(&delay.0), Arc::clone(client.outbox()));
-        leveret_host::spawn(async move {
-            tokio::time::sleep(Self::LENGTH).await;
-            is_over.store(true, Ordering::Release);
-            outbox.wake();
-        });
-        delay
-    }
-
-    pub fn is_over(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-}
+pub(crate) const START_DELAY: Duration = Duration::from_millis(10);
 
 /// The state of a single active consumer.
 pub(crate) struct Member {
@@ -57,7 +37,7 @@ pub(crate) struct Subscription {
     pub filter: Option<StreamFilter>,
     /// The chunks that the client accepts.
     pub credit: u32,
-    pub start_delay: StartDelay,
+    pub start_delay: Timer,
     pub listed: Arc<ListedSubscription>,
 }
 

@@ -154,6 +154,14 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
     // the message at that offset.
     let commit_indexes = members.iter().filter_map(|row| row.get(3)?.as_u64());
     let commit_index = commit_indexes.max();
+    let columns = [
+        "role",
+        "node",
+        "offset",
+        "committed_offset",
+        "committed_chunk_id",
+    ];
+    let width = 4 + usize::from(node.configuration().compatibility().shows_committed_offset);
     let of_member = |row: Vec<Value>| {
         let [name, state, last_index, ..] = &*row else {
             return row;
@@ -165,10 +173,19 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
         };
         let committed = committed.filter(|_| state != "noproc");
         let offset = committed.filter(|_| state == "leader" || last_index.as_u64() >= commit_index);
-        vec![role, name.clone(), json!(offset), json!(committed)]
+        let cells = [
+            role,
+            name.clone(),
+            json!(offset),
+            json!(committed),
+            json!(committed),
+        ];
+        cells[..width].to_vec()
     };
-    let columns = ["role", "node", "offset", "committed_offset"];
-    rows(&columns, members.into_iter().map(of_member).collect())
+    rows(
+        &columns[..width],
+        members.into_iter().map(of_member).collect(),
+    )
 }
 
 pub(super) fn rebalanced_kind(request: &Request) -> Result<&str> {

@@ -253,6 +253,21 @@ impl Asked {
         self.replies.is_empty()
     }
 
+    /// Whether the last request is one that a queue's leader answers.
+    pub(crate) fn asks_leader(&self) -> bool {
+        let of_leader = [Question::Counts, Question::Attach, Question::Delete];
+        let last = self.replies.last();
+        last.is_some_and(|last| of_leader.contains(&last.question))
+    }
+
+    /// Fails the last request. It is replaced, so that its late answer counts as not taken.
+    pub(crate) fn give_up(&mut self, reason: &str) {
+        if let Some(last) = self.replies.last_mut() {
+            *last = PendingReply::new(last.question, Arc::clone(&last.outbox));
+            last.set(Answer::Unavailable(reason.to_owned()));
+        }
+    }
+
     /// Rewinds for the next run of the handler.
     pub fn restart(&mut self) {
         self.at = 0;

@@ -9,6 +9,7 @@
 
 pub(crate) mod amended;
 pub(crate) mod attributes;
+mod availability;
 pub(crate) mod changes;
 mod dead_letter;
 pub(crate) mod dedup;
@@ -78,6 +79,7 @@ pub struct Queues {
     /// A dead letter can be addressed to a consumer of direct replies.
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     dead_letters: DeadLetters,
+    stalls: availability::Stalls,
     unused: Weak<dyn UnusedQueues>,
     read_repair: Weak<dyn ReadRepair>,
 }
@@ -104,6 +106,7 @@ impl Queues {
             history_gates: Default::default(),
             reply_routes: Arc::default(),
             dead_letters: DeadLetters::new(base),
+            stalls: Default::default(),
             unused,
             read_repair,
         }

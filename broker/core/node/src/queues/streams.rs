@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::internal::{
-    MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery, StreamStats, StreamTracking,
+    COUNTED_OFFSETS_MAX, MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery, StreamStats,
+    StreamTracking,
 };
 use leveret_queue::{ConsumerSpec, Run, Seq};
 use leveret_replication::internal::StreamReply;
@@ -76,6 +77,9 @@ pub(crate) fn attach_member(
             return None;
         }
         Some(GroupHandle::Local(_, group)) => group.with_machine(|machine| {
+            if !machine.admits_member(id, &member.membership()) {
+                return None;
+            }
             let slot = machine.consume(id, spec, now_ms);
             slot.inspect(|slot| machine.join_group(id, *slot, member))
         }),
@@ -225,6 +229,37 @@ impl<'a> StreamAdmin<'a> {
                 _ => None,
             });
         stats.collect()
+    }
+
+    /// The number of messages from each of `offsets` on, in the stream that has these `stats`. A
+    /// number is `None` if it depends on the stream's gaps, and the leader has not counted it by
+    /// `deadline` or cannot before the upgrade is finalized.
+    pub fn messages_from(
+        &self,
+        stats: &StreamStats,
+        offsets: &[u64],
+        deadline: std::time::Instant,
+    ) -> Vec<Option<u64>> {
+        let mut counts = Vec::from_iter(offsets.iter().map(|offset| stats.messages_from(*offset)));
+        if !DataFeature::StreamCounts.is_on(&self.queues.base) {
+            return counts;
+        }
+        let unknown = counts.iter_mut().zip(offsets);
+        let mut unknown = Vec::from_iter(unknown.filter(|(count, _)| count.is_none()));
+        // One query at a time leaves the group's lock to its clients in between.
+        for part in unknown.chunks_mut(COUNTED_OFFSETS_MAX) {
+            let query = StreamQuery::CountFrom(part.iter().map(|(_, offset)| **offset).collect());
+            let answer = self
+                .send(&query)
+                .and_then(|reply| await_answer(&reply, deadline));
+            let Ok(StreamAnswer::Counts(counted)) = answer else {
+                break;
+            };
+            for ((count, _), messages) in part.iter_mut().zip(counted) {
+                **count = Some(messages);
+            }
+        }
+        counts
     }
 
     /// The stream's offsets.

@@ -6,8 +6,9 @@
 //! 4. [`ClientSession::send_confirms`] confirms or rejects the publishes of batches that have committed.
 //!
 //! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
-//! Confirms leave in publish order. Only step 1 runs for every message. A large message for
-//! several groups takes an extra step before step 2: see `spread.rs`.
+//! Confirms leave in publish order, unless the protocol asks for [`ClientSession::confirm_by_group`].
+//! Only step 1 runs for every message. A large message for several groups takes an extra step before
+//! step 2: see `spread.rs`.
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use leveret_topology::QueueInfo;
 use super::channels::find_mut;
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
 use crate::queues::route_entries::enqueue_by_group;
-use crate::session::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
+use crate::session::publisher::{ENTRY_BYTES_MAX, GroupScan, Mark, Pending};
 use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
 /// What each further target of a message counts in the in-flight budget of a cluster node. Its few
@@ -201,6 +202,9 @@ impl ClientSession {
             Ok(receipt) => {
                 self.crowded |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
+                if let Some(part_bytes) = &mut self.part_bytes {
+                    part_bytes.resize(self.batch.sessions.len(), bytes);
+                }
                 if bytes > 0 {
                     self.batch.bytes += std::mem::take(&mut self.fanout_bytes);
                 }
@@ -213,6 +217,14 @@ impl ClientSession {
     fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
         if self.batch.bytes > 0 && !self.batch.sessions.is_empty() {
             self.count_bulk_batch();
+        }
+        if let Some(part_bytes) = &mut self.part_bytes {
+            for (part, bytes) in self.batch.sessions.drain(..).zip(part_bytes.drain(..)) {
+                self.confirms.push_part(&part, bytes, &generation_of);
+            }
+            self.batch.confirms.clear();
+            self.batch.bytes = 0;
+            return;
         }
         let Some(mut sealed) = self.publisher.seal(&mut self.batch) else {
             return;
@@ -230,6 +242,13 @@ impl ClientSession {
             self.confirms.push(pending);
         }
         self.publisher.pace(sealed, &mut self.confirms);
+    }
+
+    /// Lets the confirms of one replicated group overtake those of another. The protocol must
+    /// publish each message to one queue, and accept the ranges of tags in any order.
+    #[doc(hidden)]
+    pub fn confirm_by_group(&mut self) {
+        self.part_bytes = self.parts.queues.is_replicated().then(Vec::new);
     }
 
     /// Continues a large message, and sends the confirms that are ready. Call this in each poll.
@@ -272,10 +291,16 @@ impl ClientSession {
         let mut confirmed = 0;
         // Consecutive batches of one channel share one ack: (channel, first tag, last tag).
         let mut unsent: Option<(u16, u64, u64)> = None;
-        while let Some(mut pending) = self
-            .confirms
-            .pop(durable, |group| self.publisher.committed(group))
-        {
+        let mut scan = self.part_bytes.as_ref().map(|_| GroupScan::default());
+        loop {
+            let committed = |group| self.publisher.committed(group);
+            let next = match &mut scan {
+                Some(scan) => self.confirms.pop_by_group(scan, committed),
+                None => self.confirms.pop(durable, committed),
+            };
+            let Some(mut pending) = next else {
+                break;
+            };
             self.waits.confirm_ms = self.now_ms;
             self.count_bulk_commit(pending.bytes);
             let channel = pending.channel;
@@ -283,6 +308,16 @@ impl ClientSession {
                 continue;
             }
             pending.collect_rejections();
+            if scan.is_some() {
+                // Several runs of tags share one part and its rejections.
+                let tags = pending.first..=pending.tag;
+                pending.nacks.retain(|tag| tags.contains(tag));
+                if let Some((channel, first, last)) =
+                    unsent.take_if(|(.., last)| *last + 1 != pending.first)
+                {
+                    self.returns.confirm(channel, first, last, out);
+                }
+            }
             if !pending.replies.is_empty() {
                 self.settle_replies(&mut pending);
             }

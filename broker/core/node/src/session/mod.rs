@@ -61,6 +61,8 @@ mod shares;
 mod spread;
 mod stored;
 pub(crate) mod stream_access;
+pub(crate) mod stream_addresses;
+mod stream_availability;
 mod stream_listing;
 mod subscriptions;
 mod wills;
@@ -148,6 +150,8 @@ pub struct ClientSession {
     returns: returns::Returns,
     /// A return waits for the confirms of its channel's earlier publishes.
     orders_returns: bool,
+    /// Present after [`ClientSession::confirm_by_group`]: the size of each part in `batch.sessions`.
+    part_bytes: Option<Vec<usize>>,
     driver: driver::DriverState,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
@@ -297,6 +301,7 @@ impl ClientSession {
             pacing: Pacing::default(),
             returns: returns::Returns::default(),
             orders_returns: false,
+            part_bytes: None,
             driver: driver::DriverState::new(),
             fanout_bytes: 0,
             places: 0,

@@ -1,7 +1,7 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
 use leveret_bytes::internal::ClusterFeature;
-use leveret_topology::internal::{Command, SuperStream};
+use leveret_topology::internal::{Command, Compatibility, SuperStream};
 use leveret_topology::{Actor, Permission, QueueInfo, Refusal, Resource, Topology};
 
 use super::{ClientSession, Fault, Location};
@@ -58,6 +58,12 @@ impl ClientSession {
     pub fn require_stream_protocol(&self) -> Result<(), Fault> {
         let version = ClusterFeature::StreamProtocol.since();
         Ok(self.base.require_version(version, "the stream protocol")?)
+    }
+
+    /// The mode that the node follows.
+    #[doc(hidden)]
+    pub fn compatibility(&self) -> &'static Compatibility {
+        self.base.compatibility()
     }
 
     /// A request that reads the current metadata. `read` must be safe to repeat.

@@ -158,7 +158,11 @@ impl ReplicatedGroup {
                 self.when_committed(leading, session, AfterCommit::Run(msg), now_ms);
             }
             ToLeader::Attach { request, attach } => {
-                let slot = leading.attach(session, &attach, &self.actions, now_ms);
+                let is_admitted = (attach.membership.as_ref())
+                    .is_none_or(|member| leading.machine.admits_member(attach.queue, member));
+                let slot = is_admitted
+                    .then(|| leading.attach(session, &attach, &self.actions, now_ms))
+                    .flatten();
                 let stream_start = slot.and_then(|slot| {
                     let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                     machine.goes_on_with(attach.queue, slot, now_ms, store, effects)

@@ -1,8 +1,8 @@
 //! The encoding of the queries to a stream, their answers, and the members of consumer groups.
 
 use leveret_queue::internal::{
-    GroupRole, Membership, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery, StreamStats,
-    StreamTracking,
+    COUNTED_OFFSETS_MAX, GroupRole, Membership, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery,
+    StreamStats, StreamTracking,
 };
 
 use super::Malformed;
@@ -20,6 +20,14 @@ impl Writer<'_> {
         self.count(references.len());
         for (name, number) in references {
             self.bytes(name.as_bytes()).u64(*number);
+        }
+        self
+    }
+
+    fn stream_numbers(&mut self, numbers: &[u64]) -> &mut Self {
+        self.count(numbers.len());
+        for number in numbers {
+            self.u64(*number);
         }
         self
     }
@@ -51,6 +59,7 @@ impl Writer<'_> {
             StreamQuery::DeleteOffset(name) => self.u8(7).bytes(name.as_bytes()),
             StreamQuery::RaiseSequence(name, id) => self.u8(8).bytes(name.as_bytes()).u64(*id),
             StreamQuery::Activate([low, high]) => self.u8(9).u64(*low).u64(*high),
+            StreamQuery::CountFrom(offsets) => self.u8(10).stream_numbers(offsets),
         };
     }
 
@@ -68,6 +77,7 @@ impl Writer<'_> {
                 .u8(6)
                 .references(&all.offsets)
                 .references(&all.sequences),
+            StreamAnswer::Counts(counts) => self.u8(7).stream_numbers(counts),
         };
     }
 }
@@ -90,6 +100,13 @@ impl Reader<'_> {
 
     fn references(&mut self) -> Result<Vec<(String, u64)>, Malformed> {
         self.many(LISTED_BYTES, |reader| Ok((reader.text()?, reader.u64()?)))
+    }
+
+    fn stream_numbers(&mut self) -> Result<Vec<u64>, Malformed> {
+        match self.many(size_of::<u64>(), |reader| Ok(reader.u64()?))? {
+            numbers if numbers.len() <= COUNTED_OFFSETS_MAX => Ok(numbers),
+            _ => self.malformed(),
+        }
     }
 
     pub(super) fn membership(&mut self) -> Result<Membership, Malformed> {
@@ -117,6 +134,7 @@ impl Reader<'_> {
             7 => StreamQuery::DeleteOffset(self.reference()?),
             8 => StreamQuery::RaiseSequence(self.reference()?, self.u64()?),
             9 => StreamQuery::Activate([self.u64()?, self.u64()?]),
+            10 => StreamQuery::CountFrom(self.stream_numbers()?),
             _ => return self.malformed(),
         })
     }
@@ -137,6 +155,7 @@ impl Reader<'_> {
                 offsets: self.references()?,
                 sequences: self.references()?,
             })),
+            7 => StreamAnswer::Counts(self.stream_numbers()?),
             _ => return self.malformed(),
         })
     }

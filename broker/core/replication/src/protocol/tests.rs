@@ -288,6 +288,11 @@ fn stream_messages_decode_as_they_were_encoded() {
             queue,
             query,
         },
+        ToLeader::StreamQuery {
+            request,
+            queue,
+            query: StreamQuery::CountFrom(vec![0, u64::MAX]),
+        },
         ToLeader::Deactivated { key },
         ToLeader::Replayed { key, seqs: 3..9 },
     ] {
@@ -304,6 +309,10 @@ fn stream_messages_decode_as_they_were_encoded() {
     };
     for msg in [
         FromLeader::StreamAnswer { request, answer },
+        FromLeader::StreamAnswer {
+            request,
+            answer: StreamAnswer::Counts(vec![3, 0]),
+        },
         FromLeader::Membership { key, membership },
     ] {
         let mut out = Vec::new();

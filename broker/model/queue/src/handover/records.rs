@@ -16,6 +16,7 @@
 //!     9  Offset      offset, the bytes of a reference: stores an offset
 //!    10  NoOffset    the bytes of a reference: removes its offset
 //!    11  Floor       raises the lowest sequence number of a stream's new messages
+//!    12  ByteBound   a stream's references are bounded by their bytes, and not by their number
 //!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //!                    optionally a gap: its start, its end, and its expected messages as in Marks
 //!    17  Overhead    the first sequence number that counts, the overhead of the live messages
@@ -47,6 +48,7 @@ const SEQUENCE: u8 = 8;
 const OFFSET: u8 = 9;
 const NO_OFFSET: u8 = 10;
 const FLOOR: u8 = 11;
+const BYTE_BOUND: u8 = 12;
 const BOUNDS: u8 = 16;
 const OVERHEAD: u8 = 17;
 
@@ -159,6 +161,7 @@ pub(crate) fn tracking(change: Change<'_>) -> Vec<u8> {
         Change::Offset(name, offset) => named_record(OFFSET, [offset], name),
         Change::NoOffset(name) => named_record(NO_OFFSET, [], name),
         Change::Floor(seq) => record(FLOOR, [seq]),
+        Change::BoundByBytes => vec![BYTE_BOUND, 0],
     }
 }
 
@@ -274,6 +277,9 @@ impl Notes {
         records.extend(overhead.map(|count| record(OVERHEAD, [count.from, count.bytes])));
         records.push(self::counters(*counters));
         records.extend(tokens.as_deref().map(token_pieces).unwrap_or_default());
+        if tracking.as_deref().is_some_and(Tracking::is_bound_by_bytes) {
+            records.push(self::tracking(Change::BoundByBytes));
+        }
         records.extend(tracking.as_deref().map(tracking_pieces).unwrap_or_default());
         records
     }
@@ -333,6 +339,7 @@ impl Notes {
                     });
                 }
                 NO_TOKENS => self.tokens = None,
+                BYTE_BOUND => Change::BoundByBytes.apply(&mut self.tracking),
                 SEQUENCE..=FLOOR => read_tracking(tag, body)?.apply(&mut self.tracking),
                 _ => return input.malformed(),
             }

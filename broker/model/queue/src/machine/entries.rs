@@ -46,7 +46,8 @@ impl Machine {
                 self.admit_keys(entry, true, now_ms, store, |_, _, _, _| Verdict::Take);
             }
         } else if has_keys || self.may_overflow(entry) {
-            let tracked = has_keys.then(|| self.admit_tracking(entry, &mut outcome));
+            let tracked = has_keys
+                .then(|| self.admit_tracking(entry, &mut outcome, &mut effects.full_tables));
             for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
                 self.with(slot.queue, now_ms, store, effects, Queue::prepare_capacity);
             }

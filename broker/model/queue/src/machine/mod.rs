@@ -122,6 +122,7 @@ pub struct Effects {
     pub(crate) notes: handover::NoteLog,
     /// Every node that may read the log knows the count of [overhead](crate::overhead).
     pub(crate) counts_overhead: bool,
+    pub(crate) full_tables: crate::streams::tracking::FullTables,
     pub(crate) bounds: bounds::BoundLog,
     pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,

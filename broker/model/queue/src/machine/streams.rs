@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Effects, Lead, Machine};
 use crate::entry::tracking::CommandKind;
-use crate::streams::groups::MemberLink;
+use crate::streams::groups::{MemberLink, Membership};
 use crate::streams::query::{StreamAnswer, StreamQuery};
 use crate::streams::tracking::Change;
 use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
@@ -51,6 +51,13 @@ impl Machine {
             }
         }
         count
+    }
+
+    /// Whether a stream's consumer group takes this member.
+    #[doc(hidden)]
+    pub fn admits_member(&self, id: QueueId, member: &Membership) -> bool {
+        let stream = self.queues.get(&id).and_then(|queue| queue.stream.as_ref());
+        stream.is_none_or(|stream| stream.groups.admits(member))
     }
 
     /// Makes a passive consumer that has just attached a member of a consumer group.

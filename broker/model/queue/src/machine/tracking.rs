@@ -11,9 +11,8 @@ use crate::account::Reason;
 use crate::entry::Verdict;
 use crate::entry::keys::KeyRecord;
 use crate::entry::tracking::{CommandKind, NamedPublish};
-use crate::handover::records;
 use crate::history::is_observed;
-use crate::streams::tracking::{Change, References};
+use crate::streams::tracking::{Change, FullTables, References};
 use crate::{EntryBuilder, QueueId};
 
 /// The records that replace an entry's commands.
@@ -60,6 +59,7 @@ impl Machine {
         &mut self,
         entry: &mut EntryBuilder,
         outcome: &mut Outcome,
+        full_tables: &mut FullTables,
     ) -> Tracked {
         let (mut tracked, mut verdicts) = (Tracked::default(), Vec::new());
         let (commands, mut raised) = (entry.take_commands(), BTreeSet::new());
@@ -99,12 +99,8 @@ impl Machine {
                     Change::Sequence(name, first.id.saturating_add(u64::from(count - 1)))
                 }
             };
-            change.apply(&mut stream.tracking);
-            tracked
-                .notes
-                .entry(queue.id)
-                .or_default()
-                .extend(records::tracking(change));
+            let records = change.admit(queue.id, &mut stream.tracking, full_tables);
+            tracked.notes.entry(queue.id).or_default().extend(records);
         }
         if !verdicts.is_empty() {
             self.apply_verdicts(entry, &verdicts, outcome);

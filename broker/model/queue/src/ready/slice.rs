@@ -119,6 +119,14 @@ impl Ready {
         Some(run)
     }
 
+    /// The number of messages that are numbered `seq` or higher. At most one block is read.
+    pub fn count_from(&self, seq: Seq) -> u64 {
+        let counts = self.parts().map(|(_, hot, tail)| {
+            hot.filter(|hot| hot.seq >= seq).count() as u64 + tail.len() - tail.count_below(seq)
+        });
+        counts.sum()
+    }
+
     /// The last message's number.
     pub fn last_seq(&self) -> Option<Seq> {
         let level = self.levels.first()?;

@@ -61,6 +61,13 @@ struct Group {
 }
 
 impl Groups {
+    /// Whether a member may join. A new one must have the partition of its group's oldest member.
+    pub fn admits(&self, member: &Membership) -> bool {
+        let group = self.groups.get(&member.group);
+        let oldest = group.and_then(|group| self.members.get(&group.order.first()?.1));
+        member.arrival > 0 || oldest.is_none_or(|oldest| oldest.partition == member.partition)
+    }
+
     pub fn join(&mut self, index: u32, link: Arc<dyn MemberLink>) {
         let mut member = link.membership();
         self.links.insert(index, link);

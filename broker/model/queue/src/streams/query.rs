@@ -2,6 +2,9 @@
 
 use crate::{Seq, Start};
 
+/// Limit on the offsets in one [`StreamQuery::CountFrom`]. Each may read a block of the index.
+pub const COUNTED_OFFSETS_MAX: usize = 64;
+
 /// A request to a stream. A reference has at most 255 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamQuery {
@@ -23,6 +26,8 @@ pub enum StreamQuery {
     RaiseSequence(String, u64),
     /// Ends the deactivations in a consumer group. The answer is [`StreamAnswer::Found`].
     Activate([u64; 2]),
+    /// Asks for the number of messages from each of at most [`COUNTED_OFFSETS_MAX`] offsets on.
+    CountFrom(Vec<u64>),
 }
 
 impl StreamQuery {
@@ -30,7 +35,10 @@ impl StreamQuery {
     pub fn awaits_commit(&self) -> bool {
         !matches!(
             self,
-            StreamQuery::Stats | StreamQuery::Resolve(_) | StreamQuery::Activate(_)
+            StreamQuery::Stats
+                | StreamQuery::Resolve(_)
+                | StreamQuery::Activate(_)
+                | StreamQuery::CountFrom(_)
         )
     }
 }
@@ -50,6 +58,8 @@ pub enum StreamAnswer {
     Stats(StreamStats),
     /// All references.
     Tracking(Box<StreamTracking>),
+    /// One number of messages for each offset of [`StreamQuery::CountFrom`].
+    Counts(Vec<u64>),
 }
 
 /// The offsets of the messages that a stream's consumers can read.
@@ -66,6 +76,18 @@ pub struct StreamStats {
 }
 
 impl StreamStats {
+    /// The number of messages from `offset` on, unless it depends on where the gaps are.
+    pub fn messages_from(&self, offset: u64) -> Option<u64> {
+        match self.first.zip(self.last) {
+            Some((first, _)) if offset <= first => Some(self.messages),
+            Some((first, last)) if offset <= last => {
+                let has_gaps = self.messages != last - first + 1;
+                (!has_gaps).then(|| last - offset + 1)
+            }
+            _ => Some(0),
+        }
+    }
+
     /// Converts sequence numbers, which start at 1, to offsets.
     pub(crate) fn of_seqs(
         first: Option<Seq>,

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use leveret_bytes::ByteReader;
 
 use super::query::StreamTracking;
-use crate::Seq;
 use crate::handover::{Notes, records};
 use crate::memory::{Area, Charge};
+use crate::{Effects, QueueId, Seq};
 
 /// The longest name of a publisher or of a stored offset.
 pub const REFERENCE_BYTES_MAX: usize = 255;
-/// The most publishers, and the most offsets, that one stream keeps.
+/// The memory of one stream's publishers, and that of its offsets: about 110,000 short names each.
+const TABLE_BYTES_MAX: usize = 16 << 20;
+/// The most references in a table before [`Change::BoundByBytes`].
 const REFERENCES_MAX: usize = 10_000;
 /// The estimated memory of a reference besides its name.
 const OVERHEAD_BYTES: usize = 128;
@@ -27,6 +29,7 @@ pub(crate) struct References {
     by_name: BTreeMap<Arc<[u8]>, u64>,
     by_age: BTreeMap<u64, (Arc<[u8]>, u64)>,
     bytes: usize,
+    is_bound_by_bytes: bool,
     charge: Charge,
 }
 
@@ -36,6 +39,7 @@ impl Default for References {
             by_name: BTreeMap::new(),
             by_age: BTreeMap::new(),
             bytes: 0,
+            is_bound_by_bytes: false,
             charge: Charge::new(Area::Deduplication, 0),
         }
     }
@@ -46,8 +50,25 @@ impl References {
         Some(self.by_age.get(self.by_name.get(name)?)?.1)
     }
 
+    /// Whether a further name of this length makes the table forget another.
+    fn lacks_space_for(&self, name_bytes: usize) -> bool {
+        if self.is_bound_by_bytes {
+            self.bytes + name_bytes + OVERHEAD_BYTES > TABLE_BYTES_MAX
+        } else {
+            self.by_name.len() >= REFERENCES_MAX
+        }
+    }
+
+    /// Whether the table may have forgotten a name for another.
     pub fn is_full(&self) -> bool {
-        self.by_name.len() >= REFERENCES_MAX
+        self.lacks_space_for(REFERENCE_BYTES_MAX)
+    }
+
+    /// The first name that a write of `name` makes the table forget.
+    fn displaced_by(&self, name: &[u8]) -> Option<&[u8]> {
+        let displaces = self.lacks_space_for(name.len()) && !self.by_name.contains_key(name);
+        let (oldest, _) = self.by_age.values().next().filter(|_| displaces)?;
+        Some(oldest)
     }
 
     /// The references and their numbers, in the order in which they were last written.
@@ -59,7 +80,7 @@ impl References {
 
     fn set(&mut self, name: &[u8], number: u64) {
         let name = self.remove(name).unwrap_or_else(|| name.into());
-        if self.is_full()
+        while self.lacks_space_for(name.len())
             && let Some((oldest, _)) = self.by_age.values().next().cloned()
         {
             self.remove(&oldest);
@@ -91,6 +112,45 @@ pub(crate) enum Change<'a> {
     NoOffset(&'a [u8]),
     /// Raises [`Tracking::floor`].
     Floor(Seq),
+    /// Replaces the limit on the number of references by that on their bytes.
+    BoundByBytes,
+}
+
+/// A reference that a full stream has forgotten.
+#[derive(Clone, Debug)]
+pub struct ForgottenReference {
+    /// The stream.
+    pub stream: QueueId,
+    /// `stored offset` or `publisher sequence`.
+    pub kind: &'static str,
+    /// The reference.
+    pub name: String,
+}
+
+/// The part of [`Effects`] that concerns full tables.
+#[derive(Debug, Default)]
+pub(crate) struct FullTables {
+    /// Every node that may read the log knows [`Change::BoundByBytes`].
+    may_grow: bool,
+    /// The first reference that was forgotten since the driver last asked, and the number of all.
+    forgotten: Option<(ForgottenReference, u64)>,
+}
+
+impl Effects {
+    /// Lets a stream keep more than 10,000 references, from the first call at which `has_feature`
+    /// holds.
+    #[doc(hidden)]
+    #[inline]
+    pub fn allow_many_references(&mut self, has_feature: impl FnOnce() -> bool) {
+        self.full_tables.may_grow = self.full_tables.may_grow || has_feature();
+    }
+
+    /// Takes the first reference that a stream has forgotten, and the number of all.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_forgotten_references(&mut self) -> Option<(ForgottenReference, u64)> {
+        self.full_tables.forgotten.take()
+    }
 }
 
 /// The stored offsets and publisher sequences of one stream.
@@ -107,6 +167,47 @@ pub(crate) struct Tracking {
 pub(crate) type SharedTracking = Option<Arc<Tracking>>;
 
 impl Change<'_> {
+    /// Applies a change on the stream's leader, and returns the records that repeat it on a replica.
+    pub fn admit(
+        self,
+        stream: QueueId,
+        tracking: &mut SharedTracking,
+        full: &mut FullTables,
+    ) -> Vec<u8> {
+        let mut logged = Vec::new();
+        if full.may_grow
+            && self.displaced(tracking).is_some()
+            && !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes())
+        {
+            Change::BoundByBytes.apply(tracking);
+            logged = records::tracking(Change::BoundByBytes);
+        }
+        if let Some((kind, name)) = self.displaced(tracking) {
+            let first = || {
+                let name = String::from_utf8_lossy(name).into_owned();
+                (ForgottenReference { stream, kind, name }, 0)
+            };
+            full.forgotten.get_or_insert_with(first).1 += 1;
+        }
+        self.apply(tracking);
+        if logged.is_empty() {
+            return records::tracking(self);
+        }
+        [logged, records::tracking(self)].concat()
+    }
+
+    /// The kind and the name of the first reference that this change makes the stream forget.
+    fn displaced(self, tracking: &SharedTracking) -> Option<(&'static str, &[u8])> {
+        let all = tracking.as_deref()?;
+        match self {
+            Change::Sequence(name, _) => {
+                Some(("publisher sequence", all.sequences.displaced_by(name)?))
+            }
+            Change::Offset(name, _) => Some(("stored offset", all.offsets.displaced_by(name)?)),
+            _ => None,
+        }
+    }
+
     pub fn apply(self, tracking: &mut SharedTracking) {
         let Tracking {
             sequences,
@@ -120,6 +221,9 @@ impl Change<'_> {
             Change::Offset(name, offset) => offsets.set(name, offset),
             Change::NoOffset(name) => _ = offsets.remove(name),
             Change::Floor(seq) => *floor = seq.max(*floor),
+            Change::BoundByBytes => {
+                (sequences.is_bound_by_bytes, offsets.is_bound_by_bytes) = (true, true);
+            }
         }
     }
 }
@@ -133,6 +237,10 @@ pub fn tracking_in(piece: &[u8]) -> Option<(StreamTracking, Option<Vec<u8>>)> {
 }
 
 impl Tracking {
+    pub fn is_bound_by_bytes(&self) -> bool {
+        self.offsets.is_bound_by_bytes
+    }
+
     pub fn listed(&self) -> StreamTracking {
         let [offsets, sequences] = [&self.offsets, &self.sequences].map(|references| {
             references
@@ -143,7 +251,7 @@ impl Tracking {
         StreamTracking { offsets, sequences }
     }
 
-    /// The changes that build this state. There is at least one.
+    /// The changes that build this state, without [`Change::BoundByBytes`]. There is at least one.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         let Tracking {
             sequences,

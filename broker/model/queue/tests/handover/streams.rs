@@ -72,6 +72,7 @@ fn publishes(ids: Range<u64>) -> EntryBuilder {
 
 fn restored(source: &Broker, kind: Kind) -> Broker {
     let mut target = stream(kind);
+    target.effects.allow_many_references(|| true);
     for piece in source.machine.backup_pieces(Q) {
         assert!(piece.len() <= 64 << 10);
         assert!(target.submit(EntryBuilder::restore_rates(Q, &piece).unwrap()));
@@ -184,29 +185,34 @@ fn duplicate_is_a_gap_if_raft_has_dropped_its_original() {
     assert_eq!(gaps, [true, false, false]);
 }
 
+/// Publishes `id` and stores it as an offset, under each of the names.
+fn write(broker: &mut Broker, names: impl Iterator<Item = String>, id: u64) {
+    let mut entry = EntryBuilder::default();
+    for name in names {
+        let publish = NamedPublish {
+            id,
+            after: id.checked_sub(1),
+            messages: 1,
+        };
+        add(&mut entry, &name, publish);
+        entry.store_offset(Q, name.as_bytes(), id);
+    }
+    assert!(broker.submit(entry));
+}
+
+fn short(numbers: Range<u64>) -> impl Iterator<Item = String> {
+    numbers.map(|number| number.to_string())
+}
+
 #[test]
-fn full_stream_forgets_the_references_that_were_written_longest_ago() {
-    let write = |broker: &mut Broker, names: Range<u64>, id| {
-        let mut entry = EntryBuilder::default();
-        for name in names.map(|number| number.to_string()) {
-            add(
-                &mut entry,
-                &name,
-                NamedPublish {
-                    id,
-                    after: id.checked_sub(1),
-                    messages: 1,
-                },
-            );
-            entry.store_offset(Q, name.as_bytes(), id);
-        }
-        assert!(broker.submit(entry));
-    };
+fn stream_keeps_10_000_references_until_every_node_can_keep_more() {
     let mut broker = stream(Kind::Move);
-    write(&mut broker, 0..10_000, 0);
-    write(&mut broker, 0..1, 1);
+    write(&mut broker, short(0..10_000), 0);
+    write(&mut broker, short(0..1), 1);
     broker.hand_over(Kind::Move);
-    write(&mut broker, 10_000..10_001, 0);
+    write(&mut broker, short(10_000..10_001), 0);
+    let (first, count) = broker.effects.take_forgotten_references().unwrap();
+    assert_eq!((first.name.as_str(), count), ("1", 2));
     for table in tables(&mut broker) {
         assert_eq!(
             (table.len(), table.get("0"), table.get("1")),
@@ -214,7 +220,49 @@ fn full_stream_forgets_the_references_that_were_written_longest_ago() {
         );
     }
     // The forgotten publisher may continue.
-    write(&mut broker, 1..2, 1);
+    write(&mut broker, short(1..2), 1);
+}
+
+#[test]
+fn more_than_10_000_references_survive_every_handover_and_a_restore() {
+    for kind in KINDS {
+        let mut broker = stream(kind);
+        broker.effects.allow_many_references(|| true);
+        write(&mut broker, short(0..10_010), 0);
+        assert!(broker.effects.take_forgotten_references().is_none());
+        broker.hand_over(kind);
+        write(&mut broker, short(10_010..10_020), 0);
+        let kept = tables(&mut broker);
+        assert_eq!(kept.each_ref().map(Table::len), [10_020; 2], "{kind:?}");
+        assert!(tables(&mut restored(&broker, kind)) == kept, "{kind:?}");
+    }
+}
+
+#[test]
+fn table_of_16_mib_reports_the_reference_that_it_forgets() {
+    const FITTING: u64 = (16 << 20) / (255 + 128);
+    let name = |number: u64| format!("{number:0255}");
+    let mut broker = stream(Kind::Move);
+    broker.effects.allow_many_references(|| true);
+    let store = |broker: &mut Broker, numbers: Range<u64>| {
+        let mut entry = EntryBuilder::default();
+        numbers.for_each(|number| entry.store_offset(Q, name(number).as_bytes(), 7));
+        assert!(broker.submit(entry));
+        broker.effects.take_forgotten_references()
+    };
+    assert!(store(&mut broker, 0..FITTING).is_none());
+    assert!(store(&mut broker, 0..1).is_none());
+    let (first, count) = store(&mut broker, FITTING..FITTING + 1).unwrap();
+    assert_eq!(
+        (first.kind, first.name, count),
+        ("stored offset", name(1), 1)
+    );
+    broker.hand_over(Kind::Move);
+    let [_, offsets] = tables(&mut broker);
+    assert_eq!(
+        (offsets.len() as u64, offsets.get(&name(1))),
+        (FITTING, None)
+    );
 }
 
 #[test]

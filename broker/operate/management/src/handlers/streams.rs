@@ -136,11 +136,13 @@ pub(crate) fn tracking(call: &Call) -> Result {
         _ => json!(tracking),
     };
     if call.is_set("lags") {
-        let extent = call.api.streams.extent(&stream).ok_or_else(no_leader)?;
-        let offsets = tracking.offsets.into_iter();
-        reply["lags"] = offsets
-            .map(|(name, offset)| (name, extent.lag(offset.saturating_add(1))))
-            .collect();
+        let next = tracking
+            .offsets
+            .values()
+            .map(|offset| offset.saturating_add(1));
+        let lags = call.api.streams.lags(&stream, &Vec::from_iter(next));
+        let names = tracking.offsets.into_keys();
+        reply["lags"] = names.zip(lags.ok_or_else(no_leader)?).collect();
     }
     call.one(reply)
 }

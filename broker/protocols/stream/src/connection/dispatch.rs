@@ -35,7 +35,7 @@ impl Connection {
                 heartbeat_s,
             } if !is_open => self.tune(frame_max, heartbeat_s),
             _ if !is_open => Err(unexpected_frame()),
-            ClientFrame::Publish(publish) => self.publish(publish),
+            ClientFrame::Publish(publish) => self.publish_if_available(publish),
             ClientFrame::Credit {
                 subscription,
                 credit,
@@ -44,11 +44,21 @@ impl Connection {
                 reference,
                 stream,
                 offset,
-            } => Ok(self.client.store_offset(stream, reference, offset)?),
+            } => self.store_offset(stream, reference, offset),
             ClientFrame::ConsumerUpdateResponse {
                 correlation, start, ..
             } => self.update_answered(correlation, start.map(start_of)),
             ClientFrame::Tune { .. } | ClientFrame::CloseResponse { .. } => Err(unexpected_frame()),
+        }
+    }
+
+    /// Acts on the result of a frame that has ended.
+    pub(super) fn conclude(&mut self, result: Result) {
+        match result {
+            Err(Error::Fatal(code, reason)) => self.close_with(code, &reason),
+            // The frame has no response that could carry the code.
+            Err(error) => _ = self.report(&error),
+            Ok(()) => {}
         }
     }
 
@@ -86,6 +96,7 @@ impl Connection {
     }
 
     fn serve(&mut self, request: Request<'_>) -> Result<ResponseBody> {
+        self.check_available(&request)?;
         match request {
             Request::DeclarePublisher {
                 publisher,
@@ -129,9 +140,10 @@ impl Connection {
             Error::Refused(fault) => code_of(fault),
         };
         self.client.count_stream_error(code.0);
-        // Clients find out with any command whether a stream exists.
+        // Clients find out with any command whether a stream exists. An outage has its own log line.
         if let Error::Refused(fault) = error
             && fault.code != ReplyCode::NotFound
+            && !self.frame.is_given_up
         {
             self.client.note_refusal(fault);
             if self.client.polled_ms() >= self.quiet_until_ms {

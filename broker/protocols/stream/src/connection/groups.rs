@@ -8,7 +8,7 @@ use leveret_stream_codec::internal::ServerFrame;
 use super::subscribe::Properties;
 use super::{Connection, channel_of};
 use crate::error::{Error, Result};
-use crate::subscription::{Member, member_tag, reader_tag};
+use crate::subscription::{Member, Subscription, member_tag, reader_tag};
 
 /// The time for the answer to a ConsumerUpdate, as in RabbitMQ. The whole group waits for it.
 const ANSWER_TIMEOUT_MS: u64 = 60_000;
@@ -90,18 +90,30 @@ impl Connection {
         }
     }
 
+    /// The subscription whose unanswered ConsumerUpdate has this correlation id.
+    pub(super) fn subscription_asked(&self, correlation: u32) -> Option<&Subscription> {
+        self.subscriptions.values().find(|subscription| {
+            let unanswered = subscription
+                .member
+                .as_ref()
+                .and_then(|member| member.unanswered);
+            unanswered.is_some_and(|(asked, _)| asked == correlation)
+        })
+    }
+
     /// Starts the reader of an activated member. The answer for an ended subscription is ignored.
     pub(super) fn update_answered(
         &mut self,
         correlation: u32,
         start: Option<OffsetSpec>,
     ) -> Result {
-        let asked = self.subscriptions.values().find_map(|subscription| {
-            let member = subscription.member.as_ref()?;
-            let start = member.is_activated.then_some(start.unwrap_or(member.start));
-            (member.unanswered?.0 == correlation)
-                .then(|| (subscription.id, subscription.stream.name.clone(), start))
-        });
+        let asked = self
+            .subscription_asked(correlation)
+            .and_then(|subscription| {
+                let member = subscription.member.as_ref()?;
+                let start = member.is_activated.then_some(start.unwrap_or(member.start));
+                Some((subscription.id, subscription.stream.name.clone(), start))
+            });
         let Some((id, stream, start)) = asked else {
             return Ok(());
         };
@@ -139,7 +151,11 @@ impl Connection {
         // An idle connection has not read the clock.
         self.client.begin_poll();
         // The answer may be behind a frame that waits for the broker.
-        if self.frame.was_held || self.frame.is_repeated || self.client.is_in_flight_full() {
+        if self.frame.was_held
+            || self.frame.is_repeated
+            || self.parked.stops_input()
+            || self.client.is_in_flight_full()
+        {
             self.restart_answer_timeouts();
         }
         let mut unanswered = self

@@ -30,8 +30,8 @@ const FRAME_EXCESS_BYTES: u64 = 1 << 20;
 const MISSED_HEARTBEATS: u64 = 2;
 const ANONYMOUS: &str = "ANONYMOUS";
 
-/// The commands that RabbitMQ lists, in its order. rstream takes the second for Publish.
-const LISTED_COMMANDS: [Key; 20] = [
+/// The commands that RabbitMQ lists from 3.13 on, in its order. rstream takes the second for Publish.
+const LISTED_COMMANDS: [Key; 19] = [
     Key::DECLARE_PUBLISHER,
     Key::PUBLISH,
     Key::QUERY_PUBLISHER_SEQUENCE,
@@ -51,7 +51,6 @@ const LISTED_COMMANDS: [Key; 20] = [
     Key::STREAM_STATS,
     Key::CREATE_SUPER_STREAM,
     Key::DELETE_SUPER_STREAM,
-    Key::RESOLVE_OFFSET_SPEC,
 ];
 
 /// What the handshake has learned so far.
@@ -210,6 +209,7 @@ impl Connection {
         }
         let mut channel = self.client.open_channel(CHANNEL)?;
         channel.select_confirms()?;
+        self.client.confirm_by_group();
         self.channels = [None, Some(Box::new(channel))];
         self.handshake.client_properties = Value::Null;
         let bound = (self.client.body_bytes_max() + FRAME_EXCESS_BYTES) as usize;
@@ -234,12 +234,18 @@ impl Connection {
         self.writer.sends_committed_offset |= given
             .iter()
             .any(|command| command.key == Key::DELIVER && command.max >= 2);
-        let versions = LISTED_COMMANDS.map(|key| CommandVersion {
-            key,
-            min: 1,
-            max: if key == Key::PUBLISH { 2 } else { 1 },
-        });
-        ResponseBody::Versions(versions.into())
+        // The command is served in every mode, but clients of RabbitMQ 4.2 fail on an unknown key.
+        let resolves = self.client.compatibility().lists_resolve_offset_spec;
+        let further = resolves.then_some(Key::RESOLVE_OFFSET_SPEC);
+        let versions = LISTED_COMMANDS
+            .into_iter()
+            .chain(further)
+            .map(|key| CommandVersion {
+                key,
+                min: 1,
+                max: if key == Key::PUBLISH { 2 } else { 1 },
+            });
+        ResponseBody::Versions(versions.collect())
     }
 
     /// Handles SaslAuthenticate on an open connection, and ends the use of the streams that the user

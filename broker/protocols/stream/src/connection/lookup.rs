@@ -1,22 +1,18 @@
-//! The requests that change nothing: Metadata, the queries of a stream, and those of a super stream.
+//! The requests that change nothing: the queries of a stream, and those of a super stream.
 
 use std::sync::Arc;
 
 use leveret_node::internal::MetadataView;
 use leveret_node::session::Fault;
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{Broker, Code, Request, ResponseBody, StreamMetadata};
+use leveret_stream_codec::internal::{Code, Request, ResponseBody};
 use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource};
 
+use super::Connection;
 use super::dispatch::unexpected_frame;
 use super::subscribe::start_of;
-use super::{Connection, StreamSettings};
 use crate::error::{Error, Result};
-
-/// The references of Metadata for this node, and for no node.
-const THIS_BROKER: u16 = 0;
-const NO_BROKER: u16 = u16::MAX;
 
 /// Checks that a stream exists. A queue of another type counts as missing.
 pub(super) fn expect_stream(
@@ -82,13 +78,13 @@ impl Connection {
                     ("first_chunk_id", stats.first),
                     ("last_chunk_id", stats.last),
                 ];
-                ResponseBody::Stats(
-                    offsets
-                        .map(|(name, offset)| {
-                            (name.to_owned(), offset.map_or(-1, u64::cast_signed))
-                        })
-                        .into(),
-                )
+                let has_committed = client.compatibility().shows_committed_offset;
+                let committed = has_committed.then_some(("committed_offset", stats.last));
+                let fields = offsets
+                    .into_iter()
+                    .chain(committed)
+                    .map(|(name, offset)| (name.to_owned(), offset.map_or(-1, u64::cast_signed)));
+                ResponseBody::Stats(fields.collect())
             }
             Request::Partitions { super_stream } => client.read_metadata(|view| {
                 view.check_lookup(Resource::exchange(view.vhost, super_stream))?;
@@ -113,68 +109,5 @@ impl Connection {
             })?,
             _ => return Err(unexpected_frame()),
         })
-    }
-
-    /// Names this node as the leader of every stream, since it serves all of them. A client thus
-    /// needs no address but one that works, and no new connection when a leader changes.
-    fn metadata(&mut self, mut names: Vec<&str>) -> Result<ResponseBody> {
-        names.sort_unstable();
-        names.dedup();
-        let streams = self.client.read_metadata(|view| {
-            let describe = |name: &str| {
-                let (code, leader) = match view.check_lookup(Resource::queue(view.vhost, name)) {
-                    Err(_) => (Code::ACCESS_REFUSED, NO_BROKER),
-                    Ok(()) if expect_stream(view, name).is_ok() => (Code::OK, THIS_BROKER),
-                    Ok(()) => (Code::STREAM_DOES_NOT_EXIST, NO_BROKER),
-                };
-                StreamMetadata {
-                    stream: name.to_owned(),
-                    code,
-                    leader,
-                    replicas: Vec::new(),
-                }
-            };
-            Ok(Vec::from_iter(names.into_iter().map(describe)))
-        })?;
-        let (host, port) = self.advertised_address();
-        let broker = Broker {
-            reference: THIS_BROKER,
-            host,
-            port: port.into(),
-        };
-        let is_named = streams.iter().any(|stream| stream.leader == THIS_BROKER);
-        let brokers = Vec::from_iter(is_named.then_some(broker));
-        Ok(ResponseBody::Metadata { brokers, streams })
-    }
-
-    /// The address that the client should dial for further connections. Without a setting, it is
-    /// the one that the client has reached, which a PROXY header makes that of the load balancer.
-    pub(super) fn advertised_address(&self) -> (String, u16) {
-        let (settings, protocols) = (self.settings(), self.client.protocols());
-        let Some(info) = self.client.info() else {
-            return Default::default();
-        };
-        let (host, port) = match info.tls {
-            true => (
-                settings.advertised_tls_host.as_deref(),
-                settings.advertised_tls_port,
-            ),
-            false => (None, settings.advertised_port),
-        };
-        // Certificates have names, and a deployment that was made for RabbitMQ resolves its nodes.
-        let needs_name = (info.tls || protocols.all_interfaces)
-            && !info.local.ip().is_loopback()
-            && !StreamSettings::is_proxied(protocols);
-        let node_host = self
-            .client
-            .own_node()
-            .split('@')
-            .nth(1)
-            .filter(|_| needs_name);
-        let host = host.or(settings.advertised_host.as_deref()).or(node_host);
-        (
-            host.map_or_else(|| info.local.ip().to_string(), String::from),
-            port.unwrap_or(info.local.port()),
-        )
     }
 }

@@ -1,12 +1,15 @@
 //! The state of a connection: its input, the changes that it follows, and its end.
 //!
-//! A frame that has to wait stays in the input and is handled again, so a handler must be safe to
-//! repeat. Publishers and subscriptions end only between frames.
+//! A frame that has to wait is handled again, so a handler must be safe to repeat. It stays in the
+//! input, unless it waits for one stream: see `parked`.
 
 mod dispatch;
 mod groups;
 mod handshake;
 mod lookup;
+mod metadata;
+mod outages;
+mod parked;
 mod publish;
 mod subscribe;
 mod topology;
@@ -54,6 +57,8 @@ pub struct Connection {
     /// The largest frame that the client may send.
     input_frame_max: usize,
     frame: FrameProgress,
+    parked: parked::ParkedFrames,
+    outages: outages::Outages,
     /// The bytes that the current read has published.
     published_bytes: usize,
     /// The subscription that delivers first in the next poll.
@@ -66,7 +71,7 @@ pub struct Connection {
     quiet_until_ms: u64,
 }
 
-/// How far the first frame of the input has been handled.
+/// How far a frame has been handled.
 #[derive(Default)]
 struct FrameProgress {
     is_repeated: bool,
@@ -82,6 +87,8 @@ struct FrameProgress {
     plan: Option<topology::Plan>,
     awaited_record: Option<Location>,
     awaits_confirms: bool,
+    /// The frame has stopped waiting for an unavailable stream.
+    is_given_up: bool,
 }
 
 impl Connection {
@@ -99,6 +106,8 @@ impl Connection {
             publishers: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             frame: FrameProgress::default(),
+            parked: Default::default(),
+            outages: Default::default(),
             published_bytes: 0,
             next_subscription: 0,
             last_correlation: 0,
@@ -223,7 +232,7 @@ impl ClientProtocol for Connection {
             lifecycle: self.lifecycle,
             heartbeats: self.heartbeats,
             repeats_frame: self.frame.is_repeated,
-            has_steps: self.frame.awaits_confirms,
+            is_backlogged: self.parked.stops_input(),
             awaited_record: self.frame.awaited_record,
             ..Status::default()
         }
@@ -259,15 +268,17 @@ impl ClientProtocol for Connection {
             None => ClientFrame::parse(bytes),
         };
         let frame = frame.map_err(|error| Error::Fatal(Code::UNKNOWN_FRAME, error.to_string()));
-        match frame.and_then(|frame| self.handle(frame)) {
-            Err(Error::Waits) => {
-                self.frame.is_repeated = true;
-                return Parsed::Deferred;
-            }
-            Err(Error::Fatal(code, reason)) => self.close_with(code, &reason),
-            // The frame has no response that could carry the code.
-            Err(error) => _ = self.report(&error),
-            Ok(()) => {}
+        let preceded = frame.as_ref().ok().filter(|_| !was_repeated);
+        let result = match preceded.and_then(|frame| self.park_if_preceded(frame, bytes)) {
+            Some(false) => return Parsed::Deferred,
+            Some(true) => Ok(()),
+            None => frame.and_then(|frame| self.handle(frame)),
+        };
+        if !matches!(result, Err(Error::Waits)) {
+            self.conclude(result);
+        } else if !self.park_if_for_stream(bytes) {
+            self.frame.is_repeated = true;
+            return Parsed::Deferred;
         }
         self.client.end_request();
         if self.frame.was_held {
@@ -276,6 +287,7 @@ impl ClientProtocol for Connection {
         self.frame = FrameProgress::default();
         if was_repeated {
             // A client that pipelines requests has an unfinished frame at every poll.
+            self.run_parked();
             self.follow_changes();
         }
         Parsed::Consumed(SIZE_BYTES + bytes.len())
@@ -293,7 +305,8 @@ impl ClientProtocol for Connection {
     }
 
     fn after_deliveries(&mut self) {
-        self.frame.awaits_confirms &= self.writer.awaits_confirms();
+        self.follow_outages();
+        self.run_parked();
         if !self.frame.is_repeated {
             self.follow_changes();
         }
@@ -324,12 +337,13 @@ impl ClientProtocol for Connection {
     fn mark_redeliveries(&mut self) {}
 
     fn own_bytes(&self) -> usize {
-        self.writer.own_bytes()
+        self.writer.own_bytes() + self.parked.bytes()
     }
 
     fn terminate(&mut self) {
         self.lifecycle = Lifecycle::Closed;
         self.frame = FrameProgress::default();
+        self.parked = Default::default();
         self.publishers.clear();
         self.subscriptions.clear();
         self.client.flush(|_| 0);

@@ -59,20 +59,12 @@ fn with_records(
 }
 
 impl Connection {
-    /// Repeats the current frame once all confirms are sent, if that `is_needed`.
-    pub(super) fn await_confirms_if(&mut self, is_needed: bool) -> Result {
-        self.frame.awaits_confirms = is_needed;
-        if is_needed { Err(Error::Waits) } else { Ok(()) }
-    }
-
     pub(super) fn declare_publisher(&mut self, id: u8, reference: &str, stream: &str) -> Result {
         if let Some(alarm) = self.client.alarm() {
             return Err(Error::precondition(format!(
                 "cannot declare a publisher during an alarm: {alarm}"
             )));
         }
-        // The client would take the confirms of an ended publisher for those of the new one.
-        self.await_confirms_if(self.writer.awaits_confirms_of(id))?;
         let session = StreamPublisher::declare(&mut self.client, stream, reference)?;
         let has_name = |other: &Publisher| {
             *other.reference == *reference && other.stream().id == session.stream().id
@@ -84,7 +76,8 @@ impl Connection {
                 "the connection already has a publisher with this id or name",
             ));
         }
-        self.writer.rejected.remove(&id);
+        self.writer.forget_publisher(id);
+        self.outages.ended_publishers.remove(&id);
         self.watch(session.stream());
         let publisher = Publisher {
             listed: self

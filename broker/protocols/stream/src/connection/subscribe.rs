@@ -12,10 +12,13 @@ use leveret_topology::Permission;
 use super::lookup::expect_stream;
 use super::{Connection, channel_of};
 use crate::error::{Error, Result};
-use crate::subscription::{StartDelay, Subscription, member_tag, reader_tag};
+use crate::subscription::{START_DELAY, Subscription, member_tag, reader_tag};
+use crate::timer::Timer;
 
 /// Limit on the names and values of a subscription's properties, which listings keep.
 const PROPERTIES_BYTES_MAX: usize = 64 << 10;
+/// Limit on the property `name`, under which clients store the subscription's offset.
+const NAME_BYTES_MAX: usize = 255;
 
 pub(super) type Properties = BTreeMap<String, String>;
 
@@ -53,11 +56,12 @@ impl Connection {
         credit: u16,
         given: &[(&str, &str)],
     ) -> Result {
+        // The client may have renewed its login while this request was parked.
+        self.client.read_metadata(|view| {
+            view.check(stream, Permission::Read)?;
+            expect_stream(view, stream)
+        })?;
         if self.subscriptions.contains_key(&id) {
-            self.client.read_metadata(|view| {
-                view.check(stream, Permission::Read)?;
-                expect_stream(view, stream)
-            })?;
             return Err(Error::Routine(Code::SUBSCRIPTION_ID_ALREADY_EXISTS));
         }
         let bytes: usize = given
@@ -74,6 +78,14 @@ impl Connection {
                 .iter()
                 .map(|&(name, value)| (name.into(), value.into())),
         );
+        if properties
+            .get("name")
+            .is_some_and(|name| name.len() > NAME_BYTES_MAX)
+        {
+            return Err(Error::precondition(
+                "the name of a subscription exceeds 255 bytes, so it could not store an offset",
+            ));
+        }
         let (stream, reader, member) = if is_set(&properties, "single-active-consumer") {
             let member = self.join_group(id, stream, start, &properties)?;
             (Arc::clone(member.group.stream()), None, Some(member))
@@ -92,7 +104,7 @@ impl Connection {
             reader: None,
             member,
             credit: 0,
-            start_delay: StartDelay::begin(&self.client),
+            start_delay: Timer::start(START_DELAY, &self.client),
         };
         subscription.add_credit(credit);
         match reader {
@@ -131,6 +143,8 @@ impl Connection {
     }
 
     pub(super) fn consumer_cancelled(&mut self, handle: u64) {
+        // The consumer may belong to a parked request whose answer has just arrived.
+        self.run_parked();
         let (_, _, index) = SessionChannel::split_handle(handle);
         if let Ok(channel) = channel_of(&mut self.channels)
             && let Some(tag) = channel.cancel_by_broker(&self.client, index)

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use leveret_node::internal::streams::SuspendedRequest;
 use leveret_node::session::{ClientSession, Fault, Location, QueueSpec};
 use leveret_protocol::FieldTable;
 use leveret_stream_codec::internal::Code;
@@ -37,6 +38,14 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The stream whose leader the current step may ask.
+    pub fn stream(&self) -> Option<&Name> {
+        match self.steps.get(self.done)? {
+            Step::DeclareStream(name, _) | Step::DeleteStream { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
     /// Returns the journal record that the response must wait for.
     fn run(
         &mut self,
@@ -51,7 +60,13 @@ impl Plan {
                     arguments,
                     ..QueueSpec::default()
                 };
-                Ok(client.declare_queue(spec)?.at)
+                match client.declare_queue(spec) {
+                    // The declare has taken effect before it asks the stream's leader for counts.
+                    Err(fault) if !fault.waits && SuspendedRequest::is_for_leader(client) => {
+                        Ok(None)
+                    }
+                    declared => Ok(declared?.at),
+                }
             }
             Step::DeclarePartition(new, order) => {
                 let (is_new, record) = client.declare_partition(&new, order)?;

@@ -186,6 +186,15 @@ impl StreamClients<'_> {
         .collect()
     }
 
+    /// The number of a connection's declared publishers.
+    pub fn publisher_count(self, connection: OwnerId) -> u64 {
+        let all = self.connections.streams.publishers.0.lock();
+        let entries = all.get(&connection).into_iter().flat_map(BTreeMap::values);
+        entries
+            .filter(|entry| entry.counters.strong_count() > 0)
+            .count() as u64
+    }
+
     /// The subscriptions, by connection and id. They have no lag yet, which needs the stream's end.
     pub fn consumers(self) -> Vec<StreamConsumerReport> {
         let listing = &self.connections.streams.subscriptions;

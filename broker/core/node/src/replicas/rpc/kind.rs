@@ -51,3 +51,6 @@ pub const QUIET_DELAY: u8 = 37;
 /// The body bytes of a virtual host in the groups that the sender leads, from cluster version 7 on.
 /// `queues/vhost_bytes/codec.rs` has the layout.
 pub(crate) const VHOST_BYTES: u8 = 38;
+/// The sender's stream listeners in JSON, from data version 9 on. `session/stream_addresses` has the
+/// fields.
+pub(crate) const STREAM_ENDPOINT: u8 = 48;

@@ -97,6 +97,17 @@ impl Consumers {
         free.unwrap_or(self.entries.len() as u32)
     }
 
+    /// Keeps [`Self::next_index`] from returning `index` again, until [`Self::unreserve`].
+    pub(super) fn reserve(&mut self, index: u32) {
+        if !self.free.remove(&index) {
+            self.entries.push(None);
+        }
+    }
+
+    pub(super) fn unreserve(&mut self, index: u32) {
+        self.free.insert(index);
+    }
+
     fn put(&mut self, index: u32, consumer: Consumer) {
         self.by_tag.insert(consumer.tag.clone(), index);
         self.free.remove(&index);
@@ -299,6 +310,11 @@ impl SessionChannel {
             client.authorized(|client| {
                 queue_to_consume(&client.base, &client.session, client.id, name)
             })?;
+            if inbox.is_some() {
+                return Err(Fault::precondition(
+                    "the members of a consumer group must all name the same super stream, or none",
+                ));
+            }
             return Err(Fault::from(Refusal::access(format!(
                 "{} in exclusive use",
                 queue.resource()

@@ -5,6 +5,8 @@
 //! becomes durable first. A connection therefore waits for one journal location at a time, and
 //! confirms everything up to the durable location with one acknowledgement per channel.
 
+mod by_group;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -12,6 +14,7 @@ use leveret_cluster::GroupId;
 use leveret_queue::Message;
 use leveret_storage::Location;
 
+pub(in crate::session) use self::by_group::GroupScan;
 use super::{InSession, Mark};
 use crate::InFlightBudget;
 use crate::clients::pending_reply::PendingReply;
@@ -131,7 +134,12 @@ impl Confirms {
         if front.replies.iter().rev().any(|r| !r.ticket.is_answered()) {
             return None;
         }
-        let pending = self.queue.pop_front()?;
+        self.remove(0)
+    }
+
+    #[inline]
+    fn remove(&mut self, at: usize) -> Option<Pending> {
+        let pending = self.queue.remove(at)?;
         self.set_bytes(self.bytes - pending.bytes);
         if self.queue.is_empty() && self.queue.capacity() > 256 {
             self.queue = VecDeque::new();

@@ -22,6 +22,7 @@ use crate::{Base, Queues};
 pub use crate::clients::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
+pub(super) use confirms::GroupScan;
 pub use confirms::{Confirms, Pending, SentReply};
 pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};
 

@@ -161,6 +161,10 @@ pub(super) fn dispatch(
             base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
         kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
+        kind::STREAM_ENDPOINT => {
+            let received = parts.sessions.stream_addresses.receive(session, body);
+            received.ok_or("malformed addresses of a peer's stream listeners")?;
+        }
         kind::REPLY => {
             let (token, message) = decode_reply(body)?;
             if parts.sessions.reply_routes.take_reply(token, message) != Taken::Yes {

@@ -99,6 +99,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
             parts.base.serving_state.review();
         }
         parts.groups.tick();
+        parts.sessions.announce_stream_address();
         parts.leadership.review_reachability(&peers);
         parts.detector.select_relays(&peers, &mut relays);
         if is_beat {

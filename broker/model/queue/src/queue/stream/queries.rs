@@ -1,6 +1,5 @@
 //! Answers the queries to one stream.
 
-use crate::handover::records;
 use crate::queue::{Ctx, Queue};
 use crate::ready::Seek;
 use crate::streams::query::{StreamAnswer, StreamQuery, StreamStats};
@@ -38,6 +37,10 @@ impl Queue {
                         .map_or(StreamAnswer::Unfinished, offset),
                 );
             }
+            StreamQuery::CountFrom(offsets) => {
+                let count = |offset: &u64| self.ready.count_from(offset.saturating_add(1));
+                return Some(StreamAnswer::Counts(offsets.iter().map(count).collect()));
+            }
             StreamQuery::Tracking => {
                 let all = tracking.map(Tracking::listed);
                 return Some(StreamAnswer::Tracking(Box::new(all.unwrap_or_default())));
@@ -68,8 +71,8 @@ impl Queue {
     /// Applies and logs a change of a stream's references.
     pub fn track(&mut self, change: Change<'_>, effects: &mut Effects) {
         if let Some(stream) = &mut self.stream {
-            change.apply(&mut stream.tracking);
-            effects.log_notes(self.id, &records::tracking(change));
+            let records = change.admit(self.id, &mut stream.tracking, &mut effects.full_tables);
+            effects.log_notes(self.id, &records);
         }
     }
 

@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use leveret_calls::internal::{Metrics, Summary};
 use leveret_stats::internal::{
-    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamExtent,
-    StreamPublisherReport, StreamTrackingReport, WaitReport,
+    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamPublisherReport,
+    StreamTrackingReport, WaitReport,
 };
 use leveret_topology::{DeclareQueue, Name};
 
@@ -172,7 +172,7 @@ impl Streams for FromBroker {
         publishers(Reach) -> Vec<StreamPublisherReport>;
         consumers(Reach) -> Vec<StreamConsumerReport>;
         tracking(&QueueInfo) -> Option<StreamTrackingReport>;
-        extent(&QueueInfo) -> Option<StreamExtent>;
+        lags(&QueueInfo, &[u64]) -> Option<Vec<Option<u64>>>;
         errors(u16) -> Option<u64>;
         partitions_max() -> Option<usize>;
         place_partition(&str, usize, &mut DeclareQueue);
