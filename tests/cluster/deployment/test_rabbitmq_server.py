@@ -15,7 +15,7 @@ from harness.options import kind
 from harness.servers import free_port
 from test_nodes import until
 
-TOOLS = ("rabbitmq-server", "rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-upgrade")
+TOOLS = ("rabbitmq-server", "rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-upgrade", "rabbitmq-plugins")
 COOKIE = "kolla-erlang-cookie"
 CALL_S = 150
 STOP_S = 60
@@ -195,6 +195,28 @@ def test_files_of_kolla_ansible_start_a_cluster_of_three(host):
     hosts[1].call(f"rabbitmqctl wait --timeout 60 {hosts[1].pid_file}")
     toolbox.call(f"rabbitmq-diagnostics node_health_check -n {names[1]} -t 10")
     until(lambda: running(hosts[0]) == names, "the node is not back")
+
+
+def test_plugins_are_listed_as_ansible_and_puppet_expect_with_and_without_a_node(host):
+    one = host("one", RABBITMQ_NODENAME="rabbit@localhost", RABBITMQ_DIST_PORT=str(free_port()))
+    ports = "".join(f"{key} = {free_port()}\n" for key in ("management.tcp.port", "prometheus.tcp.port"))
+    addresses = "management.tcp.ip = 127.0.0.1\nprometheus.tcp.ip = 127.0.0.1\n"
+    (one.etc / "rabbitmq.conf").write_text(f"listeners.tcp.default = 127.0.0.1:{free_port()}\n{ports}{addresses}")
+    assert one.call("rabbitmq-plugins list -E -m -q") == ""
+    one.call("rabbitmq-plugins enable --offline rabbitmq_shovel_management")
+    assert one.call("rabbitmq-plugins list -E -m -q").split() == ["rabbitmq_shovel_management"]
+    assert "[e ] rabbitmq_management" in one.call("rabbitmq-plugins list -e")
+    assert json.loads(one.call("rabbitmq-plugins list --formatter json"))["status"] == "node_down"
+    one.call(f"rabbitmq-plugins list --data-dir {one.root}", 69)
+
+    one.start()
+    one.call("rabbitmqctl await_startup")
+    enabled = one.call("rabbitmq-plugins list -e -m").split()
+    assert "rabbitmq_management" in enabled and "rabbitmq_prometheus" not in enabled
+    assert "[ *] rabbitmq_prometheus" in one.call("rabbitmq-plugins list")
+    one.call("rabbitmq-plugins enable rabbitmq_prometheus")
+    assert "[E*] rabbitmq_prometheus" in one.call("rabbitmq-plugins list -e")
+    one.stop()
 
 
 def test_one_node_that_goes_on_without_its_console(host):

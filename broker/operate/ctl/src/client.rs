@@ -226,7 +226,7 @@ fn version(tool: Tool) -> &'static str {
 }
 
 /// The mode with which `rabbitmq-server` would start.
-fn configured_mode() -> &'static Compatibility {
+pub(crate) fn configured_mode() -> &'static Compatibility {
     let configured = crate::environment::Environment::read()
         .ok()
         .and_then(|environment| {

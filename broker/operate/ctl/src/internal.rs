@@ -21,6 +21,11 @@ pub mod parts {
     pub use crate::parts::{Cursor, cursor, is_offered, offer, split};
 }
 
+/// The output of `rabbitmq-plugins list`.
+pub mod plugin_listing {
+    pub use crate::plugin_listing::{Enabled, list};
+}
+
 /// The built-in plugins that are off until they are enabled, each with the key that enables it.
 pub fn switched_plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     crate::enabled_plugins::SWITCHED

@@ -47,6 +47,7 @@ pub mod messages;
 pub mod offline;
 pub mod options;
 mod parts;
+mod plugin_listing;
 pub mod progress;
 pub mod protocol;
 pub mod remote;

@@ -12,8 +12,9 @@ use crate::enabled_plugins::change_offline;
 use crate::files::{warn_if_world_readable, write_definitions};
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
+use crate::plugin_listing::list_offline;
 use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
-use crate::transport::{NoReply, SOCKET_VARIABLE};
+use crate::transport::{NoReply, SOCKET_VARIABLE, URI_VARIABLE, has_explicit_target};
 
 /// Prints the banner and the result in the chosen format, or returns the failure to report.
 pub(crate) fn show(
@@ -32,6 +33,13 @@ pub(crate) fn show(
         }
         Err(NoReply::Unreachable(..)) if request.verb == "disable" && request.flag("offline") => {
             return print(console, &change_offline(request, invocation)?);
+        }
+        Err(NoReply::Unreachable(..))
+            if request.verb == "list"
+                && !has_explicit_target(invocation)
+                && std::env::var_os(URI_VARIABLE).is_none() =>
+        {
+            list_offline(request)?
         }
         Err(NoReply::Unreachable(address, error))
             if request.flag("idempotent")

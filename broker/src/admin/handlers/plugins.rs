@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 
 use leveret_config::internal::Service;
+use leveret_ctl::internal::plugin_listing::{self, Enabled};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{RealDisk, small};
-use leveret_topology::Pattern;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
 use crate::listeners::{http, optional, plugin_list};
@@ -162,58 +162,26 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
 
 /// `list [PATTERN] [-e] [-E] [-m] [-v]`.
 pub fn list(node: &Node, request: &Request) -> Result {
-    let pattern = request.arg(0).unwrap_or(".*");
-    let pattern = Pattern::new(pattern).map_err(|_| {
-        let text = format!("pattern '{pattern}' is no regular expression");
-        Failure::new(exit::DATA_ERROR, text)
-    })?;
-    let only_on = request.flag("enabled") || request.flag("implicitly-enabled");
-    let only_explicit = request.flag("enabled") && !request.flag("implicitly-enabled");
     let explicit = explicit(node)?;
-    let version = node.base().rabbitmq_version();
-    let shown: Vec<(&str, bool)> = BUILT_IN_PLUGINS
-        .iter()
-        .filter(|name| pattern.is_match(name))
-        .map(|name| (*name, plugin_is_enabled(node, name)))
-        .filter(|(_, on)| *on || !only_on)
-        .filter(|(name, _)| !only_explicit || explicit.contains(*name))
-        .collect();
-    let width = shown.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let minimal = request.flag("minimal");
-    let mut text = String::new();
-    if !minimal && !request.flag("silent") && !request.flag("quiet") {
-        text.push_str(&format!(
-            " Configured: E = explicitly enabled; e = implicitly enabled\n | Status: * = running on {}\n |/\n",
-            node.name()
-        ));
-    }
-    for (name, on) in &shown {
-        let line = match (minimal, on) {
-            (true, _) => format!("{name}\n"),
-            (false, true) if explicit.contains(*name) => format!("[E*] {name:width$} {version}\n"),
-            (false, true) => format!("[e*] {name:width$} {version}\n"),
-            (false, false) => format!("[  ] {name:width$} {version}\n"),
-        };
-        text.push_str(&line);
-    }
-    let one = |(name, on): &(&str, bool)| {
-        let enabled = match (on, explicit.contains(*name)) {
-            (true, true) => "enabled",
-            (true, false) => "implicit",
-            (false, _) => "not_enabled",
-        };
-        json!({
-            "name": name,
-            "enabled": enabled,
-            "running": on,
-            "version": version,
-            "running_version": on.then_some(version),
-        })
+    // Under `rabbitmq-server`, these listen only on loopback until the list has them. Puppet does
+    // not enable a plugin that is shown as enabled.
+    let is_unlisted = |name: &str| {
+        matches!(name, "rabbitmq_management" | "rabbitmq_prometheus")
+            && plugin_list::get().is_some_and(|list| !list.has(name))
     };
-    let format = if minimal { "minimal" } else { "normal" };
-    let plugins: Vec<Value> = shown.iter().map(one).collect();
-    let value = json!({"format": format, "status": "running", "plugins": plugins});
-    Ok(Output::Report { text, value }.into())
+    let state = |name: &str| {
+        let is_running = plugin_is_enabled(node, name);
+        let enabled = if is_running && explicit.contains(name) {
+            Enabled::Explicitly
+        } else if is_running && !is_unlisted(name) {
+            Enabled::Implicitly
+        } else {
+            Enabled::No
+        };
+        (enabled, is_running)
+    };
+    let version = node.base().rabbitmq_version();
+    Ok(plugin_listing::list(request, Some(node.name()), version, &state)?.into())
 }
 
 /// `is_enabled NAME...`.
