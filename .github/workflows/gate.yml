@@ -11,18 +11,20 @@ env:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # A cold run takes 28 minutes on two cores, and 36 CPU minutes. .ci/run stops the tests after 90 minutes, and needs
+    # some more to print their result.
+    timeout-minutes: 100
     # The tests install Debian's packages, and create network and mount namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The tests install RabbitMQ 4.2 and mdBook with it.
-      - uses: mamba-org/setup-micromamba@v2
+      # The tests install RabbitMQ 4.2, mdBook and actionlint with it.
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run
@@ -30,13 +32,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/minimum-rust
   macos:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/platforms portable

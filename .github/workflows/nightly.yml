@@ -46,11 +46,11 @@ jobs:
       PROPTEST_RNG_SEED: ${{ github.run_id }}
     steps:
       # The part `compat` builds the earlier releases from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/nightly ${{ matrix.arguments }}
@@ -58,7 +58,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/seeds
   fuzz:
@@ -66,11 +66,11 @@ jobs:
     # On two cores, the 24 targets take 60 minutes after the build.
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/fuzz
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: fuzz-runs
           path: |
@@ -83,8 +83,8 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: apt-get update && apt-get install -y python3-venv
@@ -93,6 +93,6 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: .ci/advisories

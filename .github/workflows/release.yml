@@ -12,10 +12,11 @@ env:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
-          # Debian 12's glibc is old enough for the binary to run on Ubuntu 22.04.
-          - { name: packages, runner: ubuntu-24.04, container: "rust:1.95-bookworm", kinds: tarball deb }
+          # A binary that is built on Debian 12 runs on RHEL 9 and Ubuntu 22.04.
+          - { name: packages, runner: ubuntu-24.04, container: "rust:1.95-bookworm", kinds: tarball deb rpm }
           - { name: image, runner: ubuntu-24.04, kinds: image }
           - { name: macos, runner: macos-15, kinds: macos }
           - { name: static-x86-64, runner: ubuntu-24.04, kinds: static }
@@ -24,19 +25,21 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container: ${{ matrix.container }}
     timeout-minutes: 120
+    # If the macOS build fails, the draft release has the other files.
+    continue-on-error: ${{ matrix.name == 'macos' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - if: matrix.container
-        run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update && apt-get install -y python3-venv
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update && apt-get install -y python3-venv rpm rpmlint
       - if: matrix.kinds == 'macos'
         run: brew install coreutils
       - if: matrix.kinds == 'static'
         run: sudo apt-get update && sudo apt-get install -y musl-tools python3-venv
       - run: .ci/release ${{ matrix.kinds }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.name }}
           path: target/dist/leveret*
@@ -49,7 +52,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           merge-multiple: true
       - run: sha256sum leveret* >SHA256SUMS

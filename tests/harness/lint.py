@@ -1,4 +1,4 @@
-"""Runs the linters for Python, JavaScript and shell on every file that `.ci/lint/exempt.txt` does not name.
+"""Runs the linters for Python, JavaScript, shell and workflows on every file that `.ci/lint/exempt.txt` does not name.
 
 `tests/run --only lint` starts it. A linter is provided and started only if it has files to check.
 """
@@ -24,6 +24,8 @@ Command = list[str | Path]
 
 
 def language(file: Path) -> str | None:
+    if file.match(".github/workflows/*.y*ml"):
+        return "workflow"
     if file.suffix:
         return SUFFIXES.get(file.suffix)
     with file.open("rb") as content:
@@ -53,6 +55,7 @@ def plan(root: Path, exempt: Collection[str]) -> dict[str, list[str]]:
             "python": ["ruff"] if is_test else ["ruff", "mypy"],
             "javascript": ["eslint", "tsc"],
             "shell": ["shellcheck"],
+            "workflow": ["actionlint"],
         }
         for linter in linters.get(language(file), []):
             files.setdefault(linter, []).append(name)
@@ -71,6 +74,20 @@ def mypy(files: list[str]) -> Command:
 def shellcheck(files: list[str]) -> Command:
     provide(["shellcheck"])
     return ["shellcheck", *files]
+
+
+def actionlint(files: list[str]) -> Command:
+    # actionlint passes the workflows' scripts to shellcheck.
+    provide(["actionlint", "shellcheck"])
+    return ["actionlint", "-no-color", *files]
+
+
+def is_skipped(linter: str) -> bool:
+    """Only conda-forge has actionlint, so a machine without micromamba skips it. Under `CI=true` that is a failure."""
+    if linter != "actionlint" or os.environ.get("CI") == "true":
+        return False
+    provide([linter])
+    return not shutil.which(linter)
 
 
 def node_program(name: str) -> Path:
@@ -99,7 +116,7 @@ def tsc(files: list[str]) -> Command:
 
 
 LINTERS: dict[str, Callable[[list[str]], Command]] = {
-    linter.__name__: linter for linter in (ruff, mypy, shellcheck, eslint, tsc)
+    linter.__name__: linter for linter in (ruff, mypy, shellcheck, actionlint, eslint, tsc)
 }
 
 
@@ -120,6 +137,9 @@ def main() -> int:
     exempt = set(read_list(CONFIG / "exempt.txt"))
     failed = False
     for linter, files in plan(ROOT, exempt).items():
+        if is_skipped(linter):
+            print(f"{linter}: skipped, because it is not installed", flush=True)
+            continue
         found = findings(linter, ROOT, files, exempt)
         print(f"{linter}: {len(files)} files\n{found}".strip(), flush=True)
         failed |= bool(found)

@@ -27,7 +27,7 @@ WRAPPERS = TOOLS / "bin"
 RABBITMQ_4 = Path(os.environ.get("LEVERET_TEST_RABBITMQ_4", TOOLS / "rabbitmq4"))
 
 # Programs and their packages, installed with apt-get if the user is root.
-INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", **{name: name for name in ("chromium", "curl", "faketime", "jq", "npm", "openssl", "pkg-config", "strace", "valgrind")}}
+INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", **{name: name for name in ("chromium", "curl", "dnf", "faketime", "jq", "npm", "openssl", "pkg-config", "rpm", "rpmlint", "strace", "valgrind")}}
 # Programs and their packages, unpacked with the dependencies that the machine lacks.
 PRIVATE = {
     "epmd": "rabbitmq-server",
@@ -42,7 +42,7 @@ PRIVATE = {
     "xmllint": "libxml2-utils",
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
-FROM_CONDA = {"helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
+FROM_CONDA = {"actionlint": "actionlint=1.7.12", "helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
 # Programs of npm packages, with their versions.
 FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 # Libraries from npm, with their dependencies.

@@ -38,6 +38,17 @@ def test_shellcheck(tmp_path):
     check("shellcheck", tmp_path, "script", "#!/bin/sh\necho $1\n", '#!/bin/sh\necho "$1"\n')
 
 
+def test_actionlint(tmp_path):
+    need("actionlint")
+    (workflow := tmp_path / ".github/workflows/gate.yml").parent.mkdir(parents=True)
+    text = "on: push\njobs:\n  gate:\n    runs-on: ubuntu-24.04\n    steps:\n      - run: echo '${{ VALUE }}'\n"
+    workflow.write_text(text.replace("VALUE", "matrix.undefined"))
+    files = plan(tmp_path, set())["actionlint"]
+    assert "gate.yml:6" in findings("actionlint", tmp_path, files, set())
+    workflow.write_text(text.replace("VALUE", "github.run_id"))
+    assert findings("actionlint", tmp_path, files, set()) == ""
+
+
 def test_eslint(tmp_path):
     need("npm")
     check("eslint", tmp_path, "file.js", "export const a = undeclared;\n", "export const a = document.title;\n")
