@@ -3,11 +3,13 @@
 import os
 import platform
 import re
+import shutil
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
+from harness.machine import Machine
 from harness.markdown import dead_links
 from harness.paths import ROOT
 from harness.switches import missing_tool
@@ -84,13 +86,49 @@ IN_PRIVATE_MOUNTS = 'mount -t tmpfs none /run && mkdir -p /run/systemd/system &&
 def test_maintainer_scripts_obey_policy_rc_d(as_root, tmp_path, script, words, action, is_allowed):
     calls = tmp_path / "calls"
     calls.touch()
-    programs = dict.fromkeys(("adduser", "install", "chgrp", "chmod"), "true")
+    programs = dict.fromkeys(("groupadd", "useradd", "install", "chgrp", "chmod"), "true")
     programs |= {"policy-rc.d": f"exit {0 if is_allowed else 101}", "systemctl": f'echo "$*" >>{calls}; echo enabled'}
     for name, line in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{line}\n")
         (tmp_path / name).chmod(0o755)
     subprocess.run(["unshare", "--mount", "sh", "-c", IN_PRIVATE_MOUNTS, tmp_path, PACKAGING / "debian" / script, *words], check=True)
     assert (f"{action} leveret.service" in calls.read_text()) == is_allowed
+
+
+@pytest.mark.parametrize("has_systemd", [True, False])
+def test_first_installation_enables_the_unit_in_an_image(tmp_path, has_systemd):
+    with Machine(tmp_path / "image") as image:
+        shutil.copytree(PACKAGING / "debian", image.root / "scripts")
+        image.build("mkdir -p /etc/leveret /lib/systemd/system" + ("" if has_systemd else "; rm -f /bin/systemctl /usr/bin/systemctl"))
+        shutil.copy(PACKAGING / "leveret.service", image.root / "usr/lib/systemd/system")
+        link = "/etc/systemd/system/multi-user.target.wants/leveret.service"
+        image.build(f"/scripts/postinst configure ''; grep -q ExecStart {link}")
+        image.build(f"rm {link}; /scripts/postinst configure 0.5.0; test ! -L {link}")
+
+
+@pytest.mark.parametrize(("variables", "path", "is_refused"), [
+    ("", "/var/lib/rabbitmq/mnesia/rabbit@old-name/schema.DAT", True),
+    ("MNESIA_BASE=/srv/mq", "/srv/mq/rabbit@one/coordination", True),
+    ("MNESIA_BASE=/srv/mq", "/var/lib/rabbitmq/mnesia/rabbit@one/quorum", True),
+    ("RABBITMQ_MNESIA_DIR=/srv/mq", "/srv/mq/msg_stores", True),
+    ("", "/var/lib/leveret/journal", True),
+    ("", "/var/lib/rabbitmq/mnesia/rabbit@one/journal", False),
+    ("", "/var/lib/rabbitmq/mnesia.old/rabbit@one/schema.DAT", False),
+])
+def test_rabbitmq_server_does_not_start_beside_the_data_of_another_broker(tmp_path, variables, path, is_refused):
+    with Machine(tmp_path / "host") as host:
+        shutil.copy(PACKAGING / "rabbitmq-server/run-tool", host.root / "run-tool")
+        printed = host.build(f"""
+            rm -f /usr/bin/leveret; id rabbitmq || useradd rabbitmq
+            mkdir -p /etc/rabbitmq {path}; echo '{variables}' >/etc/rabbitmq/rabbitmq-env.conf
+            install /usr/bin/id /usr/bin/leveret; ln -s run-tool /rabbitmq-server
+            env LC_ALL=xx_XX.UTF-8 /rabbitmq-server -un || echo "exit code $?"
+        """)
+    assert "locale" not in printed
+    if is_refused:
+        assert os.path.dirname(path) in printed and printed.endswith("exit code 78\n")
+    else:
+        assert printed.splitlines()[-1] == "rabbitmq"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

@@ -115,7 +115,7 @@ def test_package_and_agent_leave_a_needed_node_running(cluster_of, tmp_path):
     one, two, three = cluster_of(FEW_GROUPS).nodes
     restarts, clock = tmp_path / "restarts", tmp_path / "clock"
     # Each reading of the clock takes 40 s.
-    stand_ins = dict.fromkeys(("adduser", "install", "chgrp", "chmod", "systemctl"), "true") | {
+    stand_ins = dict.fromkeys(("groupadd", "useradd", "install", "chgrp", "chmod", "systemctl"), "true") | {
         "date": f"echo >>{clock}; echo $(($(wc -l <{clock}) * 40))",
         "deb-systemd-invoke": f"echo $1 >>{restarts}",
         "leveret": f'shift 3; exec {two.ctl()} "$@"',
