@@ -126,8 +126,8 @@ def test_objects_and_counters_after_other_protocols(both, seed):
         "/counters/message_size_bytes_sum/amqp10",
         "/counters/global_messages_delivered_consume_manual_ack_total/amqp10 *",
     ]
-    # A session has the fields of a channel too, and counts its unconfirmed messages as a whole.
-    sessions = {"http.other-protocols": OneSided(rabbitmq="unconfirmed_messages|filter|remote_outgoing_window", leveret="sessions/0/0/(?!.*(link|ing_|handle))[a-z_]*")}
+    # A session has the fields of a channel too.
+    sessions = {"http.other-protocols": OneSided(leveret="sessions/0/0/(?!.*(link|ing_|handle))[a-z_]*")}
     with loaded(both, seed, [loads.other_protocols]):
         found = settled(both, "read the HTTP API and the metrics", read, {"http.other-protocols": own}, OF_OBJECTS | sessions)
     assert len(found["queues"]) == 3 and len(found["links"]) == 2

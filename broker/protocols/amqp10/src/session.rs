@@ -24,6 +24,13 @@ pub const ACCEPTED: &[u8] = b"\x00\x53\x24\x45";
 pub const REJECTED: &[u8] = b"\x00\x53\x25\x45";
 pub const RELEASED: &[u8] = b"\x00\x53\x26\x45";
 
+/// A client's delivery that awaits its outcome.
+#[derive(Debug, Clone, Copy)]
+pub struct Unconfirmed {
+    pub id: u32,
+    pub handle: u32,
+}
+
 #[derive(Debug, Default)]
 pub struct Session {
     /// The channel, which is the same in both directions. So are the handles.
@@ -42,8 +49,10 @@ pub struct Session {
     pub window: u32,
     pub window_used: u32,
     pub next_incoming_id: u32,
-    /// The delivery id of each publish that awaits its confirm; `None` if it is settled already.
-    pub unconfirmed: VecDeque<Option<u32>>,
+    /// The outgoing window that the client has stated last, and the transfer id at its start.
+    pub remote_outgoing: (u32, u32),
+    /// The publishes that await their confirms; `None` for one that is settled already.
+    pub unconfirmed: VecDeque<Option<Unconfirmed>>,
 
     pub remote_window: u32,
     pub next_outgoing_id: u32,
@@ -118,7 +127,7 @@ impl Session {
             .unconfirmed
             .range(..count)
             .flatten()
-            .copied()
+            .map(|publish| publish.id)
             .peekable();
         while let Some(first) = ids.next() {
             let mut last = first;

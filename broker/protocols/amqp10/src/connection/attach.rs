@@ -185,7 +185,7 @@ impl Connection {
             properties,
         };
         self.check_handle(&attach)?;
-        let label = LinkLabel::new(
+        let mut label = LinkLabel::new(
             attach.name,
             if is_outgoing { source } else { target },
             send_mode,
@@ -199,6 +199,9 @@ impl Connection {
             Err(error) if error.scope == Scope::Link => (Err(error), None),
             Err(error) => return Err(error),
         };
+        if let Some(source) = own.as_deref().filter(|_| is_outgoing) {
+            label.keep_filters(source);
+        }
         // A null terminus refuses the link, and a detach gives the reason.
         let own = own.as_deref().map_or(Null, Encoded);
         let (mut size_max, mut is_paired) = (Null, false);

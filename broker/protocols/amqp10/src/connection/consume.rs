@@ -41,7 +41,7 @@ impl Connection {
             next_incoming_id,
             window,
             _,
-            _,
+            outgoing_window,
             handle,
             count,
             credit,
@@ -55,6 +55,7 @@ impl Connection {
             self.flush();
         }
         let (session, out) = self.wire.session(channel)?;
+        session.remote_outgoing = (outgoing_window.number_or(0)?, session.next_incoming_id);
         session.remote_window = remaining(
             window.number()?,
             next_incoming_id.number_or(0)?,

@@ -16,7 +16,12 @@ fn insert<T>(slots: &mut Vec<Option<Box<T>>>, index: u16, value: T) {
 
 impl Connection {
     pub(super) fn begin(&mut self, channel: u16, performative: Value<'_>) -> Result {
-        let [remote_channel, next_outgoing_id, incoming_window] = performative.fields()?;
+        let [
+            remote_channel,
+            next_outgoing_id,
+            incoming_window,
+            outgoing_window,
+        ] = performative.fields()?;
         let settings = &self.client.protocols().amqp10;
         if channel >= settings.session_max {
             let text = format!(
@@ -36,6 +41,7 @@ impl Connection {
             frame_max: self.remote_frame_max,
             window: settings.incoming_window,
             next_incoming_id: next_outgoing_id.number()?,
+            remote_outgoing: (outgoing_window.number_or(0)?, next_outgoing_id.number()?),
             remote_window: incoming_window.number()?,
             ..Session::default()
         };

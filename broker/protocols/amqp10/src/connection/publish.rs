@@ -19,7 +19,7 @@ use crate::error::{
     PRECONDITION_FAILED, RESOURCE_DELETED, Result, SIZE_EXCEEDED, Scope,
 };
 use crate::link::{Incoming, Link, Partial, Progress, Source, Target, Transfer};
-use crate::session::{ACCEPTED, RELEASED};
+use crate::session::{ACCEPTED, RELEASED, Unconfirmed};
 use crate::wire::Returns;
 
 /// The bytes that a client may publish after the start of an alarm, because they were in flight.
@@ -412,9 +412,9 @@ impl Connection {
         }
         let is_for_queue = fixed.is_some_and(|it| it.queue().is_some());
         if let Some(id) = delivery.unsettled_id {
-            session
-                .unconfirmed
-                .push_back((!returns.is_unroutable).then_some(id));
+            let handle = delivery.handle;
+            let publish = (!returns.is_unroutable).then_some(Unconfirmed { id, handle });
+            session.unconfirmed.push_back(publish);
         }
         if returns.is_unroutable {
             // As in RabbitMQ, the release of its first message leaves a link attached.
