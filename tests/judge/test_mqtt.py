@@ -368,3 +368,39 @@ def test_headers_between_protocols(worlds):
     worlds.differs("mqtt.stomp-headers", from_stomp, {"user": [("content-length", "1")]}, {})
     worlds.differs("mqtt.number-format", lambda it: from_amqp(it, headers={"f": 1.5})["user"][0][1], "1.50000000000000000000e+00", "1.5")
     worlds.differs("mqtt.expiry-from-amqp", lambda it: "expiry" in from_amqp(it, expiration="3600000"), False, True)
+
+
+def test_limits_of_a_virtual_host_are_quotas(both):
+    def refusals(side):
+        side.api.put(f"/vhost-limits/{side.vhost}/max-queues", {"value": 0})
+        subscribed = Client(side).connect("first").subscribe([("a", 1)])["codes"]
+        side.api.put(f"/vhost-limits/{side.vhost}/max-connections", {"value": 0})
+        return subscribed, connect("second")(side, 5)[0]
+
+    assert both.same("SUBSCRIBE and CONNECT", refusals) == ([0x97], ("CONNACK", 0x97))
+
+
+def test_version_3_does_not_inherit_no_local(both):
+    def resume(side):
+        (earlier := Client(side).connect("device", False, HOUR)).subscribe([("a", 1 | 4)])
+        earlier.leave()
+        client = Client(side, 4).connect("device", False)
+        client.publish("a", b"own")
+        Client(side).connect("other").publish("a", b"end")
+        return client.receive()["body"]
+
+    assert both.same("the first message", resume) == b"own"
+
+
+@pytest.mark.shows("mqtt.will-at-a-takeover")
+def test_will_without_a_delay_at_a_takeover(both):
+    def take_over(side):
+        (reader := Client(side).connect("reader")).subscribe([("will", 1)])
+        displaced = Client(side).connect("device", True, HOUR, will=WILL)
+        successor = Client(side).connect("device", False, HOUR, will={**WILL, "body": b"later", "properties": {"will_delay": 30}})
+        displaced.rest()
+        if side.name == "rabbitmq":
+            successor.publish("will", b"none")
+        return reader.receive()["body"]
+
+    both.differs("mqtt.will-at-a-takeover", take_over, rabbitmq=b"none", leveret=b"gone")

@@ -218,3 +218,14 @@ def transient_message_to_a_new_queue(side, client):
 )
 def test_listed_difference(both, key, case, theirs, ours):
     both.differs(key, lambda side: case(side, Client(side)), theirs, ours)
+
+
+@shows("stomp.order-of-headers")
+def test_order_of_headers(both):
+    def first(side):
+        client = Client(side)
+        client.call("SUBSCRIBE", id="s", destination="/queue/q")
+        client.call("SEND", b"x", destination="/queue/q")
+        return next(iter(client.receive()[0]["headers"]))
+
+    both.differs("stomp.order-of-headers", first, rabbitmq="subscription", leveret="redelivered")

@@ -3,7 +3,7 @@
 import pytest
 from harness.cluster import ctl
 from harness.federation import until
-from harness.mqtt_wire import PUBACK, PUBCOMP, PUBREC, PUBREL, MqttWire, sized, text
+from harness.mqtt_wire import DISCONNECT, PUBACK, PUBCOMP, PUBREC, PUBREL, SUBACK, MqttWire, sized, text
 from harness.protocols import enable
 
 pytestmark = pytest.mark.leveret_only
@@ -91,3 +91,18 @@ def test_resend_does_not_replace_a_newer_retained_message(node, name, filler):
         assert retained_body(node, "1") == (b"newer" if writer.is_resumed else b"older")
         filler.publish("1", b"newer", retain=True)
     writer.ack(PUBREL, 1, PUBCOMP)
+
+
+def test_no_packet_exceeds_the_maximum_size_of_the_client(node):
+    client = MqttWire(node, "small", properties=b"\x27" + (40).to_bytes(4))
+    client.send(0x82, b"\0\1\0" + b"".join(text(f"t{number}") + b"\0" for number in range(40)))
+    client.send(0x82, b"\0\2\0" + text("fits") + b"\0")
+    assert client.expect(SUBACK) == b"\0\2\0\0"
+
+
+def test_drained_node_says_that_it_shuts_down(launch):
+    enable(server := launch("drained"))
+    with server.start():
+        client = MqttWire(server, "device")
+        ctl(server, "drain")
+        assert client.expect(DISCONNECT)[0] == 0x8B

@@ -27,7 +27,7 @@ impl Closure {
                 "Start the missing nodes, or repair the network",
             ),
             Closure::Drained => (
-                "broker forced connection closure with reason 'maintenance: this node is drained'",
+                leveret_node::internal::DRAINED,
                 "Run `leveret ctl revive` to accept clients again",
             ),
             Closure::Stopped => (

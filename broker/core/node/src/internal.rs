@@ -8,6 +8,7 @@ pub use crate::admin::queues::check_delete;
 pub use crate::admin::redundancy::MirrorReport;
 pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::scaling::worker_threads;
+pub use crate::base::serving_state::DRAINED;
 pub use crate::clients::connections::service_of;
 pub use crate::clients::connections::streams::{
     ListedPublisher, ListedSubscription, StreamClients,

@@ -2,6 +2,7 @@
 
 use leveret_node::session::{ClientSession, Fault, FaultCause};
 use leveret_protocol::ReplyCode;
+use leveret_topology::RefusalCause;
 
 /// A reason code of MQTT 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,9 +90,21 @@ impl Failure {
     }
 }
 
+/// Whether a limit of the user or the virtual host has refused the request.
+fn is_over_limit(fault: &Fault) -> bool {
+    use RefusalCause::*;
+    matches!(
+        fault.cause(),
+        Some(FaultCause::Refused(
+            VhostConnectionLimit | VhostQueueLimit | UserConnectionLimit | UserChannelLimit
+        ))
+    )
+}
+
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
         let reason = match fault.code {
+            _ if is_over_limit(&fault) => Reason::QuotaExceeded,
             ReplyCode::ConnectionForced => {
                 let reason = match fault.cause() {
                     Some(FaultCause::TakenOver) => Reason::TakenOver,

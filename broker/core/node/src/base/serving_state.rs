@@ -79,3 +79,6 @@ impl ServingState {
 
 /// RabbitMQ's connection.close text when a node stops.
 pub const STOPPED: &str = "broker forced connection closure with reason 'shutdown'";
+/// The connection.close text when a node is drained.
+pub const DRAINED: &str =
+    "broker forced connection closure with reason 'maintenance: this node is drained'";

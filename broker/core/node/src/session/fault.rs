@@ -4,6 +4,7 @@ use leveret_protocol::ReplyCode;
 use leveret_storage::AppendError;
 use leveret_topology::{Refusal, RefusalCause, SESSION_TAKEN_OVER};
 
+use crate::base::serving_state::DRAINED;
 use crate::clients::pending_reply::Answer;
 
 /// The text with which a connection is closed when its token expires.
@@ -21,7 +22,7 @@ pub enum FaultCause {
     ForeignUserId,
     /// Another connection has claimed the stored session.
     TakenOver,
-    /// The node stops.
+    /// The node stops, or is drained.
     Shutdown,
     /// The client's token has expired.
     CredentialExpired,
@@ -105,7 +106,7 @@ impl Fault {
     pub fn cause(&self) -> Option<FaultCause> {
         match (self.code, self.text.as_str()) {
             (ReplyCode::ConnectionForced, SESSION_TAKEN_OVER) => Some(FaultCause::TakenOver),
-            (ReplyCode::ConnectionForced, crate::STOPPED) => Some(FaultCause::Shutdown),
+            (ReplyCode::ConnectionForced, crate::STOPPED | DRAINED) => Some(FaultCause::Shutdown),
             (ReplyCode::ConnectionForced, CREDENTIAL_EXPIRED) => {
                 Some(FaultCause::CredentialExpired)
             }

@@ -98,6 +98,7 @@ impl Connection {
                 });
             }
             let options = Options::from_arguments(binding.id.arguments.as_table(), index);
+            let options = self.expressible(options);
             let filter = Filter { key, shared: None };
             self.sender.subscriptions.set(&filter, Some(options));
             if let Some(key) = self.sender.mapping.replacement(&filter.key) {
@@ -110,6 +111,17 @@ impl Connection {
             }
         }
         is_exact
+    }
+
+    /// A client of version 3 does not inherit the options that only version 5 can show and change.
+    fn expressible(&self, options: Options) -> Options {
+        if self.sender.is_v5() || self.subscribing.is_bridge {
+            return options;
+        }
+        Options {
+            qos: options.qos,
+            ..Options::default()
+        }
     }
 
     fn resume_request(&mut self, filter: Filter, options: Option<Options>) {

@@ -61,13 +61,19 @@ impl Sender {
         self.version == Version::V5
     }
 
-    /// Appends a packet. Only version 5 has the `properties` between `head` and `tail`.
+    /// Appends a packet. Only version 5 has the `properties` between `head` and `tail`. A packet
+    /// above the client's Maximum Packet Size is not sent (MQTT-3.1.2-24).
     pub fn put(&mut self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8]) {
         let properties = self.is_v5().then_some(properties);
         let between = properties.map_or(0, |it| varint_len(it.len()) + it.len());
+        let size = head.len() + between + tail.len();
+        // The limit is 0 until the CONNECT is parsed.
+        if (1..=varint_len(size) + size).contains(&self.deliveries.packet_bytes_max) {
+            return;
+        }
         let out = self.output.buffer();
         out.push(kind);
-        put_varint(out, head.len() + between + tail.len());
+        put_varint(out, size);
         out.extend_from_slice(head);
         if let Some(properties) = properties {
             put_varint(out, properties.len());
