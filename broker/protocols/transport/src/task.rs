@@ -154,7 +154,9 @@ where
         next_slice: None,
         meter: TrafficMeter::default(),
         stage: Stage::Open,
-        timer: Box::pin(sleep(Duration::from_secs(1))),
+        timer: Box::pin(sleep(Duration::from_millis(
+            start.login_by_ms.saturating_sub(now_ms).clamp(1, 1000),
+        ))),
         throttle: None,
         last_read_ms: now_ms,
         last_write_ms: now_ms,
