@@ -126,3 +126,12 @@ def test_http_credentials_stand_in_for_missing_ones(ports, site):
     StompWire(ports["web_stomp"], **options).connect(login="guest", passcode="guest")
     with pytest.raises(StompError, match="user 'ann'"):
         StompWire(ports["web_stomp"], **options).connect()
+
+
+def test_http_credentials_replace_those_of_connect_as_in_rabbitmq_4(launch):
+    enable(node := launch("web", **{"web_stomp.use_http_auth": "true", "leveret.compatibility": "rabbitmq-4"}))
+    with node.start():
+        # The header is for `guest:guest`.
+        StompWire(node.ports["web_stomp"], web=True, header=["Authorization: Basic Z3Vlc3Q6Z3Vlc3Q="]).connect(login="any", passcode="any")
+        with pytest.raises(StompError, match="user 'any'"):
+            StompWire(node.ports["web_stomp"], web=True).connect(login="any", passcode="any")

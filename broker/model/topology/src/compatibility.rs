@@ -94,14 +94,18 @@ table! {
     stomp_has_raw_delivery_mode: bool = [false, true, true],
     /// A STOMP ACK with a well-formed but unknown id gets RabbitMQ 4's error.
     stomp_parses_unknown_ids: bool = [false, true, true],
+    /// With `web_stomp.use_http_auth`, the login of the HTTP request replaces that of CONNECT.
+    stomp_prefers_http_login: bool = [false, true, true],
     /// A size such as `2G` in one of RabbitMQ's keys is a power of 1000.
     has_decimal_units: bool = [false, true, true],
     /// Listings and exports show the type of each queue, and the default of each virtual host.
     shows_queue_types: bool = [false, true, true],
     /// The HTTP API shows a quorum queue's `delivery_limit`.
     shows_delivery_limit: bool = [false, true, true],
+    /// The HTTP API deletes a shovel that does not exist with 204, not 404.
+    deletes_missing_shovels: bool = [false, true, true],
     /// The health check of protocols reports the missing ones as a list, even if there is one.
-    lists_missing_protocols: bool = [false, false, true],
+    lists_missing_protocols: bool = [false, true, true],
     /// The stream protocol lists the command ResolveOffsetSpec.
     lists_resolve_offset_spec: bool = [false, false, true],
     /// StreamStats has `committed_offset`, and `stream_status` has `committed_chunk_id`.

@@ -278,7 +278,7 @@ const STOMP: &[KeySpec] = keys! {
         ("binary", |c| c.protocols.stomp.binary_frames = true),
     ]), "The type of WebSocket messages. Frames that are not UTF-8 are always sent as binary.";
     "web_stomp.use_http_auth" = "false", Flag(|c, on| c.protocols.stomp.use_http_auth = on),
-        "A client without credentials logs in with those of its HTTP request.";
+        "A client logs in with the credentials of its HTTP request. With `rabbitmq-3`, those of CONNECT come first.";
     "web_stomp.port" = "",
         Int(0, U16, "a port", |c, n| of(c, WebStomp).endpoints[0].port = Some(n as u16)),
         "The older name of `web_stomp.tcp.port`.";

@@ -96,8 +96,11 @@ impl Connection {
             .writer
             .settings
             .anonymous_login(leveret_config::Protocol::Stomp);
+        let prefers_http_login =
+            self.writer.mode.stomp_prefers_http_login && self.http_login.is_some();
         // A token needs no user name.
         let login = match (text("login"), header("passcode")) {
+            _ if prefers_http_login => self.http_login.take(),
             (None, None) => self.http_login.take(),
             // The default passcode is that of the default user.
             (Some(user), None) if anonymous.is_some_and(|it| it.0 == user) => None,
