@@ -176,3 +176,11 @@ def test_cluster_publishes_each_event_once(three):
     ctl(three.nodes[1], "disable", PLUGIN)
     assert {"name": EXCHANGE} not in rows(three.nodes[0], "list_exchanges", "name")
     ctl(three.nodes[2], "is_enabled", PLUGIN, code=69)
+
+
+def test_connection_event_has_the_facts_of_the_handshake(node):
+    with node.connect() as connection:
+        listener = Listener(connection, "connection.created")
+        with Client(node.server) as client:
+            ((_, headers),) = listener.until("connection.created")
+            assert headers["container_id"] == client.container.container_id

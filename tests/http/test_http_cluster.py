@@ -479,3 +479,9 @@ def test_a_minority_says_so(three):
     three.whole()
     api.eventually("/health/checks/ready-to-serve-clients", lambda check: check["status"] == "ok")
     ctl(three.nodes[0], "node_health_check")
+
+
+def test_each_member_lists_its_inter_node_port(three):
+    overview = three.apis[0].eventually("/overview", lambda found: len({one["node"] for one in found["listeners"]}) == 3)
+    listed = sorted(one["port"] for one in overview["listeners"] if one["protocol"] == "clustering")
+    assert listed == sorted(int(node.settings["cluster.listen"].rsplit(":", 1)[1]) for node in three.nodes)

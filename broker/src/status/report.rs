@@ -256,7 +256,7 @@ pub(crate) fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogr
     }
 }
 
-/// This node's listeners, including client listeners that are currently closed.
+/// This node's listeners for clients and HTTP, including those that are currently closed.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     let amqp = node
         .admin()
@@ -275,6 +275,20 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
         .collect();
     listeners.sort_unstable_by_key(|l| (l.protocol.clone(), l.address));
     listeners
+}
+
+fn inter_node_listeners(node: &Node) -> impl Iterator<Item = ListenerReport> {
+    let has_tls = node.configuration().cluster.tls.cert_file.is_some();
+    let protocol = if has_tls {
+        "clustering/ssl"
+    } else {
+        "clustering"
+    };
+    let addresses = node.base().inter_node_addresses().into_iter();
+    addresses.map(move |address| ListenerReport {
+        address,
+        protocol: protocol.to_owned(),
+    })
 }
 
 /// The number of a connection's channels that have published, or of its declared stream publishers.
@@ -352,6 +366,7 @@ pub fn own(node: &Node) -> NodeReport {
     listeners.retain(|l| {
         takes_clients || leveret_config::internal::Service::of_listener(&l.protocol).is_none()
     });
+    listeners.extend(inter_node_listeners(node));
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();
     let (failovers, pauses_ms) = view.leader_changes();

@@ -281,6 +281,8 @@ details! {
         pending_bytes: u64,
         /// Facts of the handshakes under the names of RabbitMQ's fields, such as `ssl_cipher`.
         facts: BTreeMap<String, String>,
+        /// The connection has no socket, because its client runs in the node, as a shovel does.
+        is_in_process: bool,
     }
 }
 

@@ -157,6 +157,7 @@ fn describe_listener(listener: &ListenerReport) -> (String, u16, &'static str) {
         "http/prometheus" => "Prometheus exporter API over HTTP",
         "https/prometheus" => "Prometheus exporter API over TLS (HTTPS)",
         "clustering" => "inter-node communication",
+        "clustering/ssl" => "inter-node communication over TLS",
         _ => "",
     };
     (interface, listener.address.port(), purpose)

@@ -59,6 +59,8 @@ pub struct Base {
     pub(crate) call_views: CallViews,
     pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) long_work: LongWork,
+    /// The bound addresses of the inter-node listener.
+    pub(crate) inter_node_addresses: parking_lot::Mutex<Vec<std::net::SocketAddr>>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
     pub(crate) stop: Arc<Stop>,
@@ -85,6 +87,12 @@ impl HasDataVersion for Base {
 }
 
 impl Base {
+    /// The addresses on which other nodes can reach this one.
+    #[doc(hidden)]
+    pub fn inter_node_addresses(&self) -> Vec<std::net::SocketAddr> {
+        self.inter_node_addresses.lock().clone()
+    }
+
     /// The configured behaviour of new queues and published messages.
     pub fn behaviour(&self) -> &leveret_config::Behaviour {
         &self.config.behaviour
@@ -164,6 +172,12 @@ impl Base {
         &self,
     ) -> Option<std::collections::BTreeSet<(leveret_topology::Name, leveret_topology::Name)>> {
         self.topology.shovel_changes.lock().take()
+    }
+
+    /// Waits until [`Base::take_shovel_changes`] may have a change.
+    #[doc(hidden)]
+    pub async fn shovels_changed(&self) {
+        self.topology.shovels_changed.notified().await;
     }
 
     /// Waits until the topology may differ from that at [`Base::metadata_index`] `index`.

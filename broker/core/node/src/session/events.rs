@@ -61,7 +61,7 @@ fn emit(base: &Base, info: &ConnectionInfo, key: &'static str, headers: impl FnO
 
 pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
     emit(base, info, "connection.created", || {
-        json!({
+        let mut headers = json!({
             "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
             "user": info.user, BY: info.user, "vhost": info.vhost,
             "type": connection_type(info.traffic.is_in_process),
@@ -73,7 +73,11 @@ pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
             "channel_max": info.announced_channel_max(), "frame_max": info.frame_max,
             "timeout": info.heartbeat_s, "user_provided_name": info.client_name,
             "client_properties": client_properties(info),
-        })
+        });
+        for (name, fact) in info.details().facts {
+            headers[name] = fact.into();
+        }
+        headers
     });
 }
 

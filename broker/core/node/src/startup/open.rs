@@ -162,6 +162,7 @@ pub(super) fn open(
     let base = Arc::new(Base {
         released_config: Default::default(),
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
+        inter_node_addresses: Default::default(),
         audit: crate::admin::audit::open(&name, &config, &store),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),

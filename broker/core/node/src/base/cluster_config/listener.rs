@@ -1,5 +1,6 @@
 //! The inter-node listener and its TLS certificates.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
@@ -11,12 +12,13 @@ use leveret_tls::{CrlCheck, Files};
 
 use crate::default_name;
 
-/// Listens for peers on the configured address, or else on `port` of all interfaces.
+/// Listens for peers on the configured address, or else on `port` of all interfaces. Returns the
+/// bound addresses.
 pub(crate) async fn listen_for_nodes(
     config: &Configuration,
     peers: &Peers,
     port: u16,
-) -> Result<(), String> {
+) -> Result<Vec<SocketAddr>, String> {
     let interface = config.restrictions.inter_node_interface;
     let address = config.cluster.listen.clone().unwrap_or(ListenAddr {
         host: interface.map_or(ListenHost::All, ListenHost::Ip),
@@ -29,10 +31,12 @@ pub(crate) async fn listen_for_nodes(
         ..config.net.tcp.clone()
     };
     let listeners = leveret_net::listen(&address, &options).await;
+    let mut bound = Vec::new();
     for listener in listeners.map_err(|e| format!("cluster.listen: {e}"))? {
+        bound.extend(listener.local_addr());
         peers.listen(listener);
     }
-    Ok(())
+    Ok(bound)
 }
 
 /// Loads the inter-node TLS configuration, if any, and has its files watched.

@@ -58,6 +58,8 @@ pub(crate) struct SharedTopology {
     /// No other lock is taken while this one is held.
     route_changes: RwLock<RouteChanges>,
     pub(crate) shovel_changes: Mutex<shovels::ShovelChanges>,
+    /// Wakes the shovel supervisor.
+    pub(crate) shovels_changed: tokio::sync::Notify,
     pub(crate) queue_changes: Mutex<queue_changes::QueueChanges>,
     version: AtomicU64,
     /// Added to the topology's version, so that versions never repeat after the whole topology is
@@ -80,6 +82,7 @@ impl SharedTopology {
             long_commands: AtomicU64::new(0),
             route_changes: RwLock::new(RouteChanges::new(&topology)),
             shovel_changes: Mutex::default(),
+            shovels_changed: tokio::sync::Notify::new(),
             queue_changes: Mutex::default(),
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),
@@ -193,7 +196,9 @@ impl SharedTopology {
         self.route_changes
             .write()
             .record(version, command, outcome, topology);
-        self.shovel_changes.lock().record(command);
+        if self.shovel_changes.lock().record(command) {
+            self.shovels_changed.notify_one();
+        }
         let may_set_limits = matches!(
             command,
             Command::SetVhostLimits(_) | Command::SetParameter(_)

@@ -14,7 +14,9 @@ const CHANGES_MAX: usize = 1024;
 pub(crate) struct ShovelChanges(Option<BTreeSet<(Name, Name)>>);
 
 impl ShovelChanges {
-    pub(super) fn record(&mut self, command: &Command) {
+    /// Returns whether the command may have changed a shovel.
+    pub(super) fn record(&mut self, command: &Command) -> bool {
+        let mut affects_one = false;
         let affects_any = match command {
             Command::SetParameter(SetParameter {
                 vhost,
@@ -27,9 +29,8 @@ impl ShovelChanges {
                 component,
                 name,
             }) => {
-                if component.as_str() == "shovel"
-                    && let Some(changed) = &mut self.0
-                {
+                affects_one = component.as_str() == "shovel";
+                if affects_one && let Some(changed) = &mut self.0 {
                     changed.insert((vhost.clone(), name.clone()));
                 }
                 false
@@ -41,6 +42,7 @@ impl ShovelChanges {
             _ => false,
         };
         self.0.take_if(|it| affects_any || it.len() > CHANGES_MAX);
+        affects_one || affects_any
     }
 
     pub(crate) fn take(&mut self) -> Option<BTreeSet<(Name, Name)>> {

@@ -98,6 +98,7 @@ impl ConnectionInfo {
     pub fn details(&self) -> ConnectionDetails {
         let mut details = ConnectionDetails::default();
         details.pending_bytes = self.outbox.queued_bytes() as u64;
+        details.is_in_process = self.traffic.is_in_process;
         let facts = self.traffic.facts.iter();
         details.facts = facts
             .map(|(name, value)| ((*name).to_owned(), value.to_string()))

@@ -29,6 +29,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) struct Listening {
     pub(super) peers: Peers,
     alone: Arc<Standalone>,
+    addresses: Vec<std::net::SocketAddr>,
 }
 
 impl Listening {
@@ -68,10 +69,14 @@ impl Listening {
             ..Handlers::default()
         };
         let peers = Peers::new(peers, handlers);
-        listen_for_nodes(config, &peers, port)
+        let addresses = listen_for_nodes(config, &peers, port)
             .await
             .map_err(SetupError::Listen)?;
-        Ok(Listening { peers, alone })
+        Ok(Listening {
+            peers,
+            alone,
+            addresses,
+        })
     }
 }
 
@@ -122,6 +127,7 @@ impl Formation {
         };
         match Listening::start(&self.base.config, handler).await {
             Some(listening) => {
+                *self.base.inter_node_addresses.lock() = listening.addresses;
                 listening
                     .peers
                     .set_data_version(self.base.store().data_version());

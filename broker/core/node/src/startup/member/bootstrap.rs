@@ -10,12 +10,12 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
-use leveret_config::internal::Configuration;
 use leveret_queue::SessionId;
 
 use super::first_pod::request_conversion;
 use super::host::ClusterHost;
 use crate::Node;
+use crate::base::Base;
 use crate::base::cluster_config::listener::{inter_node_tls, listen_for_nodes};
 use crate::base::cluster_config::silence;
 use crate::recovery::peer_repair;
@@ -87,7 +87,7 @@ impl Joining {
     /// Starts to accept peer connections, on `port` unless the configuration names an address.
     pub(super) async fn listen(
         &self,
-        config: &Configuration,
+        base: &Base,
         identity: &Identity,
         cookie: Cookie,
         port: u16,
@@ -99,13 +99,15 @@ impl Joining {
             founding: self.founding.clone(),
             ..Handlers::default()
         };
+        let config = &base.config;
         let mut peers = PeersConfig::new(self.me(identity), cookie);
         let listen = config.cluster.listen.as_ref();
         peers.port = Some(listen.map_or(port, |address| address.port));
         peers.tls = inter_node_tls(config)?;
         peers.timing = leveret_cluster::peers::Timing::of(silence(config));
         let peers = Peers::new(peers, handlers);
-        listen_for_nodes(config, &peers, port).await?;
+        let addresses = listen_for_nodes(config, &peers, port).await?;
+        *base.inter_node_addresses.lock() = addresses;
         Ok(peers)
     }
 

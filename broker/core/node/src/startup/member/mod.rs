@@ -183,7 +183,7 @@ impl Member {
 
         let bootstrap = Joining::new(&node, &files, &identity, &seeds, &recovered)?;
         let peers = bootstrap
-            .listen(&node.base.config, &identity, cookie, own.port)
+            .listen(&node.base, &identity, cookie, own.port)
             .await?;
         peers
             .start_heartbeat_thread(Arc::downgrade(node.store()))
