@@ -153,3 +153,17 @@ def test_static_shovel(launch):
             client.request("PUT", f"/queues/{queue}", {"durable": True})
         client.fill("from", "job")
         assert take(client, "to", 1)[0].body == "job"
+
+
+def test_static_shovel_to_a_local_destination(launch):
+    """The `queue` beside the source belongs to the older form, and has no effect in this one."""
+    node = launch("static")
+    source = f'{{protocol, amqp10}}, {{uris, ["amqp://guest:guest@127.0.0.1:{node.port}"]}}, {{source_address, <<"from">>}}'
+    declare = """{declarations, [{'queue.declare', [{queue, <<"to">>}, durable]}]}"""
+    destination = f'{{protocol, local}}, {{uris, ["amqp://"]}}, {declare}, {{dest_exchange, <<>>}}, {{dest_routing_key, <<"to">>}}'
+    node.settings["leveret.static_shovels.s"] = f"[{{source, [{source}]}}, {{destination, [{destination}]}}, {{queue, <<>>}}, {{reconnect_delay, 0.1}}]"
+    with node.start(), Client(node) as client:
+        for queue in "from", "to":
+            client.request("PUT", f"/queues/{queue}", {"durable": True})
+        client.fill("from", "job")
+        assert take(client, "to", 1)[0].body == "job"

@@ -542,3 +542,13 @@ def test_mover_migrate_keeps_exchange_and_routing_key(launch, tmp_path):
     finally:
         old.server.close()
         new.server.close()
+
+
+def test_running_shovel_has_its_latest_parameter(api, vhost):
+    """A deployment tool changes a shovel, waits until it runs, and starts its publishers."""
+    for queue in "abcde":
+        assert put(api, vhost, src_queue="from", dest_queue=queue).status < 300
+        (running,) = until(lambda: [one for one in shovels(api, vhost) if one["state"] == "running"])
+        assert running["dest_queue"] == queue
+    assert api.delete(f"/parameters/shovel/{vhost}/s").status == 204
+    until(lambda: not shovels(api, vhost))

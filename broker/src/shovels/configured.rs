@@ -19,6 +19,8 @@ const FIELDS: &[(&str, &str)] = &[
     ("consumer_name", "src-consumer-name"),
     ("delete_after", "src-delete-after"),
     ("delete_after_duration", "src-delete-after-duration"),
+    ("dest_exchange", "dest-exchange"),
+    ("dest_routing_key", "dest-exchange-key"),
     ("exchange", "dest-exchange"),
     ("prefetch_count", "src-prefetch-count"),
     ("reconnect_delay", "reconnect-delay"),
@@ -52,8 +54,13 @@ struct Parts {
 impl Parts {
     /// Adds a property list. `side` is `src` or `dest`.
     fn add(&mut self, side: &str, list: &Term) -> Parsed<()> {
-        for item in items(list)? {
-            let (key, term) = property(item)?;
+        let properties = items(list)?.iter().map(property);
+        let mut properties = properties.collect::<Parsed<Vec<_>>>()?;
+        if properties.iter().any(|(key, _)| *key == "source") {
+            // Only the older form has the queue beside its source.
+            properties.retain(|(key, _)| *key != "queue");
+        }
+        for (key, term) in properties {
             let term = term.ok_or_else(|| format!("`{key}` has no value"))?;
             self.add_property(side, key, term)
                 .map_err(|error| format!("{key}: {error}"))?;

@@ -36,7 +36,7 @@ use tokio::task::JoinHandle;
 
 use host::InProcess;
 
-/// Interval between checks of the parameters and of the assignment.
+/// Interval between checks of the assignment.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before retrying to delete the parameter of a finished shovel.
 const CLEAR_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -61,7 +61,15 @@ pub(crate) fn reports(node: &Node) -> Vec<ShovelReport> {
         moved: status.moved,
         changed_ms: status.changed_ms,
     };
-    of(node).list().into_iter().map(one).collect()
+    // The supervisor may not have seen the latest change yet.
+    let current = |(key, value, status): (Key, Value, Status)| {
+        if key.0 == configured::VHOST || parameter(node, &key)?.0 == value {
+            return Some(status);
+        }
+        Some(Status::new(&key.0, &key.1, node.name(), node.now_ms()))
+    };
+    let all = of(node).list_with_parameters().into_iter();
+    all.filter_map(current).map(one).collect()
 }
 
 /// Owns the shovel runtime. Dropping it stops the shovels; unacknowledged messages stay at their
@@ -205,6 +213,7 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
         tokio::select! {
             biased;
             () = of(&node).restart_requested() => seen = None,
+            () = node.base().shovels_changed() => {}
             () = due => {}
         }
     }

@@ -119,6 +119,10 @@ pub struct Definition {
     src_address: Option<String>,
     /// The address of an AMQP 1.0 destination. `target` then names nothing.
     dest_address: Option<String>,
+    /// The source has the protocol `local`.
+    has_local_source: bool,
+    /// The destination has the protocol `local`.
+    has_local_destination: bool,
     /// The parameter has fields that would change the bare message of an AMQP 1.0 destination.
     pub(crate) has_ignored_fields: bool,
 }
@@ -151,10 +155,14 @@ fn uris(fields: &Map<String, Value>, name: &str) -> Result<Vec<Uri>, String> {
     }
 }
 
+fn is_local(fields: &Map<String, Value>, side: &str) -> bool {
+    text(fields, &format!("{side}-protocol")).as_deref() == Some("local")
+}
+
 /// The URIs of one side. The protocol `local` means this broker, whichever host a URI names.
 fn uris_of(fields: &Map<String, Value>, side: &str) -> Result<Vec<Uri>, String> {
     let mut uris = uris(fields, &format!("{side}-uri"))?;
-    if text(fields, &format!("{side}-protocol")).as_deref() == Some("local") {
+    if is_local(fields, side) {
         for uri in uris.iter_mut().filter(|uri| uri.host.is_some()) {
             // Validation checks access only for URIs without a host, so this one needs a password.
             let (user, password) = uri.login();
@@ -239,6 +247,8 @@ impl Definition {
                 .map(|seconds| Duration::from_secs(seconds.max(LIFETIME_S_MIN))),
             src_address: text(fields, "src-address"),
             dest_address: text(fields, "dest-address"),
+            has_local_source: is_local(fields, "src"),
+            has_local_destination: is_local(fields, "dest"),
             has_ignored_fields: [
                 "properties",
                 "application-properties",
@@ -268,9 +278,11 @@ impl Definition {
     }
 
     /// When a message is acknowledged. Deliveries beyond a limit must be requeued, which needs acks.
+    /// So does a stream, which a `local` source may be with any mode.
     pub(crate) fn effective_ack_mode(&self) -> AckMode {
         match self.ack_mode {
             AckMode::NoAck if self.delete_after != DeleteAfter::Never => AckMode::OnPublish,
+            AckMode::NoAck if self.has_local_source => AckMode::OnPublish,
             ack_mode => ack_mode,
         }
     }
@@ -320,6 +332,12 @@ impl Definition {
                 ("dest_address", address),
             ]);
         }
+        for (name, is_local) in [
+            ("src_protocol", self.has_local_source),
+            ("dest_protocol", self.has_local_destination),
+        ] {
+            ends.extend(is_local.then(|| (name, "local".to_owned())));
+        }
         ends
     }
 
@@ -352,7 +370,7 @@ impl Definition {
         }
         let (mut properties, names_queue) = match &self.dest_address {
             Some(address) => (
-                self.annotated(&delivery.content, way),
+                self.annotated(&delivery.content.properties, way),
                 !address.starts_with("/exchange") && !address.starts_with("/topic/"),
             ),
             None => (
@@ -360,6 +378,12 @@ impl Definition {
                 publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None)),
             ),
         };
+        if self.has_local_destination {
+            let so_far = properties
+                .as_deref()
+                .unwrap_or(&delivery.content.properties);
+            properties = self.annotated(so_far, way).or(properties);
+        }
         let mut edit = |edit: fn(&[u8]) -> Option<Vec<u8>>| {
             let so_far = properties.as_deref();
             if let Some(edited) = edit(so_far.unwrap_or(&delivery.content.properties)) {
@@ -377,8 +401,8 @@ impl Definition {
         Ok((publish, properties))
     }
 
-    /// The properties of a message for an AMQP 1.0 destination, if it gets annotations.
-    fn annotated(&self, content: &Content, way: &Way<'_>) -> Option<Vec<u8>> {
+    /// The properties of a message for an AMQP 1.0 or `local` destination, if it gets annotations.
+    fn annotated(&self, stored: &[u8], way: &Way<'_>) -> Option<Vec<u8>> {
         let mut values: Vec<(&[u8], Amqp10Value<'_>)> = Vec::new();
         if self.forward_headers {
             values.push((b"x-opt-shovelled-by", way.cluster.into()));
@@ -392,7 +416,7 @@ impl Definition {
         let encoded = |value| encode::to_vec(|out| encode::put(out, value));
         let values = Vec::from_iter(values.iter().map(|(name, value)| (*name, encoded(*value))));
         let pairs = Vec::from_iter(values.iter().map(|(name, value)| (*name, &value[..])));
-        (!pairs.is_empty()).then(|| added::amend(&content.properties, 0, &pairs))
+        (!pairs.is_empty()).then(|| added::amend(stored, 0, &pairs))
     }
 
     fn kind(&self) -> &'static str {

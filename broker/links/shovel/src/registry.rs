@@ -94,6 +94,21 @@ impl Shovels {
         running.values().map(|r| r.status.lock().clone()).collect()
     }
 
+    /// Like [`Shovels::list`], with the parameter from which each shovel was started.
+    #[doc(hidden)]
+    pub fn list_with_parameters(&self) -> Vec<(Key, Value, Status)> {
+        let running = self.running.lock();
+        let all = running.iter();
+        all.map(|(key, shovel)| {
+            (
+                key.clone(),
+                shovel.value.clone(),
+                shovel.status.lock().clone(),
+            )
+        })
+        .collect()
+    }
+
     /// Stops a shovel so that the supervisor restarts it. Returns false if it does not run on this
     /// node.
     pub fn restart(&self, vhost: &str, name: &str) -> bool {

@@ -145,9 +145,12 @@ fn hostless(name: &str, value: &Value) -> Wrong {
     })
 }
 
-fn consumer_name(name: &str, value: &Value) -> Wrong {
+/// A name or a key, which AMQP 0-9-1 sends as a short string.
+fn short_text(name: &str, value: &Value) -> Wrong {
     match value.as_str() {
-        Some(tag) if tag.len() > usize::from(u8::MAX) => should(name, "255 bytes at most", value),
+        Some(given) if given.len() > usize::from(u8::MAX) => {
+            should(name, "255 bytes at most", value)
+        }
         _ => text(name, value),
     }
 }
@@ -261,9 +264,9 @@ const DESTINATION: Fields = &[
     ("add-forward-headers", Some(boolean)),
     ("dest-predeclared", Some(boolean)),
     ("dest-queue-args", Some(table)),
-    ("dest-queue", Some(text)),
-    ("dest-exchange-key", Some(text)),
-    ("dest-exchange", Some(text)),
+    ("dest-queue", Some(short_text)),
+    ("dest-exchange-key", Some(short_text)),
+    ("dest-exchange", Some(short_text)),
     ("dest-uri", None),
 ];
 
@@ -283,13 +286,13 @@ const SOURCE: Fields = &[
     ("delete-after", Some(delete_after)),
     ("src-prefetch-count", Some(number)),
     ("prefetch-count", Some(number)),
-    ("src-consumer-name", Some(consumer_name)),
+    ("src-consumer-name", Some(short_text)),
     ("src-delete-after-duration", Some(seconds)),
     ("src-consumer-args", Some(table)),
     ("src-queue-args", Some(table)),
-    ("src-queue", Some(text)),
-    ("src-exchange-key", Some(text)),
-    ("src-exchange", Some(text)),
+    ("src-queue", Some(short_text)),
+    ("src-exchange-key", Some(short_text)),
+    ("src-exchange", Some(short_text)),
     ("src-uri", None),
 ];
 
