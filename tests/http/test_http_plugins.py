@@ -3,6 +3,7 @@
 import base64
 import json
 
+import pika
 import pytest
 from harness.management import q, start
 from harness.options import kind
@@ -177,3 +178,16 @@ def test_what_erlang_would_have(api):
     assert api.get(f"/nodes/{node}/memory/ets/nothing").json == {"ets_tables_memory": "no_tables"}
     assert api.get(f"/nodes/{node}/memory/ets/nothing/relative").json == {"ets_tables_memory": "no_tables"}
     assert api.get("/nodes/nobody/memory/ets").refusal == MISSING
+
+
+@pytest.mark.leveret_only
+def test_stopped_trace_has_what_was_confirmed(managed, api, trace, vhost, name):
+    assert trace(format="json", pattern="publish.#").status == 201
+    with pika.BlockingConnection(pika.URLParameters(managed.server.url(vhost))) as connection:
+        channel = connection.channel()
+        for _ in range(100):
+            channel.basic_publish("amq.fanout", "", b"x" * 1000)
+        channel.confirm_delivery()
+        channel.basic_publish("amq.fanout", "", b"last")
+        assert api.delete(f"/traces/{vhost}/{q(name)}").status == 204
+    assert api.get(f"/trace-files/{q(name)}.log").body.count(b"\n") == 101

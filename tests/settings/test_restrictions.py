@@ -67,6 +67,7 @@ def test_disabled_basic_auth_refuses_every_login(launch):
     with launch("closed", **settings, **{"management.tcp.port": port, "prometheus.tcp.port": metrics}).start():
         assert Api(port).get("/overview").refusal == (401, "not_authorised", "HTTP access denied: basic auth disabled")
         assert Api(port, None).post("/login", "username=guest&password=guest").status == 401
+        assert "www-authenticate" not in Api(port, None).get("/overview").headers
         assert Api(metrics).send("GET", "/metrics").status == 200
 
 

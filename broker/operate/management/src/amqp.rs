@@ -115,6 +115,11 @@ impl Channel {
         self.deadline = None;
     }
 
+    /// Sets the deadline to `timeout` from now.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.deadline = Some(Instant::now() + timeout);
+    }
+
     /// Sends a method without waiting for a reply.
     ///
     /// # Errors

@@ -10,6 +10,8 @@ use leveret_topology::internal::{Command, plan_import};
 use crate::reply::{Failure, Result};
 use crate::server::BODY_BYTES_MAX;
 
+/// The Content Security Policy of a response that is no page, unless one is configured.
+const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
 const POLICIES_LOCKED: &str = "Broker settings disallow editing of operator policies.";
 const REPLICAS_LOCKED: &str = "Broker settings disallow quorum queue replica operations.";
 
@@ -94,12 +96,16 @@ pub(crate) fn body_bytes_max(rules: &ApiRestrictions) -> usize {
     })
 }
 
-/// Adds the configured headers to a response, and removes `Allow` if it is to be hidden.
+/// Adds the configured headers to a response, and removes those that the settings rule out.
 pub(crate) fn set_headers(rules: &ApiRestrictions, response: &mut Response<Body>) {
     if rules.hide_allow_header && response.status() != StatusCode::METHOD_NOT_ALLOWED {
         response.headers_mut().remove(header::ALLOW);
     }
     let headers = response.headers_mut();
+    if rules.basic_auth_disabled {
+        // A browser would ask for a password that cannot work.
+        headers.remove(header::WWW_AUTHENTICATE);
+    }
     for (name, value) in &rules.headers {
         // The configuration has refused values that are not valid in a header.
         let (Ok(name), Ok(value)) = (HeaderName::try_from(*name), HeaderValue::try_from(value))
@@ -112,4 +118,6 @@ pub(crate) fn set_headers(rules: &ApiRestrictions, response: &mut Response<Body>
         }
         headers.append(name, value);
     }
+    let policy = headers.entry(header::CONTENT_SECURITY_POLICY);
+    policy.or_insert(HeaderValue::from_static(DATA_POLICY));
 }

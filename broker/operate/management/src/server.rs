@@ -98,6 +98,8 @@ impl Http {
         router = router.merge(single_sign_on(api));
         // Redirect, because the page uses relative links.
         router = router.route("/cli", get(|| async { moved("cli/") }));
+        // Bookmarks of RabbitMQ's page.
+        router = router.route("/index.html", get(|| async { moved("./") }));
         let missing = || async { Failure::missing().into_response() };
         let router = match prefix.trim_matches('/') {
             "" => router,

@@ -4,13 +4,15 @@
 //! chunk is rendered on a blocking thread once the client has taken the one before. No thread waits
 //! for a slow client.
 
-use std::io;
+use std::io::{self, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 
@@ -58,31 +60,56 @@ impl Pieces {
     /// Renders the first chunk and starts a task for the others, which holds `permit`. Must be
     /// called on a blocking thread of the runtime.
     pub fn into_body(mut self, permit: impl Send + 'static) -> Body {
-        let (first, is_last) = self.chunk();
-        if is_last {
-            return Body::from(first);
-        }
-        let (sender, chunks) = mpsc::channel(1);
-        leveret_host::spawn(async move {
-            let _permit = permit;
-            let mut next = (first, false);
-            loop {
-                let is_last = next.1;
-                let sent = tokio::time::timeout(CHUNK_TIMEOUT, sender.send(next)).await;
-                if is_last || !matches!(sent, Ok(Ok(()))) {
-                    return;
-                }
-                match leveret_host::spawn_blocking(move || (self.chunk(), self)).await {
-                    Ok(rendered) => (next, self) = rendered,
-                    Err(_) => return,
-                }
-            }
-        });
-        Body::new(Chunked {
-            chunks,
-            is_complete: false,
-        })
+        body_of(move || self.chunk(), permit)
     }
+
+    /// Like [`Pieces::into_body`], in the content coding `gzip`.
+    pub(crate) fn into_gzip_body(mut self, permit: impl Send + 'static) -> Body {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        let chunk = move || {
+            let (text, is_last) = self.chunk();
+            // Writing to a vector cannot fail.
+            let _ = encoder.write_all(&text);
+            let _ = if is_last {
+                encoder.try_finish()
+            } else {
+                encoder.flush()
+            };
+            (std::mem::take(encoder.get_mut()).into(), is_last)
+        };
+        body_of(chunk, permit)
+    }
+}
+
+/// `chunk` renders the next chunk, and says whether it is the last.
+fn body_of(
+    mut chunk: impl FnMut() -> (Bytes, bool) + Send + 'static,
+    permit: impl Send + 'static,
+) -> Body {
+    let (first, is_last) = chunk();
+    if is_last {
+        return Body::from(first);
+    }
+    let (sender, chunks) = mpsc::channel(1);
+    leveret_host::spawn(async move {
+        let _permit = permit;
+        let mut next = (first, false);
+        loop {
+            let is_last = next.1;
+            let sent = tokio::time::timeout(CHUNK_TIMEOUT, sender.send(next)).await;
+            if is_last || !matches!(sent, Ok(Ok(()))) {
+                return;
+            }
+            match leveret_host::spawn_blocking(move || (chunk(), chunk)).await {
+                Ok(rendered) => (next, chunk) = rendered,
+                Err(_) => return,
+            }
+        }
+    });
+    Body::new(Chunked {
+        chunks,
+        is_complete: false,
+    })
 }
 
 /// The receiving end of a response's chunks.

@@ -50,6 +50,21 @@ struct Objects {
 }
 
 impl Exported {
+    /// Names the cluster in an export of all virtual hosts, as RabbitMQ 4 does. Call it before
+    /// [`Exported::with_rabbitmq_version`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cluster_name(mut self, name: &str) -> Exported {
+        if self.names_vhost {
+            self.of_rabbitmq_4 = json!({
+                "rabbitmq_definition_format": "cluster",
+                "original_cluster_name": name,
+                "explanation": format!("Definitions of cluster '{name}'"),
+            });
+        }
+        self
+    }
+
     /// Replaces the RabbitMQ version that the file states, and adds the fields of that version.
     #[must_use]
     pub fn with_rabbitmq_version(mut self, version: &str) -> Exported {

@@ -17,6 +17,7 @@ pub fn export(call: &Call) -> Result {
     drop(topology);
     let found = found
         .ok_or_else(Failure::missing)?
+        .with_cluster_name(&call.api.metadata.cluster_name())
         .with_rabbitmq_version(call.api.settings.rabbitmq_version());
     let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {

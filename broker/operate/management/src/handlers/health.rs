@@ -134,11 +134,15 @@ pub fn certificates(call: &Call) -> Result {
         Failure::bad_request(reason)
     })?;
     let until_ms = call.api.node.wall_ms().saturating_add(period_ms);
+    let listeners = this(call).listeners;
     let expiring: Vec<Value> = checks::ending(call.api.settings.certificate_ends(), until_ms)
         .into_iter()
         .map(|(port, file, ends_ms)| {
             let on: Vec<String> = ends_ms.map(crate::text::timestamp).into_iter().collect();
+            let listener = listeners.iter().find(|l| l.address.port() == port);
             json!({
+                "protocol": listener.map(|l| &l.protocol),
+                "interface": listener.map(|l| l.address.ip().to_canonical()),
                 "node": call.api.node.name(), "port": port, "certfile": file,
                 "certfile_expires_on": on,
             })

@@ -1,6 +1,7 @@
 //! Shovel status. A shovel's definition is a runtime parameter.
 
 use leveret_stats::ShovelReport;
+use leveret_topology::internal::Compatibility;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -108,7 +109,18 @@ pub fn get(call: &Call) -> Result {
     }))
 }
 
+/// Whether the virtual host exists, and has no such shovel.
+fn is_missing(call: &Call) -> bool {
+    let topology = call.topology();
+    let vhost = topology.vhost(call.vhost());
+    vhost.is_some_and(|vhost| vhost.parameter(COMPONENT, call.param("name")).is_none())
+}
+
 pub fn delete(call: &Call) -> Result {
+    let mode = Compatibility::of_version(call.api.settings.rabbitmq_version());
+    if mode.deletes_missing_shovels && is_missing(call) {
+        return Ok(Reply::Done);
+    }
     value(call)?;
     call.parent_vhost()?
         .clear_parameter(COMPONENT, call.param("name"))?;

@@ -49,6 +49,16 @@ pub fn tags(value: &Value) -> Result<Vec<&str>> {
     tags.ok_or_else(|| Failure::bad_request("tags are neither a text nor a list of texts"))
 }
 
+/// The body's `tags`, or else those that its flag `administrator` stands for.
+fn user_tags(body: &Map<String, Value>) -> Result<Vec<&str>> {
+    if let Some(given) = body.get("tags") {
+        return tags(given);
+    }
+    let is_administrator = json::optional_flag(body, "administrator")?
+        .ok_or_else(|| Failure::bad_request("tags_not_present"))?;
+    Ok(Vec::from_iter(is_administrator.then_some("administrator")))
+}
+
 /// The hash function of a password hash that names none.
 fn configured_hashing(call: &Call) -> HashingAlgorithm {
     let name = call.api.settings.restrictions().passwords.hashing;
@@ -154,11 +164,8 @@ pub fn put(call: &Call) -> Result {
         ));
     }
     let body = call.json()?;
-    let given = body
-        .get("tags")
-        .ok_or_else(|| Failure::bad_request("tags_not_present"))?;
     // Check everything first, so that a bad request changes nothing.
-    let (password, tags) = (password(call, &body)?, tags(given)?);
+    let (password, tags) = (password(call, &body)?, user_tags(&body)?);
     let (limits, permissions) = (limits(&body)?, permissions(call, &body)?);
     let operations = call.operations();
     let made = operations.put_user(name, password, &tags)?;

@@ -19,7 +19,9 @@ use std::thread::JoinHandle;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_protocol::method::{BasicAck, BasicConsume, Method, QueueBind, QueueDeclare};
+use leveret_protocol::method::{
+    BasicAck, BasicCancel, BasicConsume, Method, QueueBind, QueueDeclare,
+};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_topology::{Destination, INTERNAL_USER};
 use parking_lot::Mutex;
@@ -94,6 +96,10 @@ fn open(api: &Api, name: &str) -> io::Result<File> {
     options.append(true).create(true).mode(0o640).open(path)
 }
 
+const CONSUMER_TAG: &str = "trace";
+/// How long a trace that is stopped may take for its last deliveries.
+const STOP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// Binds an exclusive queue to the firehose and consumes from it. Returns the channel and the
 /// queue's name.
 async fn consume(api: &Api, spec: &TraceSpec) -> Result<(Channel, String), Closed> {
@@ -122,20 +128,42 @@ async fn consume(api: &Api, spec: &TraceSpec) -> Result<(Channel, String), Close
     // The acks are manual, because a policy may give the queue `key-concurrency`.
     let consume = BasicConsume {
         queue: declared.queue,
+        consumer_tag: short(CONSUMER_TAG)?,
         ..Default::default()
     };
     channel.call(consume).await?;
     Ok((channel, queue))
 }
 
-/// Writes deliveries to the file until it is full, the connection ends or a write fails.
-async fn write(node: &dyn LocalNode, channel: &mut Channel, spec: &TraceSpec, mut file: File) {
+/// Writes deliveries to the file until it is full, the connection ends or a write fails. After
+/// `stop`, it still writes those that were sent, for at most [`STOP_TIMEOUT`].
+async fn write(
+    node: &dyn LocalNode,
+    channel: &mut Channel,
+    spec: &TraceSpec,
+    mut file: File,
+    stop: &Notify,
+) {
     let mut left = match file.metadata() {
         Ok(metadata) => FILE_BYTES_MAX.saturating_sub(metadata.len()),
         Err(_) => 0,
     };
     while left > 0 {
-        let Ok((method, content)) = channel.next(1).await else {
+        let next = tokio::select! {
+            biased;
+            () = stop.notified() => {
+                channel.set_timeout(STOP_TIMEOUT);
+                let cancel = BasicCancel {
+                    consumer_tag: ShortStr::truncated(CONSUMER_TAG.as_bytes()),
+                    no_wait: false,
+                };
+                // The next read reports a closed connection.
+                let _ = channel.send(cancel).await;
+                continue;
+            }
+            next = channel.next(1) => next,
+        };
+        let Ok((method, content)) = next else {
             tracing::warn!(
                 vhost = spec.vhost,
                 trace = spec.name,
@@ -144,6 +172,9 @@ async fn write(node: &dyn LocalNode, channel: &mut Channel, spec: &TraceSpec, mu
             );
             return;
         };
+        if matches!(method, Method::BasicCancelOk(_)) {
+            return;
+        }
         let (Method::BasicDeliver(deliver), Some(Content { properties, body })) = (method, content)
         else {
             continue;
@@ -259,9 +290,8 @@ impl Traces {
                 channel.clear_deadline();
                 let written = async {
                     tokio::select! {
-                        () = stop.notified() => {}
                         () = in_flight.cancelled() => {}
-                        () = write(&*node, &mut channel, &spec, file) => {}
+                        () = write(&*node, &mut channel, &spec, file, &stop) => {}
                     }
                 };
                 // The records come from clients' messages, so a panic stops only the trace, not the
