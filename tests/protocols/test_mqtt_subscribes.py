@@ -88,7 +88,7 @@ def test_limit_refuses_only_the_filters_beyond_it(nodes, launch, name, is_cluste
         ctl(node, "set_vhost_limits", "-p", name, '{"max-queues": 3}')
         login = (f"{name}:guest", "guest")
         client = MqttWire(node, name, HOUR, login=login)
-        assert subscribe(client, ["own", "#/invalid", *(f"$share/g/{number}" for number in range(4)), "last"], 1) == [1, 0x8F, 1, 1, 0x83, 0x83, 1]
+        assert subscribe(client, ["own", "#/invalid", *(f"$share/g/{number}" for number in range(4)), "last"], 1) == [1, 0x8F, 1, 1, 0x97, 0x97, 1]
         client.await_close()
         client = MqttWire(node, name, HOUR, login=login)
         assert (client.is_resumed, [client.publish(it, b"") for it in ("own", "1", "2", "last")]) == (1, [0, 0, 0x10, 0])
