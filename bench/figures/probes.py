@@ -12,7 +12,9 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,7 @@ from bench import threads
 from bench.figures.brokers import LEVERET, Broker
 
 LOAD_TIMEOUT_S, CONFIRM_TIMEOUT_S = 300, 90
+ZERO_PAGE = bytes(4096)
 Report = dict[str, Any]
 
 
@@ -85,6 +88,37 @@ def timed(line: str, seconds: float = 2) -> Probe:
     def probe(trial: Trial) -> Report:
         length = trial.seconds(seconds)
         return generate(trial, f"{line} --quiet --time {length} --warmup {0 if trial.tiny else length / 5}")["outcome"]
+
+    return probe
+
+
+def cold_stream(line: str, count: int) -> Probe:
+    """`stream`, with a last replay from the disk."""
+
+    def probe(trial: Trial) -> Report:
+        folders = " ".join(f"--evict {shlex.quote(str(node.data_dir))}" for node in trial.broker.nodes)
+        return command(f"{line} {folders}", count)(trial)
+
+    return probe
+
+
+def written_bytes(folder: Path) -> int:
+    """The size of the pages below `folder` that are not all zeros. Preallocated space does not count."""
+    total = 0
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            total += sum(len(page) for page in iter(partial(file.read, len(ZERO_PAGE)), b"") if page != ZERO_PAGE)
+    return total
+
+
+def stored_stream(line: str, count: int) -> Probe:
+    """The bytes that one of the new nodes stores for each message of a stream."""
+
+    def probe(trial: Trial) -> Report:
+        folder = trial.broker.nodes[0].data_dir
+        before = written_bytes(folder)
+        messages = command(f"{line} --keep", count)(trial)["publish"]["messages"]
+        return {"bytes": (written_bytes(folder) - before) / messages}
 
     return probe
 

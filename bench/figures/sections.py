@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from bench import threads
 from bench.figures import keys, scale, sustained
 from bench.figures.brokers import DEFAULTS, FOUR_WORKERS, MIRRORED, ONE_WORKER, RABBITMQ, WITH_TLS, Variant
-from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
+from bench.figures.probes import Probe, Report, cold_stream, command, failover, fleet, idle, oslo_gap, restart, stored_stream, thread_costs, timed
 
 
 @dataclass(frozen=True)
@@ -206,10 +206,34 @@ PROTOCOLS = [
         leveret_only=True,
     ),
 ]
-STREAM_RATES = [rate("publish.per_s", "publish, msg/s"), rate("replay.per_s", "replay, msg/s"), rate("together.per_s", "ten readers, msg/s")]
+STREAM_RATES = [
+    rate("publish.per_s", "publish, msg/s"),
+    rate("replay.per_s", "replay, msg/s"),
+    rate("together.per_s", "ten readers, msg/s"),
+    rate("apart.per_s", "ten at different offsets, msg/s"),
+    rate("cold.per_s", "replay from the disk, msg/s"),
+]
+STREAM_SIZES = (("100 B", 100, 5_000_000), ("1 KiB", 1024, 500_000))
 STREAMS = [
-    Load("1,000,000 messages of 100 B", command("stream --size 100 --messages {count}", 1_000_000), STREAM_RATES, 3),
-    Load("300,000 messages of 1 KiB", command("stream --size 1024 --messages {count}", 300_000), STREAM_RATES, 3),
+    *(
+        Load(f"{count:,} messages of {name}", cold_stream(f"stream --size {size} --messages {{count}}", count), STREAM_RATES, 3)
+        for name, size, count in STREAM_SIZES
+    ),
+    *(
+        Load(
+            f"{name}, four filter values in turn",
+            command(f"stream --size {size} --messages {{count}} --readers 1 --filter-values 4", count),
+            [rate("filtered.per_s", "reader of one value, msg/s")],
+            3,
+        )
+        for name, size, count in STREAM_SIZES
+    ),
+    Load(
+        "100 B with 500 B of properties",
+        stored_stream("stream --size 100 --properties 500 --messages {count} --readers 1", 200_000),
+        [Figure("stored bytes each", "bytes")],
+        fresh=True,
+    ),
 ]
 STREAM_LENGTHS = [
     Load(

@@ -1,9 +1,10 @@
 """A stream's messages, publisher sequences and stored offsets in the stored data of version 8 and later."""
 
+import gzip
 from typing import Any
 
 from harness.servers import free_port
-from harness.stream_wire import Key, StreamWire, data_section, string
+from harness.stream_wire import Code, Key, StreamWire, batch, data_section, sized, string
 
 VHOST = "tracking"
 # One message of each stored form: opaque, AMQP 1.0 with only data, and AMQP 1.0 with a header and a message id.
@@ -28,7 +29,8 @@ def write(nodes: Any, stream: str) -> None:
     with connect(nodes) as client:
         client.create_super_stream(stream, [stream], ["0"])
         client.declare_publisher(stream, "writer")
-        client.publish(*MESSAGES, ids=[5, 6, 7])
+        client.send_entries([sized(MESSAGES[0]), batch(MESSAGES[1:], 1, gzip.compress)], ids=[5, 7])
+        assert client.outcomes(2) == [(5, Code.OK), (7, Code.OK)]
         client.store_offset(stream, "reader", 1)
         client.publish(b"a duplicate", b"filtered", ids=[7, 8], filter_value="red")
 

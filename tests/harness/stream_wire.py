@@ -1,6 +1,7 @@
 """A blocking client of RabbitMQ's stream protocol that shows every frame. It works with any broker."""
 
 import enum
+import gzip
 import socket
 import ssl
 import struct
@@ -112,6 +113,8 @@ class StreamWire:
         # The frames that arrived while the client waited for others.
         self.kept: list[Frame] = []
         self.correlation = self.last_id = 0
+        # The function that unpacks a received batch, by its compression type.
+        self.decompress: dict[int, Callable[[bytes], bytes]] = {0: bytes, 1: gzip.decompress}
 
     def send(self, key: int, fields: bytes = b"", version: int = 1) -> None:
         self.socket.sendall(sized(struct.pack(">HH", key, version) + fields))
@@ -220,12 +223,22 @@ class StreamWire:
         self.send(Key.CREDIT, struct.pack(">BH", subscription, chunks))
 
     def chunk(self) -> Chunk:
-        """Waits for a chunk of simple entries, and checks its CRC."""
+        """Waits for a chunk, checks its CRC, and unpacks its batches."""
         frame = self.expect(Key.DELIVER)
         subscription, committed = frame.number("B"), frame.number("Q") if frame.version == 2 else None
         magic, entries, records, timestamp_ms, _epoch, first_offset, crc, length = frame.numbers("HHIqQQII8x")
-        assert (magic, entries, crc, length) == (0x5000, records, zlib.crc32(frame.rest), len(frame.rest))
-        return Chunk(subscription, committed, timestamp_ms, first_offset, [frame.take(frame.number("I")) for _ in range(entries)])
+        assert (magic, crc, length) == (0x5000, zlib.crc32(frame.rest), len(frame.rest))
+        messages = [message for _ in range(entries) for message in self.entry(frame)]
+        assert (len(messages), len(frame.rest)) == (records, 0)
+        return Chunk(subscription, committed, timestamp_ms, first_offset, messages)
+
+    def entry(self, frame: Frame) -> list[bytes]:
+        if frame.rest[0] < 0x80:
+            return [frame.take(frame.number("I"))]
+        kind, records, length = frame.numbers("BHI")
+        unpacked = Frame(bytes(4) + self.decompress[kind >> 4 & 7](frame.take(frame.number("I"))))
+        assert len(unpacked.rest) == length
+        return [unpacked.take(unpacked.number("I")) for _ in range(records)]
 
     def receive(self, count: int) -> list[tuple[int, bytes]]:
         """Returns at least `count` messages with their offsets, and replaces the used credit."""

@@ -1,6 +1,7 @@
 """Streams of a standalone node beside a stalled disk, and through a restore."""
 
 import gzip
+import os
 import subprocess
 from contextlib import contextmanager
 
@@ -57,7 +58,7 @@ def test_frame_keeps_its_reservation_until_its_last_batch(launch, tmp_path):
         for client in first, second:
             client.declare_publisher("orders")
         stall()
-        first.send_entries([batch([bytes(1 << 20)], 1, gzip.compress)] * 100 + [sized(bytes(8 << 20))])
+        first.send_entries([batch([os.urandom(200_000).ljust(1 << 20)], 1, gzip.compress)] * 100)
         node.api.eventually("/connections", lambda listed: "flow" in [row["state"] for row in listed])
         frame = sized(bytes([0, Key.PUBLISH, 0, 1, 0, 0, 0, 0, 1]) + bytes(8) + sized(bytes(400_000)))
         second.socket.sendall(frame[:-1])

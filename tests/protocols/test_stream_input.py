@@ -49,11 +49,17 @@ def stored(wire, name):
     return [message for _, message in wire.receive(wire.stats(name)["last_chunk_id"] + 1)]
 
 
-def test_batches_of_every_compression_are_unpacked(wire, name):
+def test_batches_of_every_compression_are_read_as_published_or_unpacked(node, wire, name):
     foreign = [batch(PAIR, kind, lambda _, packed=packed: bytes.fromhex(packed)) for kind, packed in PACKED.items()]
     wire.send_entries([batch(PAIR), batch(PAIR, GZIP, gzip.compress), *foreign])
     assert wire.outcomes(5) == [(number, Code.OK) for number in range(1, 6)]
+    for kind, packed in PACKED.items():
+        wire.decompress[kind] = {bytes.fromhex(packed): b"".join(map(sized, PAIR))}.__getitem__
     assert stored(wire, name) == PAIR * 5
+    # A reader that starts inside a chunk gets its remaining messages one by one.
+    with dial(node).connect() as late:
+        late.subscribe(name, 1)
+        assert late.receive(9) == list(enumerate(PAIR * 5))[1:]
 
 
 def test_frame_that_unpacks_in_several_steps_stores_each_message_once(wire, name):

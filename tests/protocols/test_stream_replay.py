@@ -1,5 +1,6 @@
 """Readers that are behind read from their own node's replica, and then continue with the leader's deliveries."""
 
+import gzip
 import subprocess
 from contextlib import ExitStack, closing
 
@@ -8,7 +9,7 @@ from harness.cluster import balance_leaders, ctl, equal_mirrors, name_of
 from harness.federation import until
 from harness.management import DEADLINE_S, Three
 from harness.protocols import enable, start_with_protocols
-from harness.stream_wire import Key, StreamWire, data_section, string
+from harness.stream_wire import Code, Key, StreamWire, batch, data_section, sized, string
 
 pytestmark = pytest.mark.leveret_only
 COUNT = 12_000
@@ -22,7 +23,10 @@ def message(offset):
 
 def publish(wire, first, end):
     for start in range(first, end, 250):
-        wire.publish(*map(message, range(start, min(start + 250, end))))
+        messages = list(map(message, range(start, min(start + 250, end))))
+        entries = [batch(messages[:10], 1, gzip.compress), *map(sized, messages[10:])]
+        wire.send_entries(entries)
+        assert {code for _, code in wire.outcomes(len(entries))} == {Code.OK}
 
 
 def read(reader, first, end):
@@ -76,8 +80,11 @@ def test_readers_get_the_backlog_and_then_new_messages_once(wire, connect, name)
         read(reader, COUNT + 300, COUNT + 301)
 
 
-def test_leader_counts_a_replay_without_reading_it(nodes, wire, connect, name):
-    (reader := connect(1)).subscribe(name)
+@pytest.mark.parametrize("properties", [{}, {"filter.0": "red", "match-unfiltered": "true"}, {"single-active-consumer": "true", "name": "group"}])
+def test_leader_counts_a_replay_without_reading_it(nodes, wire, connect, name, properties):
+    (reader := connect(1)).subscribe(name, properties=properties)
+    if "name" in properties:
+        assert reader.answer_update("first")
     read(reader, 0, COUNT)
     queue = nodes[0].api.eventually(f"/queues/%2F/{name}", lambda queue: queue.get("message_stats", {}).get("deliver_no_ack") == COUNT)
     assert queue["disk_reads"] < COUNT * 2 / 3

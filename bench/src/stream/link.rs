@@ -159,17 +159,17 @@ impl Link {
     }
 
     /// Queues a frame, whose fields `write` appends.
-    pub fn send_with(&mut self, key: u16, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn send_with(&mut self, key: u16, version: u8, write: impl FnOnce(&mut Vec<u8>)) {
         let (start, [high, low]) = (self.output.len(), key.to_be_bytes());
         self.output
-            .extend_from_slice(&[0, 0, 0, 0, high, low, 0, 1]);
+            .extend_from_slice(&[0, 0, 0, 0, high, low, 0, version]);
         write(&mut self.output);
         let size = (self.output.len() - start - 4) as u32;
         self.output[start..start + 4].copy_from_slice(&size.to_be_bytes());
     }
 
     pub fn send(&mut self, key: u16, fields: &[&[u8]]) {
-        self.send_with(key, |output| {
+        self.send_with(key, 1, |output| {
             fields
                 .iter()
                 .for_each(|field| output.extend_from_slice(field))

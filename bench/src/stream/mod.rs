@@ -1,16 +1,20 @@
-//! `stream`: fills a new stream through RabbitMQ's stream protocol, replays it, and then replays it
-//! with several readers at once. Clients connect to the nodes that the broker names, as libraries do.
+//! `stream`: fills a new stream through RabbitMQ's stream protocol, and replays it: with one
+//! reader, with several, with a filter and from the disk.
+//! Clients connect to the nodes that the broker names, as libraries do.
 
 mod clients;
 mod link;
 
+use std::fs::File;
+use std::path::Path;
+
 use serde::Serialize;
 use serde_json::json;
 
-use self::clients::{Load, message_prefix};
+use self::clients::{FilterValues, Load, message_prefix};
 use self::link::{CREATE, DELETE, EMPTY_MAP, Link, text};
 use crate::clock::{now_ns, seconds};
-use crate::error::Result;
+use crate::error::{Context, Result};
 use crate::flags::Flags;
 use crate::load::bounded;
 use crate::parallel::in_parallel;
@@ -54,6 +58,33 @@ impl Phase {
     }
 }
 
+/// Writes the files below `path` to the disk, and drops them from the page cache.
+fn evict(path: &Path) -> std::io::Result<()> {
+    let result = if path.is_dir() {
+        std::fs::read_dir(path).and_then(|mut all| all.try_for_each(|entry| evict(&entry?.path())))
+    } else if path.is_file() {
+        File::open(path).and_then(|file| {
+            file.sync_data()?;
+            #[cfg(target_os = "linux")]
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+            Ok(())
+        })
+    } else {
+        Ok(())
+    };
+    // The broker may delete a file meanwhile.
+    result.or_else(|error| if path.exists() { Err(error) } else { Ok(()) })
+}
+
+/// The readers of one phase.
+#[derive(Clone, Copy, Default)]
+struct Readers {
+    count: usize,
+    /// The distance between the offsets at which they start.
+    distance: u64,
+    is_filtered: bool,
+}
+
 struct Plan {
     uris: Vec<Uri>,
     load: Load,
@@ -61,6 +92,7 @@ struct Plan {
     messages: u64,
     time_s: f64,
     readers: usize,
+    data_dirs: Vec<String>,
     common: Common,
 }
 
@@ -69,11 +101,16 @@ impl Plan {
         let uris = Uri::of_protocol(flags.text("uri")?, "rabbitmq-stream", 5552)?;
         let size = bounded(flags, "size", 100, 64 << 20)?.max(8);
         let stream = flags.text("stream")?;
+        let filter = FilterValues {
+            count: bounded(flags, "filter-values", 0, 100)? as u64,
+            run: bounded(flags, "filter-run", 1, 1 << 30)?.max(1) as u64,
+        };
         Ok(Plan {
             load: Load {
                 stream: stream.unwrap_or_else(|| format!("bench-{}", std::process::id())),
                 reference: flags.text("publisher-name")?.unwrap_or_default(),
-                prefix: message_prefix(size),
+                prefix: message_prefix(size, bounded(flags, "properties", 0, 100_000)?),
+                filter: (filter.count > 0).then_some(filter),
                 batch: bounded(flags, "batch", 100, 10_000)? as u64,
                 window: bounded(flags, "confirm-window", 10_000, 50_000)?.max(1) as u64,
                 credit: bounded(flags, "credit", 10, 10_000)?.max(1) as u16,
@@ -82,6 +119,7 @@ impl Plan {
             messages: flags.count("messages", 1_000_000)?.max(1),
             time_s: flags.seconds("time", f64::INFINITY)?,
             readers: bounded(flags, "readers", 10, 1000)?,
+            data_dirs: flags.all("evict")?,
             common: Common::take(flags, &uris)?,
             uris,
         })
@@ -109,12 +147,15 @@ impl Plan {
         )
     }
 
-    /// Reads the whole stream with each of `readers` clients, and adds to `faults`.
-    fn replay(&self, title: &str, readers: usize, faults: &mut u64) -> Result<Phase> {
+    /// Reads to the end of the stream with each client, and adds to `faults`.
+    fn replay(&self, title: &str, readers: Readers, faults: &mut u64) -> Result<Phase> {
         stop::check()?;
-        let mut links = in_parallel(1..=readers, |number| self.connect_reader(number))?;
+        let mut links = in_parallel(1..=readers.count, |number| self.connect_reader(number))?;
         let phase = Phase::measure(title, &self.common.broker, || {
-            let received = in_parallel(&mut links, |link| self.load.read(link))?;
+            let received = in_parallel(links.iter_mut().zip(0..), |(link, index)| {
+                self.load
+                    .read(link, index * readers.distance, readers.is_filtered)
+            })?;
             *faults += received.iter().map(|reader| reader.faults).sum::<u64>();
             Ok(received.iter().map(|reader| reader.messages).sum())
         })?;
@@ -123,16 +164,36 @@ impl Plan {
 
     fn run(&self) -> Result<bool> {
         let (publish, mut faults) = (self.publish()?, 0);
-        let replay = self.replay("replay", 1, &mut faults)?;
-        let together = (self.readers > 1)
-            .then(|| {
-                self.replay(
-                    &format!("{} readers", self.readers),
-                    self.readers,
-                    &mut faults,
-                )
-            })
-            .transpose()?;
+        let one = Readers {
+            count: 1,
+            ..Readers::default()
+        };
+        let replay = self.replay("replay", one, &mut faults)?;
+        let mut replay_if = |is_wanted: bool, title: &str, readers| {
+            is_wanted
+                .then(|| self.replay(title, readers, &mut faults))
+                .transpose()
+        };
+        let (count, is_filtered) = (self.readers, self.load.filter.is_some());
+        let together = replay_if(
+            count > 1,
+            &format!("{count} readers"),
+            Readers { count, ..one },
+        )?;
+        let spread = Readers {
+            count,
+            distance: publish.messages / count.max(1) as u64,
+            ..one
+        };
+        let apart = replay_if(count > 1, &format!("{count} apart"), spread)?;
+        let filtered = replay_if(is_filtered, "filtered", Readers { is_filtered, ..one })?;
+        for folder in &self.data_dirs {
+            let found = std::fs::metadata(folder);
+            found
+                .and_then(|_| evict(Path::new(folder)))
+                .context(format!("evict {folder}"))?;
+        }
+        let cold = replay_if(!self.data_dirs.is_empty(), "from the disk", one)?;
         let verdict = if faults == 0 { "CLEAN" } else { "FAULTY" };
         println!(
             "integrity        {verdict}: {} confirmed, {} replayed, {faults} out of sequence",
@@ -140,7 +201,8 @@ impl Plan {
         );
         self.common.write(&json!({
             "scenario": "stream", "size": self.size, "readers": self.readers,
-            "publish": publish, "replay": replay, "together": together, "out_of_sequence": faults,
+            "publish": publish, "replay": replay, "together": together, "apart": apart,
+            "filtered": filtered, "cold": cold, "out_of_sequence": faults,
         }))?;
         Ok(faults == 0)
     }

@@ -180,6 +180,8 @@ features! {
         /// A move's proposer chooses its target and reserves its space, and a restore keeps the
         /// queues of one group together.
         PlannedMoves = 9,
+        /// The entries of a stream client are stored, sent between nodes and backed up as chunks.
+        StreamChunks = 9,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

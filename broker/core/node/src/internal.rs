@@ -40,14 +40,11 @@ pub use crate::wiring::node::admin_handler::RequestHandler;
 pub mod streams {
     pub use leveret_queue::internal::{GroupRole, StreamStats, StreamTracking};
 
-    pub use crate::queues::replay_blocks::{
-        BlockChunk, BlockEncoder, BlockMessages, StreamMessage,
-    };
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;
     pub use crate::session::channel::streams::member::GroupMember;
     pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
-    pub use crate::session::channel::streams::reader::StreamReader;
+    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
     pub use crate::session::channel::streams::suspended::SuspendedRequest;
     pub use crate::session::stream_addresses::{StreamAddress, StreamLocator, StreamNodes};
 }

@@ -533,6 +533,10 @@ impl Store for BodyStore {
         self.reader.spawn(Box::new(move || drop(garbage)));
     }
 
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        self.reader.spawn(work);
+    }
+
     fn page_out(
         &self,
         queue: QueueId,

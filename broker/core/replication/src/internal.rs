@@ -8,6 +8,7 @@ pub use crate::protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
     RefusedPublishes, SettleMode, Settlement, ToLeader,
 };
+pub use crate::reader::blocks::{Block, BlockRequest};
 pub use crate::reply::StreamReply;
 pub use crate::session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
 pub use crate::session::lease::LeasePeriod;

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
+use leveret_queue::internal::LastChunk;
 use leveret_queue::{Location, Message, QueueId, QueueState, Run, Seq};
 use leveret_storage::{Record, RecordKind};
 
@@ -109,7 +110,7 @@ impl<'a> LiveMessages<'a> {
             let run = lookups.get_mut(index?)?.run_of(state, seq)?;
             is_here(run).then_some((*id, seq))
         };
-        let mut references = Vec::new();
+        let (mut references, mut last_chunk) = (Vec::new(), LastChunk::default());
         for op in reader.ops().map_while(Result::ok) {
             references.clear();
             if op.op == Op::Enqueue {
@@ -124,7 +125,7 @@ impl<'a> LiveMessages<'a> {
                 references.extend(op.places().filter_map(|(slot, seq)| live(index(slot), seq)));
             }
             if !references.is_empty() {
-                visit(&references, reader.message(&op));
+                visit(&references, reader.next_message(&op, &mut last_chunk));
             }
         }
     }

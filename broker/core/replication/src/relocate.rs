@@ -29,8 +29,9 @@ const TABLE_ITEM_BYTES: usize = 16;
 /// Relocation waits for the journal's writer while more than this is not written.
 const PENDING_BYTES_MAX: u64 = 8 << 20;
 
-/// Bytes of the op that holds a relocated message.
+/// Bytes of the op that holds a relocated message, which may be a whole chunk.
 fn op_bytes(references: usize, message: &Message) -> usize {
+    let message = message.chunk_of_view().map_or(message, |(op, _)| op);
     let (exchange, routing_key, properties, body) = message.content();
     let content = exchange.len() + routing_key.len() + properties.len() + body.len();
     ((32 + 2 * references).next_multiple_of(8) + 8 * references + content).next_multiple_of(8)
@@ -44,10 +45,17 @@ struct Meter {
     /// The bytes and the queues of the entry that would be open.
     entry_bytes: usize,
     queues: FxHashSet<QueueId>,
+    /// The stream and the first number of the last chunk.
+    chunk: Option<Reference>,
 }
 
 impl Meter {
     fn add(&mut self, segment: u32, references: &[Reference], message: &Message) -> u64 {
+        let view = message.chunk_of_view().zip(references.first());
+        let chunk = view.map(|((_, index), (id, seq))| (*id, seq.wrapping_sub(index.into())));
+        if std::mem::replace(&mut self.chunk, chunk) == chunk && chunk.is_some() {
+            return 0;
+        }
         if self.entry_bytes >= self.entry_bytes_max || segment != self.segment {
             (self.segment, self.entry_bytes) = (segment, 0);
             self.queues.clear();
@@ -77,17 +85,19 @@ where
     W: FnMut(Bytes, Vec<Reference>) -> Result<leveret_storage::Location, ReclaimError>,
 {
     fn add(&mut self, references: &[Reference], message: &Message) -> Result<(), ReclaimError> {
-        let bytes = op_bytes(references.len(), message);
-        if bytes >= self.entry_bytes_max || !self.entry.has_slots(references.len()) {
-            self.write_entry()?;
-        }
-        if !self.journal.has_room((self.entry.len() + bytes) as u64) {
-            // The message stays where it is, and keeps its segment until a later round.
-            return Ok(());
+        if !self.entry.continues_chunk(references, message) {
+            let bytes = op_bytes(references.len(), message);
+            if bytes >= self.entry_bytes_max || !self.entry.has_slots(references.len()) {
+                self.write_entry()?;
+            }
+            if !self.journal.has_room((self.entry.len() + bytes) as u64) {
+                // The message stays where it is, and keeps its segment until a later round.
+                return Ok(());
+            }
         }
         self.entry.relocated(references, message);
         self.references.extend_from_slice(references);
-        if self.entry.len() >= self.entry_bytes_max {
+        if self.entry.len() >= self.entry_bytes_max && !self.entry.is_inside_chunk() {
             self.write_entry()?;
         }
         Ok(())

@@ -233,10 +233,14 @@ impl Tracing {
         };
         let mut table: Vec<(QueueId, Seq)> = reader.queues().collect();
         let of = |queue: QueueId| watches.iter().any(|w| w.may_concern(queue));
+        if !table.iter().any(|(queue, _)| of(*queue)) {
+            return;
+        }
+        let mut last_chunk = leveret_queue::internal::LastChunk::default();
         for op in reader.ops().map_while(Result::ok) {
             match op.op {
                 Op::Enqueue => {
-                    let message = reader.message(&op);
+                    let message = reader.next_message(&op, &mut last_chunk);
                     let properties = message.properties();
                     let matches = |w: &Arc<Watch>| {
                         w.matches_ids(properties)

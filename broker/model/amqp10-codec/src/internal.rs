@@ -4,5 +4,5 @@
 pub use crate::message::foreign::{converted_headers, mark_converted, with_checked_original};
 pub use crate::message::hidden::{hidden_keys, with_hidden_keys, without_hidden_keys};
 pub use crate::message::verbatim::{
-    StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_verbatim,
+    StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_opaque, store_verbatim,
 };

@@ -384,8 +384,14 @@ impl CaptureReader {
             };
             let annotated = queue.amendments.as_ref();
             let annotated = annotated.and_then(|all| all.annotations_of(*seq));
-            let differs =
-                |first: &Message| annotated.is_some() || first.op_bytes() != next.op_bytes();
+            // Only one stream has the messages of a chunk.
+            let is_view = |message: &Message| message.chunk_of_view().is_some();
+            let differs = |first: &Message| {
+                annotated.is_some()
+                    || is_view(first)
+                    || is_view(next)
+                    || first.op_bytes() != next.op_bytes()
+            };
             if found.as_ref().is_some_and(differs) {
                 // Another message has the same key. The next call returns it.
                 break;

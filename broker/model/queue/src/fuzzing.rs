@@ -1,6 +1,8 @@
 //! The functions behind the fuzz targets and the corpus test. They panic when an invariant of the formats does not
 //! hold for the input.
 
+pub mod chunks;
+
 use bytes::Bytes;
 use leveret_bytes::ByteReader;
 
@@ -23,7 +25,11 @@ pub fn entry(data: &[u8]) {
         replay(&buf);
         return;
     };
-    assert_eq!(ops.len(), reader.ops_len() as usize);
+    assert_eq!(reader.stored_ops().count(), reader.ops_len() as usize);
+    if ops.iter().any(|op| op.record().is_some()) {
+        chunks::check_entry(&buf);
+        return replay(&buf);
+    }
     let queues: Vec<(u64, Seq)> = reader.queues().collect();
     let id = |slot: u16| {
         queues

@@ -91,15 +91,27 @@ impl Offers {
                 continue;
             };
             let is_taken = taken.next_if_eq(&offer).is_some();
-            report(*queue, || match is_taken {
-                true if passed_on.contains(&(op, slot)) => Event::PassedOn(*next, &message),
-                true => Event::Admitted(*next, &message),
-                false if duplicates.contains(&(op, slot)) => {
-                    Event::Refused(Reason::Duplicate, &message)
+            let messages = if message.is_chunk() {
+                // Admission has removed the duplicates from the window.
+                let kept = message.chunk_window();
+                for repeated in message.views_in(0..kept.start) {
+                    report(*queue, || Event::Refused(Reason::Duplicate, &repeated));
                 }
-                false => Event::Refused(Reason::MaxLen, &message),
-            });
-            *next = next.saturating_add(is_taken.into());
+                Vec::from_iter(message.views())
+            } else {
+                vec![message]
+            };
+            for message in &messages {
+                report(*queue, || match is_taken {
+                    true if passed_on.contains(&(op, slot)) => Event::PassedOn(*next, message),
+                    true => Event::Admitted(*next, message),
+                    false if duplicates.contains(&(op, slot)) => {
+                        Event::Refused(Reason::Duplicate, message)
+                    }
+                    false => Event::Refused(Reason::MaxLen, message),
+                });
+                *next = next.saturating_add(is_taken.into());
+            }
         }
     }
 }

@@ -3,8 +3,8 @@
 
 pub use crate::activity::{DiscardRun, Totals, WaitTimes};
 pub use crate::dedup::receipt::Receipt;
+pub use crate::entry::chunk::{LastChunk, SavedChunk, read_chunks};
 pub use crate::entry::copies::{find_copies, has_copies};
-pub use crate::entry::in_place::visit_messages;
 pub use crate::entry::tracking::NamedPublish;
 pub use crate::handover::GroupNotes;
 pub use crate::holds::{Hold, observe_holds};

@@ -190,6 +190,12 @@ pub trait Store: Send + Sync {
     /// Drops a value that takes long to free, on another thread if the store has one.
     fn dispose(&self, _garbage: Box<dyn Send>) {}
 
+    /// Runs long work, on another thread if the store has one.
+    #[doc(hidden)]
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+
     /// Writes one transient message out; the location has [`Location::PAGED`] set.
     ///
     /// # Errors

@@ -72,6 +72,11 @@ impl CopyEntry {
         self.ops.len()
     }
 
+    /// See [`EntryBuilder::is_inside_chunk`].
+    pub fn is_inside_chunk(&self) -> bool {
+        self.ops.is_inside_chunk()
+    }
+
     /// Adds a message of a priority level, with its number in each queue.
     pub fn add(&mut self, places: &[(QueueId, Seq)], level: u8, message: &Message) {
         if let Some((queue, _)) = places.first().filter(|_| level != self.level) {

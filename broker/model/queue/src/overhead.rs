@@ -30,13 +30,6 @@ pub(crate) fn of_op(op: &[u8]) -> u32 {
 }
 
 impl Message {
-    /// The size of its exchange name, routing key and properties, plus a fixed amount.
-    #[doc(hidden)]
-    #[inline]
-    pub fn overhead(&self) -> u32 {
-        of_op(self.op())
-    }
-
     /// The size of its body and its overhead.
     #[doc(hidden)]
     #[inline]

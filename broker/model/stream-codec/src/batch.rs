@@ -59,6 +59,13 @@ pub struct Batch<'a> {
 #[derive(Debug, Clone)]
 pub struct Records<'a>(Reader<'a>);
 
+impl Records<'_> {
+    /// The length of the remaining messages, with four bytes more for each.
+    pub fn bytes(&self) -> usize {
+        self.0.0.len()
+    }
+}
+
 impl<'a> Iterator for Records<'a> {
     type Item = &'a [u8];
 
@@ -150,7 +157,9 @@ fn decompress(
     let length = match compression {
         Compression::GZIP => read(&mut flate2::bufread::MultiGzDecoder::new(data))?,
         Compression::SNAPPY => read(&mut snap::read::FrameDecoder::new(data))?,
-        Compression::LZ4 => read(&mut lz4_flex::frame::FrameDecoder::new(data))?,
+        Compression::LZ4 => {
+            return crate::lz4::decompress(data, limit, out).ok_or(BatchError::Damaged);
+        }
         Compression::ZSTD => decompress_zstd(data, limit, out)?,
         _ => return Err(BatchError::UnknownCompression),
     };

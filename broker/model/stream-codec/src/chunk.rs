@@ -14,11 +14,14 @@ use crate::entry::Entry;
 use crate::field::{Field, Malformed, Reader};
 use crate::frame::{Header, end_frame, set_size};
 use crate::numbers::Key;
+use crate::stored::StoredChunk;
 
 pub const CHUNK_HEADER_BYTES: usize = 48;
 const MAGIC: u8 = 0x50;
 /// The type of a chunk with messages. RabbitMQ's other types hold stored offsets.
 const USER_CHUNK: u8 = 0;
+/// Hashing fewer bytes costs less than combining their known checksum.
+const COMBINED_BYTES_MIN: usize = 4 << 10;
 
 /// A chunk as it is on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,29 +107,6 @@ impl<'a> Field<'a> for Chunk<'a> {
     }
 }
 
-/// Appends a Deliver frame up to its chunk, and returns the frame's start.
-fn begin_deliver(out: &mut Vec<u8>, subscription: u8, committed: Option<u64>) -> usize {
-    let version = 1 + u16::from(committed.is_some());
-    let frame_start = Header::Command(Key::DELIVER, version).begin(out);
-    out.put_u8(subscription);
-    if let Some(committed) = committed {
-        out.put_u64(committed);
-    }
-    frame_start
-}
-
-/// Appends the start of a Deliver frame whose chunk of `chunk_bytes` is already encoded.
-pub fn put_deliver_head(
-    out: &mut Vec<u8>,
-    subscription: u8,
-    committed: Option<u64>,
-    chunk_bytes: usize,
-) {
-    let frame_start = begin_deliver(out, subscription, committed);
-    let end = out.len() + chunk_bytes;
-    set_size(out, frame_start, end);
-}
-
 /// Builds a Deliver frame in place, at the end of a buffer. Nothing else may change the buffer
 /// between `begin` and `finish`.
 #[derive(Debug)]
@@ -135,7 +115,13 @@ pub struct ChunkWriter {
     data_start: usize,
     last_entry_start: usize,
     first_offset: u64,
-    messages: u16,
+    entries: u16,
+    records: u32,
+    /// The checksum of the entries up to the position `hashed_end` of the buffer.
+    crc: crc32fast::Hasher,
+    hashed_end: usize,
+    /// The bytes of entries that the caller sends between those of the buffer.
+    outside_bytes: usize,
 }
 
 impl ChunkWriter {
@@ -146,31 +132,36 @@ impl ChunkWriter {
         committed: Option<u64>,
         first_offset: u64,
     ) -> ChunkWriter {
-        let frame_start = begin_deliver(out, subscription, committed);
+        let version = 1 + u16::from(committed.is_some());
+        let frame_start = Header::Command(Key::DELIVER, version).begin(out);
+        out.put_u8(subscription);
+        if let Some(committed) = committed {
+            out.put_u64(committed);
+        }
         out.put_bytes(0, CHUNK_HEADER_BYTES);
         ChunkWriter {
             frame_start,
             data_start: out.len(),
             last_entry_start: out.len(),
             first_offset,
-            messages: 0,
+            entries: 0,
+            records: 0,
+            crc: crc32fast::Hasher::new(),
+            hashed_end: out.len(),
+            outside_bytes: 0,
         }
     }
 
-    /// The position of the chunk's header in the buffer.
-    pub fn chunk_start(&self) -> usize {
-        self.data_start - CHUNK_HEADER_BYTES
-    }
-
-    /// The offsets of the messages so far.
-    pub fn offsets(&self) -> std::ops::Range<u64> {
-        self.first_offset..self.first_offset + u64::from(self.messages)
-    }
-
-    /// Whether the message at `offset` can be the chunk's next one.
+    /// The size of the frame so far.
     #[inline]
-    pub fn continues_at(&self, offset: u64) -> bool {
-        self.messages < u16::MAX && offset == self.first_offset + u64::from(self.messages)
+    pub fn bytes(&self, out: &[u8]) -> usize {
+        out.len() - self.frame_start + self.outside_bytes
+    }
+
+    /// Whether this many entries, whose first message is at `offset`, can be the next ones.
+    #[inline]
+    pub fn continues_at(&self, offset: u64, entries: u16) -> bool {
+        entries <= u16::MAX - self.entries && offset == self.first_offset + u64::from(self.records)
     }
 
     /// Adds the message that `write` appends to the buffer.
@@ -182,7 +173,29 @@ impl ChunkWriter {
         // An entry's length has the same form as a frame's size.
         end_frame(out, start);
         self.last_entry_start = start;
-        self.messages += 1;
+        self.entries += 1;
+        self.records += 1;
+    }
+
+    /// Adds the entries of a stored chunk. Unless they are `is_copied` to the buffer, the caller
+    /// sends them at its current end.
+    pub fn push_stored(&mut self, out: &mut Vec<u8>, chunk: &StoredChunk<'_>, is_copied: bool) {
+        let (start, bytes) = (out.len(), chunk.data.len());
+        if is_copied {
+            out.extend_from_slice(chunk.data);
+        } else {
+            self.outside_bytes += bytes;
+        }
+        let known = crc32fast::Hasher::new_with_initial_len(chunk.crc, bytes as u64);
+        if self.entries == 0 {
+            (self.crc, self.hashed_end) = (known, out.len());
+        } else if !is_copied || bytes >= COMBINED_BYTES_MIN {
+            self.crc.update(&out[self.hashed_end..start]);
+            self.crc.combine(&known);
+            self.hashed_end = out.len();
+        }
+        self.entries += chunk.entries;
+        self.records += u32::from(chunk.records);
     }
 
     /// Fills in the chunk's header and the frame's size.
@@ -190,31 +203,29 @@ impl ChunkWriter {
         self.finish_before(out, timestamp_ms, &[]);
     }
 
-    /// Like [`Self::finish`], if the caller sends `tail` after the buffer as the end of the last
-    /// message. A large body is then not copied.
-    pub fn finish_before(self, out: &mut [u8], timestamp_ms: i64, tail: &[&[u8]]) {
+    /// Like [`Self::finish`], if the caller sends `tail` after the buffer as the end of the message
+    /// that it has pushed last. A large body is then not copied.
+    pub fn finish_before(mut self, out: &mut [u8], timestamp_ms: i64, tail: &[&[u8]]) {
         let end = out.len() + tail.iter().map(|part| part.len()).sum::<usize>();
-        set_size(out, self.frame_start, end);
-        if self.messages > 0 {
+        set_size(out, self.frame_start, end + self.outside_bytes);
+        if end > out.len() {
             set_size(out, self.last_entry_start, end);
         }
-        let data = &out[self.data_start..];
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(data);
-        tail.iter().for_each(|part| crc.update(part));
+        self.crc.update(&out[self.hashed_end..]);
+        tail.iter().for_each(|part| self.crc.update(part));
         let chunk = Chunk {
             kind: USER_CHUNK,
-            entries: self.messages,
-            records: self.messages.into(),
+            entries: self.entries,
+            records: self.records,
             timestamp_ms,
             // An epoch orders the copies of a chunk that RabbitMQ may truncate. Leveret never
             // replaces a committed message, so a stream stays in its first epoch.
             epoch: 1,
             first_offset: self.first_offset,
-            crc: crc.finalize(),
-            data,
+            crc: self.crc.finalize(),
+            data: &[],
         };
-        let header = chunk.header(end - self.data_start);
+        let header = chunk.header(end + self.outside_bytes - self.data_start);
         out[self.data_start - CHUNK_HEADER_BYTES..self.data_start].copy_from_slice(&header);
     }
 }

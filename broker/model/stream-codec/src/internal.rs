@@ -2,7 +2,7 @@
 //! release.
 
 pub use crate::batch::{Batch, BatchError, Compression, Records};
-pub use crate::chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter, put_deliver_head};
+pub use crate::chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter};
 pub use crate::client_frame::ClientFrame;
 pub use crate::copied::CopiedMessage;
 pub use crate::entry::{Entry, Publish, Published, put_publish};
@@ -12,3 +12,4 @@ pub use crate::numbers::{Code, Key};
 pub use crate::request::{CommandVersion, OffsetSpec, Pairs, Request};
 pub use crate::response::{Broker, Response, ResponseBody, StreamMetadata};
 pub use crate::server_frame::ServerFrame;
+pub use crate::stored::{CHUNK_BYTES_MAX, NewChunk, StoredChunk};

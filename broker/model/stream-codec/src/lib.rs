@@ -27,9 +27,11 @@ mod frame;
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod internal;
+mod lz4;
 mod numbers;
 mod request;
 mod response;
 mod server_frame;
+mod stored;
 #[cfg(test)]
 mod tests;

@@ -43,7 +43,7 @@ fn a_written_chunk_has_its_messages_and_checksum() {
     let mut out = Vec::new();
     let mut writer = ChunkWriter::begin(&mut out, 3, Some(9), 7);
     writer.push(&mut out, |out| out.extend_from_slice(b"one"));
-    assert!(writer.continues_at(8) && !writer.continues_at(9));
+    assert!(writer.continues_at(8, 1) && !writer.continues_at(9, 1));
     writer.push(&mut out, |_| {});
     writer.finish(&mut out, 1_000);
     let frame = next_frame(&out, 100).unwrap().unwrap();

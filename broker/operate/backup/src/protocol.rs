@@ -138,6 +138,9 @@ pub(crate) enum PartStep {
         /// The file has states and notes.
         #[serde(default)]
         with_state: bool,
+        /// The file has the chunks of streams as they are stored.
+        #[serde(default)]
+        with_chunks: bool,
     },
     /// Reads the next bytes of a sequence of message payloads, each after its length as `u32`. A
     /// length is never split between two reads. There are no bytes at the end.

@@ -11,6 +11,7 @@
 
 mod chunks;
 mod connection;
+mod entries;
 mod error;
 #[doc(hidden)]
 pub mod internal;

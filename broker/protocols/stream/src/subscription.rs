@@ -5,13 +5,20 @@ use std::time::Duration;
 
 use leveret_amqp10_codec::internal::StreamFilter;
 use leveret_node::internal::ListedSubscription;
-use leveret_node::internal::streams::{GroupMember, GroupRole, OffsetSpec, StreamReader};
+use leveret_node::internal::streams::{
+    GroupMember, GroupRole, OffsetSpec, StreamMessage, StreamReader,
+};
 use leveret_node::session::{ClientSession, SessionChannel};
 use leveret_topology::QueueInfo;
 
-use crate::chunks::{CHUNK_BYTES_MAX, Chunks, encode_block};
+use crate::chunks::Chunks;
 use crate::timer::Timer;
 use crate::writer::Writer;
+
+/// The size of a Deliver frame without its entries.
+const DELIVER_HEAD_BYTES: usize = 65;
+/// The most single messages that a filtered reader gets without wanting them, between two wanted ones.
+const BRIDGED_MAX: usize = 64;
 
 /// A pause between the response to Subscribe and the subscription's first chunk. If one read has
 /// both, the JavaScript client calls the application's handler before it has returned the consumer.
@@ -51,6 +58,42 @@ pub(crate) fn member_tag(id: u8) -> Vec<u8> {
     format!("stream.member-{id}").into_bytes()
 }
 
+/// Whether a reader with this filter wants a message, or any message of a chunk.
+#[inline]
+fn is_wanted(filter: &StreamFilter, next: StreamMessage<'_>) -> bool {
+    match next.message.as_chunk() {
+        Some(chunk) => chunk
+            .filter_values()
+            .any(|value| filter.matches_value(value)),
+        None => filter.matches(next.message.content().2),
+    }
+}
+
+/// How many of the messages, of which the first is unwanted, join the open chunk so that it can take
+/// the next wanted one. Each message of a stream with mixed values would otherwise cost a credit.
+fn bridge<'a>(
+    messages: impl Iterator<Item = StreamMessage<'a>> + Clone,
+    filter: &StreamFilter,
+    chunks: &Chunks<'_>,
+) -> Option<usize> {
+    let first = messages.clone().next()?;
+    let mut bytes = 0;
+    for (next, offset) in messages.take(BRIDGED_MAX).zip(first.offset..) {
+        bytes += next.message.encoded_len();
+        let is_neighbour = (next.offset, next.timestamp_ms) == (offset, first.timestamp_ms);
+        if !is_neighbour || !chunks.continues_with(first, BRIDGED_MAX as u16, bytes) {
+            return None;
+        }
+        if is_wanted(filter, next) {
+            return Some((offset - first.offset) as usize);
+        }
+        if next.message.message_count() > 1 {
+            return None;
+        }
+    }
+    None
+}
+
 impl Subscription {
     pub fn start_reading(&mut self, reader: StreamReader, start: OffsetSpec) {
         self.reader = Some(reader);
@@ -78,48 +121,44 @@ impl Subscription {
         let (Some(reader), None | Some(GroupRole::Active)) = (&mut self.reader, role) else {
             return false;
         };
-        if !self.start_delay.is_over() || !reader.has_messages() {
+        if self.credit == 0 || !self.start_delay.is_over() || !reader.has_messages() {
             return false;
         }
-        // A member of a group gets only deliveries, which end when the leader replaces the member.
-        if self.credit > 0
-            && self.filter.is_none()
-            && role.is_none()
-            && writer.frame_max >= CHUNK_BYTES_MAX
-        {
-            reader.try_replay(client, encode_block);
-        }
+        let chunk_bytes_max = writer.frame_max.saturating_sub(DELIVER_HEAD_BYTES);
+        reader.fill(channel, client, chunk_bytes_max, role.is_some());
         let committed = writer
             .sends_committed_offset
             .then(|| reader.last_offset(client).unwrap_or(0));
         let mut chunks = Chunks::new(self.id, committed, &mut self.credit, writer);
-        let (mut sent, mut next_offset) = (0, None);
-        let is_replaying = reader.replay(channel, client, |block, chunk| {
-            let is_taken = chunks.add_encoded(block, chunk);
-            if is_taken {
-                sent += chunk.offsets.end - chunk.offsets.start;
-                next_offset = Some(chunk.offsets.end);
-            }
-            is_taken
-        });
-        if !is_replaying {
-            reader.read(channel, client, |message| {
-                let is_wanted = self
-                    .filter
-                    .as_ref()
-                    .is_none_or(|filter| filter.matches(message.message.content().2));
-                let is_taken = !is_wanted || chunks.add(message);
-                sent += u64::from(is_wanted && is_taken);
-                next_offset = Some(message.offset + u64::from(is_taken));
-                is_taken
+        let (mut taken, mut sent, mut bridged, mut next_offset) = (0, 0, 0, None);
+        let mut unread = reader.unread(client);
+        while let (from_next, Some(next)) = (unread.clone(), unread.next()) {
+            let is_sent = self.filter.as_ref().is_none_or(|filter| {
+                if bridged == 0 && !is_wanted(filter, next) {
+                    let Some(count) = bridge(from_next, filter, &chunks) else {
+                        return false;
+                    };
+                    bridged = count;
+                }
+                bridged = bridged.saturating_sub(1);
+                true
             });
+            next_offset = Some(next.offset);
+            if is_sent && !chunks.add(next) {
+                break;
+            }
+            let count = next.message.message_count();
+            (taken, sent) = (taken + 1, sent + u64::from(is_sent) * count);
+            next_offset = Some(next.offset + count);
         }
+        drop(unread);
         chunks.finish();
+        reader.finish(channel, client, taken);
         self.listed.add_consumed(sent);
         self.listed.set_credits(self.credit.into());
         if next_offset.is_some() {
             self.listed.set_next_offset(next_offset);
         }
-        !is_replaying && self.credit > 0 && reader.has_messages()
+        self.credit > 0 && reader.has_messages()
     }
 }

@@ -1,20 +1,27 @@
 //! The operator's own virtual host, whose messages no client consumes.
 //!
 //! Its content is therefore known at any time. Each confirmed message must be in each queue once,
-//! intact and in order, after any number of compactions, backups and restores.
+//! intact and in order, after any number of compactions, backups and restores. The stream also gets
+//! chunks from a client of the stream protocol.
 
 use std::cell::{Cell, RefCell};
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
+use leveret_client::internal::StreamClient;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_protocol::Method;
 use leveret_protocol::method::{
     BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
+};
+use leveret_stream_codec::internal::{
+    Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
 };
 use tokio::time::{Duration, timeout};
 
 use super::Procedure;
 use crate::checks::Check;
+use crate::network;
 use crate::world::{NodeId, Stored};
 
 pub(super) const VHOST: &str = "archive";
@@ -37,6 +44,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Archive {
     next: Cell<u64>,
     confirmed: RefCell<Vec<u64>>,
+    /// The messages that only the stream gets.
+    in_chunks: RefCell<Vec<u64>>,
 }
 
 impl Archive {
@@ -129,6 +138,48 @@ impl Procedure {
         }
     }
 
+    /// Publishes one message and a compressed batch of two in one frame of the stream protocol.
+    async fn add_chunk(&self) -> Result<(), Closed> {
+        let archive = &self.operator.archive;
+        let address = format!("amqp://guest:guest@{}:5552", network::ip(self.member()));
+        let uri = Uri::parse(&address).expect("a URI");
+        let mut client = StreamClient::connect(&uri, VHOST, "operator").await?;
+        let declare = Request::DeclarePublisher {
+            publisher: 0,
+            reference: "",
+            stream: "stream",
+        };
+        client.call(declare).await?;
+        let first = archive.next.replace(archive.next.get() + 3);
+        archive.in_chunks.borrow_mut().extend(first..first + 3);
+        let (single, mut packed) = (body(first), Vec::new());
+        let batch = Batch::pack(
+            Compression::LZ4,
+            [first + 1, first + 2].map(body),
+            &mut packed,
+        );
+        let batch = Published {
+            id: 2,
+            filter: None,
+            entry: Entry::Batch(batch.expect("a small batch")),
+        };
+        put_publish(
+            client.output(),
+            0,
+            false,
+            [Published::message(1, &single), batch],
+        );
+        let reply = timeout(REPLY_TIMEOUT, client.next_frame()).await;
+        let reply = reply.map_err(|_| Closed::Lost("timed out".to_owned()))??;
+        match ServerFrame::parse(&reply) {
+            Ok(ServerFrame::PublishConfirm { ids, .. }) if ids == [1, 2] => {
+                archive.confirmed.borrow_mut().extend(first..first + 3);
+                Ok(())
+            }
+            other => Err(Closed::Lost(format!("{other:?}"))),
+        }
+    }
+
     /// Publishes `count` messages, each after `ballast_bytes` that are purged at the end.
     pub(super) async fn add_to_archive(
         &self,
@@ -144,6 +195,10 @@ impl Procedure {
             confirmed(&mut client, 2 * published).await?;
             self.world.note(format_args!("operator: archived {number}"));
             archive.confirmed.borrow_mut().push(number);
+            let plan = self.world.plan();
+            if plan.starts_with(ClusterFeature::StreamChunks.since()) && self.one_in(3) {
+                self.add_chunk().await?;
+            }
         }
         client
             .call(QueuePurge {
@@ -193,7 +248,10 @@ impl Procedure {
     pub(super) async fn verify_archive(&self, node: NodeId, expected: &[u64]) {
         let read = async || self.read_archive(node).await.map_err(|it| it.to_string());
         let queues = self.insist("read its queues", read).await;
-        for ((name, _, replicas), found) in QUEUES.into_iter().zip(queues) {
+        for ((name, kind, replicas), found) in QUEUES.into_iter().zip(queues) {
+            let in_chunks = self.operator.archive.in_chunks.borrow();
+            let mut expected = expected.to_vec();
+            expected.retain(|number| kind == "stream" || !in_chunks.contains(number));
             let replicas = replicas.or(self.world.plan().default_replicas());
             let detail = || format!("{name} on n{node} has {found:?}; confirmed were {expected:?}");
             let is_repeated = (1..found.len()).any(|at| found[..at].contains(&found[at]));

@@ -22,7 +22,6 @@ mod key_sweep;
 pub(crate) mod local;
 mod packed_sender;
 pub(crate) mod partitions;
-pub(crate) mod replay_blocks;
 mod replicated;
 pub(crate) mod reports;
 mod requests;
@@ -74,7 +73,8 @@ pub struct Queues {
     base: Arc<Base>,
     groups: Vec<Arc<QueueGroup>>,
     mode: Arc<Mode>,
-    pub(crate) replay_blocks: Arc<replay_blocks::ReplayBlocks>,
+    /// The memory of the blocks that the replays of streams hold.
+    pub(crate) replay_bytes: Arc<std::sync::atomic::AtomicUsize>,
     pub(crate) history_gates: history_gates::Gates,
     /// A dead letter can be addressed to a consumer of direct replies.
     pub(crate) reply_routes: Arc<ReplyRoutes>,
@@ -102,7 +102,7 @@ impl Queues {
             base: Arc::clone(base),
             groups,
             mode: Arc::clone(mode),
-            replay_blocks: Arc::default(),
+            replay_bytes: Arc::default(),
             history_gates: Default::default(),
             reply_routes: Arc::default(),
             dead_letters: DeadLetters::new(base),

@@ -103,6 +103,14 @@ pub(crate) fn local_run(queues: &Queues, stream: &QueueInfo, seq: Seq) -> Option
         .then_some((group_id, run))
 }
 
+/// Whether the leader cannot have replaced a reader's member of its consumer group unnoticed.
+pub(crate) fn has_lease(queues: &Queues, reader: &Subscription, now_ms: u64) -> bool {
+    match queues.group_handle(queues.group_of_consumer(&reader.queue, reader.slot)) {
+        Some(GroupHandle::Replicated(group)) => group.session().has_lease(now_ms),
+        _ => true,
+    }
+}
+
 /// Reports that a reader needs no delivery of these messages. The report may be lost or repeated.
 pub(crate) fn skip_replayed(queues: &Queues, reader: &Subscription, seqs: Range<Seq>, now_ms: u64) {
     match queues.group_handle(reader.queue.group) {

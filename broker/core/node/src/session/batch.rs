@@ -102,7 +102,7 @@ impl ClientSession {
         );
     }
 
-    fn count_fan_out(&mut self, queues: usize) {
+    pub(super) fn count_fan_out(&mut self, queues: usize) {
         self.places += queues;
         if self.parts.queues.is_replicated() {
             self.fanout_bytes += queues.saturating_sub(1) * TARGET_BYTES;
@@ -185,7 +185,7 @@ impl ClientSession {
         let bytes = entry.as_ref().map_or(0, EntryBuilder::len);
         let sync = !self.batch.confirms.is_empty();
         let is_awaited = match &entry {
-            Some(entry) => entry.ops() as usize == marks.len(),
+            Some(entry) => entry.ops() as usize <= marks.len(),
             // The confirm of a message in another group may wait for these settlements.
             None => sync,
         };

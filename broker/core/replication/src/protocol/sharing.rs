@@ -189,7 +189,7 @@ impl ReceivedBodies {
 #[inline]
 pub(crate) fn share_read(message: &mut Message) {
     static READ: LazyLock<ReceivedBodies> = LazyLock::new(ReceivedBodies::default);
-    if message.encoded_len() >= SHARED_BYTES_MIN {
+    if message.encoded_len() >= SHARED_BYTES_MIN && message.chunk_of_view().is_none() {
         READ.share(message);
     }
 }

@@ -7,10 +7,10 @@
 //!
 //! Until [`Reader::start`] is called, every read is done by its caller.
 
+pub(crate) mod blocks;
 mod cache;
 mod locator;
 mod piece;
-mod records;
 mod sequential;
 mod store;
 #[cfg(test)]

@@ -176,7 +176,7 @@ impl Piece {
         // The journal reads in chunks of 4 KiB or more, which may extend past the last record.
         match piece.buffer_bytes * 2 < read_bytes || piece.buffer_bytes < 4 * SHARED_BYTES_MAX {
             true => compact(&mut piece.messages),
-            false => piece.buffer_bytes = read_bytes,
+            false => piece.buffer_bytes = piece.buffer_bytes.max(read_bytes),
         }
         for stored in &mut piece.messages {
             crate::protocol::share_read(&mut stored.message);
@@ -264,17 +264,20 @@ pub(super) fn bytes_of(messages: &[Stored]) -> usize {
     messages.iter().map(|m| m.message.encoded_len()).sum()
 }
 
-/// Moves messages into one buffer that holds nothing else.
+/// Moves messages into one buffer that holds nothing else. The views of a chunk have their own.
 fn compact(messages: &mut [Stored]) {
-    if messages.is_empty() {
+    let is_single = |stored: &Stored| stored.message.chunk_of_view().is_none();
+    let singles = || messages.iter().filter(|stored| is_single(stored));
+    let bytes = singles().map(|stored| stored.message.encoded_len()).sum();
+    if bytes == 0 {
         return;
     }
-    let mut buffer = Vec::with_capacity(bytes_of(messages));
-    for stored in &*messages {
+    let mut buffer = Vec::with_capacity(bytes);
+    for stored in singles() {
         buffer.extend_from_slice(stored.message.op_bytes());
     }
     let (buffer, mut start) = (EntryBuf::owned(buffer, None), 0);
-    for stored in messages {
+    for stored in messages.iter_mut().filter(|stored| is_single(stored)) {
         let end = start + stored.message.op_bytes().len();
         if let Some(copy) = Message::in_buffer(&buffer, start..end) {
             stored.message = copy;

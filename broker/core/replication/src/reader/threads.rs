@@ -55,6 +55,8 @@ pub(super) struct Work {
     ahead: FxHashMap<QueueId, (GroupId, std::vec::IntoIter<Run>)>,
     /// The keys of `ahead`. The queues take turns, one run each.
     turns: VecDeque<QueueId>,
+    /// The reads of replays. Each replay has one block in flight at most.
+    reads: VecDeque<Job>,
     /// Other work. It takes one thread at most.
     jobs: VecDeque<Job>,
     is_in_job: bool,
@@ -127,6 +129,15 @@ impl Reader {
         self.shared.work_added.notify_one();
     }
 
+    /// Like [`Reader::spawn`], for a read that may run beside others.
+    pub fn spawn_read(&self, read: Job) {
+        if !self.is_started() {
+            return read();
+        }
+        self.shared.work.lock().reads.push_back(read);
+        self.shared.work_added.notify_one();
+    }
+
     /// Blocks for at most `timeout` while a request of the queue is open.
     pub fn wait_for(&self, queue: QueueId, timeout: Duration) {
         let keys = (queue, 0, Location::START)..=(queue, Seq::MAX, Location::NONE);
@@ -196,6 +207,8 @@ impl Shared {
                 work.is_in_job = true;
                 MutexGuard::unlocked(&mut work, job);
                 work.is_in_job = false;
+            } else if let Some(read) = work.reads.pop_front() {
+                MutexGuard::unlocked(&mut work, read);
             } else if let Some((wanted, run)) =
                 work.next_ahead(|queue| self.cache.lock().has_room_ahead(queue))
             {

@@ -1,7 +1,7 @@
 //! Messages of the stream protocol, whose consumers get exactly the published bytes.
 //!
-//! Such a message is stored like one of AMQP 1.0, so the other protocols read it without a case of
-//! their own. Its original has one of three forms, which need cluster version 8:
+//! Outside a chunk, such a message has the form of one of AMQP 1.0, so the other protocols read it
+//! without a case of their own. Its original has one of three forms, which need cluster version 8:
 //!
 //! | original | published bytes |
 //! |---|---|
@@ -42,16 +42,24 @@ fn plain_data(message: &[u8]) -> Option<&[u8]> {
     }
 }
 
+fn put_start(out: &mut Vec<u8>, kind: u8, filter: Option<&[u8]>) {
+    out.push(kind);
+    put(out, filter.map_or(Value::Null, Value::Binary));
+}
+
+/// Replaces `out` with the stored properties of a message whose published bytes are its body.
+pub fn store_opaque(filter: Option<&[u8]>, out: &mut Vec<u8>) {
+    out.clear();
+    out.extend_from_slice(&NO_PROPERTIES);
+    append_original(out, |out| put_start(out, OPAQUE_KIND, filter));
+}
+
 /// Replaces `out` with the stored properties of a published message, and returns its stored body.
 pub fn store_verbatim<'a>(
     message: &'a [u8],
     filter: Option<&[u8]>,
     out: &mut Vec<u8>,
 ) -> Cow<'a, [u8]> {
-    let put_start = |out: &mut Vec<u8>, kind| {
-        out.push(kind);
-        put(out, filter.map_or(Value::Null, Value::Binary));
-    };
     let data = plain_data(message);
     if data.is_none()
         && !message.is_empty()
@@ -61,7 +69,7 @@ pub fn store_verbatim<'a>(
         let bare_bytes = sections.bare_head.len() + sections.body.len() + sections.footer.len();
         let mut body = Cow::default();
         append_original(out, |out| {
-            put_start(out, VERBATIM_KIND);
+            put_start(out, VERBATIM_KIND, filter);
             put(out, Value::Binary(&message[..message.len() - bare_bytes]));
             body = inbound::put_bare_message(&sections, out);
         });
@@ -73,7 +81,7 @@ pub fn store_verbatim<'a>(
     } else {
         let kind = data.map_or(OPAQUE_KIND, |_| VERBATIM_KIND);
         out.extend_from_slice(&NO_PROPERTIES);
-        append_original(out, |out| put_start(out, kind));
+        append_original(out, |out| put_start(out, kind, filter));
     }
     data.unwrap_or(message).into()
 }
@@ -155,6 +163,11 @@ impl StreamFilter {
                 .headers()
                 .and_then(|headers| headers.get(b"x-stream-filter-value")?.as_longstr()),
         };
+        self.matches_value(value)
+    }
+
+    /// Whether the consumer gets a message with this filter value.
+    pub fn matches_value(&self, value: Option<&[u8]>) -> bool {
         value.map_or(self.matches_unfiltered, |value| {
             value == UNKNOWN_FILTER_VALUE || self.values.contains(value)
         })

@@ -36,6 +36,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::chunk::LastChunk;
 use super::{EntryBuf, EntryError, EntryReader, Op, u32_at, u64_at};
 use crate::{Location, QueueId, Seq, Stored};
 
@@ -454,7 +455,7 @@ fn read_entry(
     let mut awaited = out
         .last()
         .map_or(wanted.start, |last| last.seq.saturating_add(1));
-    let mut later = Vec::new();
+    let (mut later, mut last_chunk) = (Vec::new(), LastChunk::default());
     for op in reader.ops() {
         let op = op?;
         let Some(seq) = op.seq_in(slot, &mut next) else {
@@ -467,7 +468,7 @@ fn read_entry(
         }
         let stored = Stored {
             seq,
-            message: reader.message(&op),
+            message: reader.next_message(&op, &mut last_chunk),
             location,
         };
         // The numbers of Enqueue ops ascend, so no lower one can follow.

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-pub(crate) use self::admission::Verdict;
+pub(crate) use self::admission::{Offer, Verdict};
 pub use self::large::BodyBuffer;
+use super::chunk::OpenChunk;
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
     COUNTS_OVERHEAD, DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER,
@@ -75,6 +76,7 @@ pub struct EntryBuilder {
     last: Option<(QueueId, u16)>,
     /// Where the last Settle op begins, if it is the last op: ranges are added to it.
     open_settle: Option<(usize, u16, u8)>,
+    pub(super) open_chunk: Option<OpenChunk>,
     /// The offset of this node's clock ahead of the one that timestamped the messages, if known.
     ahead_ms: Option<i64>,
     /// The end of the first op, which is not in `buf` and does not count in the op's length yet. See
@@ -123,6 +125,7 @@ impl EntryBuilder {
             durable: false,
             last: None,
             open_settle: None,
+            open_chunk: None,
             ahead_ms: None,
             omitted: None,
             reference_at: 0,
@@ -164,7 +167,7 @@ impl EntryBuilder {
     }
 
     #[inline]
-    fn slot(&mut self, queue: QueueId) -> u16 {
+    pub(super) fn slot(&mut self, queue: QueueId) -> u16 {
         if let Some((last, slot)) = self.last
             && last == queue
         {
@@ -207,17 +210,17 @@ impl EntryBuilder {
     }
 
     #[inline(always)]
-    fn begin(&mut self, kind: u8, flags: u8, slots: usize) -> usize {
+    pub(super) fn begin(&mut self, kind: u8, flags: u8, slots: usize) -> usize {
         let at = self.buf.len();
         let [low, high] = queue_count(slots).to_le_bytes();
         self.buf
             .extend_from_slice(&[kind, flags, low, high, 0, 0, 0, 0]);
         self.ops += 1;
-        self.open_settle = None;
+        (self.open_settle, self.open_chunk) = (None, None);
         at
     }
 
-    fn end(&mut self, at: usize) {
+    pub(super) fn end(&mut self, at: usize) {
         let padded = pad8(self.buf.len());
         self.buf.resize(padded, 0);
         let length = (padded - at) as u32;
@@ -317,17 +320,8 @@ impl EntryBuilder {
         message: &NewMessage<'_>,
         redelivered: bool,
     ) -> bool {
-        if !self.has_slots(positions.len()) {
+        if !self.accept_positions(positions) {
             return false;
-        }
-        for &(queue, position) in positions {
-            let at = usize::from(self.slot(queue));
-            let slot = &mut self.slots[at];
-            if slot.enqueues == 0 {
-                slot.seq_first = position;
-            } else if slot.seq_first.checked_add(slot.enqueues.into()) != Some(position) {
-                return false;
-            }
         }
         let queues: Vec<QueueId> = positions.iter().map(|(queue, _)| *queue).collect();
         let at = self.buf.len();
@@ -337,6 +331,19 @@ impl EntryBuilder {
             self.buf[at + 1] |= FLAG_AGAIN;
         }
         true
+    }
+
+    /// Whether a restored op can have these positions. The first one of a queue is recorded.
+    pub(super) fn accept_positions(&mut self, positions: &[(QueueId, u64)]) -> bool {
+        self.has_slots(positions.len())
+            && positions.iter().all(|&(queue, position)| {
+                let at = usize::from(self.slot(queue));
+                let slot = &mut self.slots[at];
+                if slot.enqueues == 0 {
+                    slot.seq_first = position;
+                }
+                slot.seq_first.checked_add(slot.enqueues.into()) == Some(position)
+            })
     }
 
     /// Makes the queues count the overhead of these restored messages, and of all later ones.
@@ -444,6 +451,9 @@ impl EntryBuilder {
 
     /// Adds a relocated message, with its sequence number in each queue.
     pub fn relocated(&mut self, places: &[(QueueId, Seq)], message: &super::Message) {
+        if let (Some(chunk), &[place]) = (message.chunk_of_view(), places) {
+            return self.relocated_view(place, message, chunk);
+        }
         self.durable = true;
         let (exchange, routing_key, properties, body) = message.content();
         let (expires, expiration) = super::expiration_field(message.expiration_ms());

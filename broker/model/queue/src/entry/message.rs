@@ -7,8 +7,12 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 
+use super::chunk::view::Views;
 use super::{EntryBuilder, NewMessage};
-use super::{FLAG_EXPIRATION, FLAG_PERSISTENT, MESSAGE_HEADER, u16_at, u32_at, u64_at};
+use super::{
+    FLAG_EXPIRATION, FLAG_PERSISTENT, KIND_ENQUEUE, KIND_RELOCATED, KIND_RELOCATED_CHUNK,
+    MESSAGE_HEADER, chunk, u16_at, u32_at, u64_at,
+};
 
 /// Counts the bytes of entries in memory for the memory budget, and pools a few empty buffers.
 /// Under load, one thread allocates entries and another frees them thousands of times a second,
@@ -73,6 +77,8 @@ enum Data {
     /// A slice of a batch, and the size of the whole batch that it pins. The batch does its own
     /// accounting.
     Part(Bytes, usize),
+    /// A chunk op, for its views.
+    Views(Box<Views>),
 }
 
 /// The bytes of one entry, shared by its messages, the journal writer and replication.
@@ -99,11 +105,15 @@ impl EntryBuf {
         Arc::new(EntryBuf(Data::Part(data, batch_bytes)))
     }
 
+    pub(super) fn views(views: Views) -> Arc<Self> {
+        Arc::new(EntryBuf(Data::Views(Box::new(views))))
+    }
+
     /// The same bytes as `Bytes`, without copying.
     pub fn to_bytes(self: &Arc<Self>) -> Bytes {
         match &self.0 {
             Data::Shared(bytes) | Data::Part(bytes, _) => bytes.clone(),
-            Data::Owned(..) => Bytes::from_owner(Owner(self.clone())),
+            Data::Owned(..) | Data::Views(_) => Bytes::from_owner(Owner(self.clone())),
         }
     }
 
@@ -112,7 +122,7 @@ impl EntryBuf {
         match Arc::try_unwrap(entry) {
             Ok(mut entry) => match &mut entry.0 {
                 Data::Owned(data, _) => std::mem::take(data),
-                Data::Shared(bytes) | Data::Part(bytes, _) => bytes.to_vec(),
+                _ => entry.to_vec(),
             },
             Err(entry) => entry.to_vec(),
         }
@@ -123,7 +133,7 @@ impl EntryBuf {
         match &self.0 {
             Data::Owned(data, _) => data.capacity(),
             Data::Part(_, batch_bytes) => *batch_bytes,
-            Data::Shared(_) => 0,
+            Data::Shared(_) | Data::Views(_) => 0,
         }
     }
 }
@@ -144,6 +154,7 @@ impl std::ops::Deref for EntryBuf {
         match &self.0 {
             Data::Owned(data, _) => data,
             Data::Shared(bytes) | Data::Part(bytes, _) => bytes,
+            Data::Views(_) => &[],
         }
     }
 }
@@ -171,11 +182,16 @@ impl fmt::Debug for EntryBuf {
 ///
 /// Invariant: the op at `at` was validated by the reader or written by the builder. If it is
 /// malformed anyway, the accessors return empty slices.
+///
+/// A message of a stream may be one of several in a stored chunk. Its content is then unpacked on
+/// demand, and its sizes are its part of the chunk's.
 #[derive(Clone)]
 pub struct Message {
     entry: Arc<EntryBuf>,
     at: u32,
 }
+
+type Content<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 
 /// Offsets of the variable parts of an enqueue or relocated op.
 struct Parts {
@@ -191,31 +207,66 @@ impl Message {
         Message { entry, at }
     }
 
-    /// Refers to another message of the same entry.
+    /// Another message of the same entry.
     #[inline]
-    pub(super) fn move_to(&mut self, op: &super::OpRef<'_>) {
-        self.at = op.at;
+    pub(super) fn with_offset(&self, at: u32) -> Message {
+        Message::new(Arc::clone(&self.entry), at)
+    }
+
+    /// For a view: its chunk, and the index of its record.
+    #[inline(always)]
+    pub(super) fn view(&self) -> Option<(&Views, u16)> {
+        match &self.entry.0 {
+            Data::Views(views) => Some((views, self.at as u16)),
+            _ => None,
+        }
+    }
+
+    /// Whether its entry is a part of a buffer that was read from the disk or from a peer.
+    pub(super) fn is_in_read_buffer(&self) -> bool {
+        matches!(self.entry.0, Data::Shared(_))
     }
 
     /// The gauge that counts the message's entry.
     pub(crate) fn gauge(&self) -> Option<Arc<MemoryGauge>> {
         match &self.entry.0 {
             Data::Owned(_, gauge) => gauge.clone(),
-            Data::Shared(_) | Data::Part(..) => None,
+            Data::Shared(_) | Data::Part(..) | Data::Views(_) => None,
         }
     }
 
-    /// The entry from the message's op on.
+    /// The entry from the message's op on. A view is unpacked for this.
     #[inline]
     pub(crate) fn op(&self) -> &[u8] {
-        self.entry.get(self.at as usize..).unwrap_or_default()
+        let (entry, at) = match self.view() {
+            Some((views, index)) => views.unpacked(index),
+            None => (&self.entry, self.at),
+        };
+        entry.get(at as usize..).unwrap_or_default()
+    }
+
+    /// Like [`Message::op`], but for a view it is the chunk op.
+    #[inline]
+    pub(crate) fn head(&self) -> &[u8] {
+        let Message { entry, at } = self.view().map_or(self, |(views, _)| &views.op);
+        entry.get(*at as usize..).unwrap_or_default()
+    }
+
+    /// The size of its exchange name, routing key and properties, plus a fixed amount.
+    #[doc(hidden)]
+    #[inline]
+    pub fn overhead(&self) -> u32 {
+        match self.view() {
+            Some((views, index)) => views.overhead(index),
+            None => crate::overhead::of_op(self.head()),
+        }
     }
 
     #[inline]
     fn parts(op: &[u8]) -> Option<Parts> {
         let head = op.get(..MESSAGE_HEADER)?;
         let slots = u16_at(head, 2)? as usize;
-        let seqs = if head[0] == super::KIND_RELOCATED {
+        let seqs = if matches!(head[0], KIND_RELOCATED | KIND_RELOCATED_CHUNK) {
             slots * 8
         } else {
             0
@@ -241,16 +292,19 @@ impl Message {
     /// The exchange, routing key, encoded properties and body.
     #[inline]
     pub fn content(&self) -> (&[u8], &[u8], &[u8], &[u8]) {
-        let op = self.op();
-        match Self::parts(op) {
-            Some(p) => (
-                &op[p.exchange..p.routing_key],
-                &op[p.routing_key..p.properties],
-                &op[p.properties..p.body],
-                &op[p.body..p.end],
-            ),
-            None => (&[], &[], &[], &[]),
-        }
+        Self::content_of(self.op()).unwrap_or_default()
+    }
+
+    /// The content of an op; `None` if the op is malformed.
+    #[inline]
+    pub(super) fn content_of(op: &[u8]) -> Option<Content<'_>> {
+        let parts = Self::parts(op)?;
+        Some((
+            &op[parts.exchange..parts.routing_key],
+            &op[parts.routing_key..parts.properties],
+            &op[parts.properties..parts.body],
+            &op[parts.body..parts.end],
+        ))
     }
 
     /// The exchange that it was published to.
@@ -276,18 +330,21 @@ impl Message {
     /// Bytes of the body.
     #[inline]
     pub fn body_len(&self) -> u32 {
-        u32_at(self.op(), 8).unwrap_or(0)
+        match self.view() {
+            Some((views, index)) => views.body_len(index),
+            None => u32_at(self.head(), 8).unwrap_or(0),
+        }
     }
 
     /// The publish time in Unix milliseconds.
     #[inline]
     pub fn time_ms(&self) -> u64 {
-        u64_at(self.op(), 24).unwrap_or(0)
+        u64_at(self.head(), 24).unwrap_or(0)
     }
 
     #[inline]
     fn flags(&self) -> u8 {
-        self.op().get(1).copied().unwrap_or(0)
+        self.head().get(1).copied().unwrap_or(0)
     }
 
     /// delivery_mode 2.
@@ -314,7 +371,7 @@ impl Message {
     /// The `priority` property, 0 if absent.
     #[inline]
     pub fn priority(&self) -> u8 {
-        self.op().get(18).copied().unwrap_or(0)
+        self.head().get(18).copied().unwrap_or(0)
     }
 
     /// The priority in a queue that may have a default for messages without the property.
@@ -336,18 +393,20 @@ impl Message {
     /// How many of the first `x-death` entries the broker has written since a client published the
     /// message. 255 stands for all.
     pub fn deaths(&self) -> u8 {
-        self.op().get(19).copied().unwrap_or(0)
+        self.head().get(19).copied().unwrap_or(0)
     }
 
     /// The offset of its op in its entry, which is the same in every copy of the entry.
     pub(crate) fn offset(&self) -> u32 {
-        self.at
+        self.view().map_or(self.at, |(views, _)| views.offset)
     }
 
     /// The encoded op, from which [`Message::in_buffer`] can rebuild the message.
     #[inline]
     pub fn op_bytes(&self) -> &[u8] {
-        self.op().get(..self.encoded_len()).unwrap_or_default()
+        let op = self.op();
+        op.get(..u32_at(op, 4).unwrap_or(0) as usize)
+            .unwrap_or_default()
     }
 
     /// The op in three parts. The middle one is the [content](Message::content), which is the same in
@@ -368,10 +427,8 @@ impl Message {
     #[inline]
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
         let op = entry.get(place.clone())?;
-        let kind = *op.first()?;
-        if kind != super::KIND_ENQUEUE && kind != super::KIND_RELOCATED
-            || u32_at(op, 4)? as usize != op.len()
-        {
+        let is_message = matches!(*op.first()?, KIND_ENQUEUE | KIND_RELOCATED);
+        if !is_message && chunk::parse(op).is_none() || u32_at(op, 4)? as usize != op.len() {
             return None;
         }
         Self::parts(op)?;
@@ -427,22 +484,25 @@ impl Message {
     /// The number of queues that its op names.
     #[inline]
     pub fn slots(&self) -> usize {
-        u16_at(self.op(), 2).map_or(0, usize::from)
+        u16_at(self.head(), 2).map_or(0, usize::from)
     }
 
     /// The queues that its op names.
     pub(crate) fn queues(&self) -> impl Iterator<Item = crate::QueueId> {
         let reader = super::EntryReader::new(&self.entry).ok();
         (0..self.slots()).filter_map(move |at| {
-            let slot = u16_at(self.op(), MESSAGE_HEADER + 2 * at)?;
+            let slot = u16_at(self.head(), MESSAGE_HEADER + 2 * at)?;
             reader.as_ref()?.queue(slot)
         })
     }
 
-    /// Bytes of the op that holds it.
+    /// Bytes of the op that holds it. For one message of a chunk, it is an estimate of its unpacked op.
     #[inline]
     pub fn encoded_len(&self) -> usize {
-        u32_at(self.op(), 4).unwrap_or(0) as usize
+        match self.view() {
+            Some((views, _)) => (views.record_bytes as usize) + MESSAGE_HEADER,
+            None => u32_at(self.head(), 4).unwrap_or(0) as usize,
+        }
     }
 
     /// The same message in an entry of its own, which the same gauge counts.
@@ -468,7 +528,8 @@ impl Message {
     /// Whether the entry is a slice of a larger buffer. If that is a mapped segment, the entry
     /// keeps its file on disk.
     pub(crate) fn is_part(&self) -> bool {
-        !matches!(self.entry.0, Data::Owned(..))
+        let message = self.view().map_or(self, |(views, _)| &views.op);
+        !matches!(message.entry.0, Data::Owned(..))
     }
 
     /// Whether a few messages pin a large entry: judging by this message's size, under a quarter of

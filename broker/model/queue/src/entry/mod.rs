@@ -68,12 +68,18 @@
 //!        16  first u64, ttl_ms u64      messages with numbers from `first` on have this one; all ones: none
 //!
 //! Relocated (4) as Enqueue, with slots × u16 followed (8-aligned) by slots × seq u64: where a message is now
+//!
+//! Chunk (7)     from cluster version 9 on: as Enqueue for one stream, with several messages; see `chunk/mod.rs`
+//!        20  first u16, count u16       the window, in place of the expiration
+//!            the properties are a descriptor, and the body has entries of the stream protocol
+//!
+//! Relocated chunk (8) as Chunk, with the seq of the window's first message as in Relocated
 //! ```
 
 pub mod batch;
 mod builder;
+pub(crate) mod chunk;
 pub(crate) mod copies;
-pub(crate) mod in_place;
 pub(crate) mod keys;
 mod message;
 mod overflowed;
@@ -81,7 +87,7 @@ mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
 pub use builder::{BodyBuffer, EntryBuilder, NewMessage};
-pub(crate) use builder::{Verdict, tracking};
+pub(crate) use builder::{Offer, Verdict, tracking};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
@@ -103,6 +109,8 @@ pub(crate) const KIND_RETURN: u8 = 3;
 pub(crate) const KIND_RELOCATED: u8 = 4;
 pub(crate) const KIND_DELIVER: u8 = 5;
 pub(crate) const KIND_TTL: u8 = 6;
+pub(crate) const KIND_CHUNK: u8 = 7;
+pub(crate) const KIND_RELOCATED_CHUNK: u8 = 8;
 
 pub(crate) const FLAG_PERSISTENT: u8 = 1;
 pub(crate) const FLAG_EXPIRATION: u8 = 2;

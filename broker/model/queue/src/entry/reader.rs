@@ -1,13 +1,15 @@
 //! Reading an entry: every length is checked before it is used.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use super::chunk::{self, LastChunk};
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
-    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
-    RANGE_BYTES, RANGE_WITH_OVERHEAD_BYTES, REFUSED, SETTLE_HAS_OVERHEAD, TABLE_ITEM, VERSION,
-    pad8, u16_at, u32_at, u64_at,
+    DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_CHUNK, KIND_DELIVER, KIND_ENQUEUE,
+    KIND_RELOCATED, KIND_RELOCATED_CHUNK, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
+    Message, OP_HEADER, RANGE_BYTES, RANGE_WITH_OVERHEAD_BYTES, REFUSED, SETTLE_HAS_OVERHEAD,
+    TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
 };
 use crate::amendment::Amendment;
 use crate::dedup::Scope;
@@ -68,9 +70,43 @@ pub struct OpRef<'a> {
     pub at: u32,
     bytes: &'a [u8],
     slots: usize,
+    part: Option<ChunkPart>,
+}
+
+/// The messages of a chunk op that an [`OpRef`] stands for.
+#[derive(Clone, Copy, Debug)]
+struct ChunkPart {
+    /// The index of the first one's record, and the number of the window's messages before it.
+    index: u16,
+    earlier: u16,
+    count: u16,
+    /// The number of the chunk's records.
+    records: NonZeroU16,
 }
 
 impl<'a> OpRef<'a> {
+    /// The index of its record, if it is of a chunk op.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn record(&self) -> Option<u16> {
+        self.part.map(|part| part.index)
+    }
+
+    /// The number of its messages. It exceeds 1 only for a chunk of [`EntryReader::stored_ops`].
+    #[inline(always)]
+    pub(crate) fn messages(&self) -> u32 {
+        self.part.map_or(1, |part| part.count.into())
+    }
+
+    /// The message's part of a size that its op has.
+    #[inline(always)]
+    fn share_of(&self, bytes: u32) -> u32 {
+        match self.part {
+            None => bytes,
+            Some(part) => chunk::share(bytes, part.index, part.records.get()),
+        }
+    }
+
     /// Slots of an Enqueue or Relocated op, without the refused ones and the duplicates.
     #[inline]
     pub fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
@@ -102,10 +138,11 @@ impl<'a> OpRef<'a> {
             0
         };
         let seqs = pad8(MESSAGE_HEADER + n * 2);
+        let earlier = self.part.map_or(0, |part| part.earlier.into());
         (0..n).filter_map(move |i| {
             Some((
                 u16_at(bytes, MESSAGE_HEADER + i * 2)?,
-                u64_at(bytes, seqs + i * 8)?,
+                u64_at(bytes, seqs + i * 8)?.saturating_add(earlier),
             ))
         })
     }
@@ -115,9 +152,10 @@ impl<'a> OpRef<'a> {
     #[inline]
     pub(super) fn seq_in(&self, slot: u16, next: &mut Seq) -> Option<Seq> {
         match self.op {
-            Op::Enqueue if self.slots().any(|own| own == slot) => {
-                Some(std::mem::replace(next, next.saturating_add(1)))
-            }
+            Op::Enqueue if self.slots().any(|own| own == slot) => Some(std::mem::replace(
+                next,
+                next.saturating_add(self.messages().into()),
+            )),
             Op::Relocated => self
                 .places()
                 .find(|(own, _)| *own == slot)
@@ -203,13 +241,13 @@ impl<'a> OpRef<'a> {
     /// Bytes of the message's body.
     #[inline]
     pub fn body_len(&self) -> u32 {
-        u32_at(self.bytes, 8).unwrap_or(0)
+        self.share_of(u32_at(self.bytes, 8).unwrap_or(0))
     }
 
     /// The [overhead](crate::overhead) of the message.
     #[inline]
     pub(crate) fn overhead(&self) -> u32 {
-        crate::overhead::of_op(self.bytes)
+        self.share_of(crate::overhead::of_op(self.bytes))
     }
 
     /// The message's `priority` property, 0 if absent.
@@ -320,7 +358,7 @@ impl<'a> EntryReader<'a> {
             return Vec::new();
         }
         let is_refused = |op: &OpRef<'_>| op.refused() > 0;
-        let ops = (0..).zip(self.ops().map_while(Result::ok));
+        let ops = (0..).zip(self.stored_ops().map_while(Result::ok));
         ops.filter(|(_, op)| is_refused(op))
             .map(|(number, _)| number)
             .collect()
@@ -414,12 +452,29 @@ impl<'a> EntryReader<'a> {
     /// The message of an Enqueue or Relocated op.
     #[inline]
     pub fn message(&self, op: &OpRef<'_>) -> Message {
+        self.next_message(op, &mut LastChunk::default())
+    }
+
+    #[inline(always)]
+    pub(super) fn whole_op(&self, op: &OpRef<'_>) -> Message {
         Message::new(self.entry.clone(), op.at)
     }
 
-    /// The ops in order; the first malformed one ends the iteration with an error.
+    /// Like [`EntryReader::ops`], but a chunk op comes once. These are the ops that have numbers.
+    #[doc(hidden)]
+    pub fn stored_ops(&self) -> Ops<'a> {
+        Ops {
+            splits_chunks: false,
+            ..self.ops()
+        }
+    }
+
+    /// The ops in order; the first malformed one ends the iteration with an error. A stream's stored
+    /// chunk comes as one Enqueue or Relocated op for each of its messages.
     pub fn ops(&self) -> Ops<'a> {
         Ops {
+            splits_chunks: true,
+            rest_of_chunk: None,
             bytes: self.entry.get(..self.table).unwrap_or_default(),
             at: HEADER,
             left: self.ops,
@@ -444,9 +499,40 @@ pub struct Ops<'a> {
     at: usize,
     left: u32,
     queues: usize,
+    splits_chunks: bool,
+    /// The messages of the chunk op at `at` that have not been yielded.
+    rest_of_chunk: Option<OpRef<'a>>,
 }
 
 impl<'a> Ops<'a> {
+    /// The next op that is not an Enqueue for one queue.
+    #[inline]
+    fn next_other(&mut self) -> Option<OpRef<'a>> {
+        let mut op = self.rest_of_chunk.take().or_else(|| self.parse())?;
+        if let Some(part) = op.part.filter(|part| self.splits_chunks && part.count > 1) {
+            let rest = ChunkPart {
+                index: part.index + 1,
+                earlier: part.earlier + 1,
+                count: part.count - 1,
+                ..part
+            };
+            self.rest_of_chunk = Some(OpRef {
+                part: Some(rest),
+                ..op
+            });
+            op.part = Some(ChunkPart { count: 1, ..part });
+        } else {
+            self.pass(&op);
+        }
+        Some(op)
+    }
+
+    #[inline(always)]
+    fn pass(&mut self, op: &OpRef<'_>) {
+        self.left -= 1;
+        self.at += op.bytes.len();
+    }
+
     #[cold]
     fn fail(&mut self) -> Result<OpRef<'a>, EntryError> {
         let at = self.at;
@@ -470,6 +556,7 @@ impl<'a> Ops<'a> {
             at: self.at as u32,
             bytes,
             slots: 1,
+            part: None,
         })
     }
 
@@ -482,7 +569,22 @@ impl<'a> Ops<'a> {
             return None;
         }
         let bytes = self.bytes.get(self.at..self.at + length)?;
+        let mut part = None;
         let op = match head[0] {
+            KIND_CHUNK | KIND_RELOCATED_CHUNK if slots == 1 => {
+                let window = chunk::window(bytes);
+                part = Some(ChunkPart {
+                    index: window.start,
+                    earlier: 0,
+                    count: window.end - window.start,
+                    records: NonZeroU16::new(chunk::parse(bytes)?.records)?,
+                });
+                if head[0] == KIND_CHUNK {
+                    Op::Enqueue
+                } else {
+                    Op::Relocated
+                }
+            }
             KIND_ENQUEUE | KIND_RELOCATED => {
                 let mut need = MESSAGE_HEADER + slots * 2;
                 if head[0] == KIND_RELOCATED {
@@ -520,6 +622,7 @@ impl<'a> Ops<'a> {
             at: self.at as u32,
             bytes,
             slots,
+            part,
         };
         let in_table = match op.op {
             Op::Settle(slot, _) | Op::Return(slot) | Op::Deliver(slot) | Op::Ttl(slot) => {
@@ -541,13 +644,10 @@ impl<'a> Iterator for Ops<'a> {
             let malformed = self.at < self.bytes.len();
             return malformed.then(|| self.fail());
         }
-        match self.parse_single_enqueue().or_else(|| self.parse()) {
-            Some(op) => {
-                self.left -= 1;
-                self.at += op.bytes.len();
-                Some(Ok(op))
-            }
-            None => Some(self.fail()),
+        if let Some(op) = self.parse_single_enqueue() {
+            self.pass(&op);
+            return Some(Ok(op));
         }
+        Some(self.next_other().map_or_else(|| self.fail(), Ok))
     }
 }

@@ -104,7 +104,7 @@ impl Machine {
         is_restore: bool,
         now_ms: u64,
         store: &dyn Store,
-        mut overflows: impl FnMut(u32, usize, usize, u32) -> Verdict,
+        mut overflows: impl FnMut(u32, usize, usize, crate::entry::Offer) -> Verdict,
     ) -> Vec<u32> {
         let mut checks = std::mem::take(&mut entry.keys);
         checks.sort_unstable_by_key(|check| (check.number, check.slot, check.scope));
@@ -132,7 +132,7 @@ impl Machine {
         }
         let mut refused = Vec::new();
         let is_due = entry.hand_on() == Some(HandOn::WhenRoom);
-        entry.judge(|op, at, slot, body| {
+        entry.judge(|op, at, slot, offer| {
             let Some((id, taken)) = slots.get_mut(slot) else {
                 return Verdict::Take;
             };
@@ -149,17 +149,17 @@ impl Machine {
                     verdict = Verdict::Duplicate;
                 }
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
-                queue.tally.refuse(Reason::Duplicate, 1);
+                queue.tally.refuse(Reason::Duplicate, offer.messages.into());
                 self.duplicates
                     .extend((is_observed() && !is_restore).then_some((op, slot)));
                 return verdict;
             }
-            let verdict = overflows(op, at, slot, body);
+            let verdict = overflows(op, at, slot, offer);
             if verdict == Verdict::Take {
                 let seq = queue.next_seq + *taken;
                 admission.insert(queue, own, seq);
             }
-            *taken += u64::from(verdict != Verdict::Refuse);
+            *taken += u64::from(verdict != Verdict::Refuse) * u64::from(offer.messages);
             verdict
         });
         for (id, _) in slots {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
 use crate::account::Reason;
-use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op, Verdict};
+use crate::entry::chunk::LastChunk;
+use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Offer, Op, Verdict};
 use crate::history::{Event, Offers, is_observed, report};
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
@@ -153,14 +154,14 @@ impl Machine {
     /// Counts messages that are admitted but not yet applied.
     fn note_admitted(&mut self, entry: &mut EntryBuilder, passed_on: &[(u32, usize)]) {
         let ids: Vec<QueueId> = entry.slots.iter().map(|slot| slot.queue).collect();
-        entry.refuse_where(|op, _, slot, body| {
+        entry.refuse_where(|op, _, slot, offer| {
             if let Some(queue) = ids.get(slot).and_then(|id| self.queues.get_mut(id)) {
                 if passed_on.binary_search(&(op, slot)).is_ok() {
                     *queue.admitted_letters() += 1;
                     return false;
                 }
-                queue.admitted.0 += 1;
-                queue.admitted.1 += u64::from(body);
+                queue.admitted.0 += u64::from(offer.messages);
+                queue.admitted.1 += u64::from(offer.bytes);
             }
             false
         });
@@ -206,14 +207,14 @@ impl Machine {
             })
             .collect();
         let (mut passed_on, mut full_slots) = (Vec::new(), Vec::new());
-        let overflows = |op: u32, _, slot: usize, body: u32| {
+        let overflows = |op: u32, _, slot: usize, offer: Offer| {
             let Some(Some((capacity, marks))) = left.get_mut(slot) else {
                 return Verdict::Take;
             };
             let seq = marks
                 .as_mut()
                 .map(|(next, _)| std::mem::replace(next, *next + 1));
-            if capacity.take(body) {
+            if capacity.take(offer.bytes) {
                 return Verdict::Take;
             }
             if let Some((seq, (_, marks))) = seq.zip(marks.as_mut()) {
@@ -223,7 +224,7 @@ impl Machine {
                 return Verdict::PassOn;
             }
             outcome.refused.push(op);
-            full_slots.push(slot);
+            full_slots.push((slot, offer.messages));
             Verdict::Refuse
         };
         if entry.keys.is_empty() {
@@ -233,8 +234,8 @@ impl Machine {
             outcome.refused.extend(duplicates);
             outcome.refused.sort_unstable();
         }
-        for slot in full_slots.iter().filter_map(|slot| entry.slots.get(*slot)) {
-            self.count_refusals(slot.queue, Reason::MaxLen, 1);
+        for (slot, messages) in full_slots {
+            self.count_refusals(entry.slots[slot].queue, Reason::MaxLen, messages.into());
         }
         for (slot, left) in left.into_iter().enumerate() {
             if let (Some(slot), Some((_, Some((_, marks))))) = (entry.slots.get(slot), left) {
@@ -332,7 +333,7 @@ impl Machine {
         let may_share = table.len() > 1;
         let counts_overhead = reader.counts_overhead();
         let is_logged = location.is_journaled();
-        let mut paged = Vec::new();
+        let (mut paged, mut last_chunk) = (Vec::new(), LastChunk::default());
         for op in reader.ops() {
             let op = op?;
             if op.op != Op::Enqueue {
@@ -351,7 +352,7 @@ impl Machine {
                     self.deleted.refuse(Reason::Deleted, 1);
                     continue;
                 };
-                let message = reader.message(&op);
+                let message = reader.next_message(&op, &mut last_chunk);
                 if queue.stream.is_some() {
                     self.totals.published += 1;
                     self.totals.disk_writes += u64::from(is_logged);

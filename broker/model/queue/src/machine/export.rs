@@ -116,7 +116,9 @@ impl Machine {
             let runs = queue.ready.parts().flat_map(|(_, _, tail)| tail.iter());
             for run in runs.filter(|run| queue.ready.bytes() > limit && may_hold(run.location)) {
                 read_run(queue.id, run, store, &mut |stored| {
-                    found |= u64::from(stored.message.body_len()) > limit;
+                    let chunk = stored.message.chunk_of_view();
+                    let op = chunk.map_or(&stored.message, |(op, _)| op);
+                    found |= u64::from(op.body_len()) > limit;
                     Ok(!found && may_hold(stored.location))
                 })?;
             }
@@ -212,7 +214,7 @@ impl Copier<'_> {
                 state.bytes += u64::from(message.body_len());
             }
         }
-        match self.entry.len() >= ENTRY_BYTES {
+        match self.entry.len() >= ENTRY_BYTES && !self.entry.is_inside_chunk() {
             true => self.flush(),
             false => Ok(()),
         }

@@ -10,7 +10,7 @@ use super::{Lead, Machine, Outcome};
 use crate::account::Reason;
 use crate::entry::Verdict;
 use crate::entry::keys::KeyRecord;
-use crate::entry::tracking::{CommandKind, NamedPublish};
+use crate::entry::tracking::{CommandKind, Publishes};
 use crate::history::is_observed;
 use crate::streams::tracking::{Change, FullTables, References};
 use crate::{EntryBuilder, QueueId};
@@ -34,22 +34,32 @@ impl Tracked {
     }
 }
 
-impl NamedPublish {
+impl Publishes {
     /// Whether the publisher's previous id is missing. A full table may have forgotten it instead.
     fn leaves_gap(&self, reached: Option<u64>, all: Option<&References>) -> bool {
         reached < self.after && (reached.is_some() || !all.is_some_and(References::is_full))
     }
 
-    /// How many of the `count` ids from this one on are at most `reached`.
-    fn duplicates(&self, count: u32, reached: Option<u64>) -> u32 {
-        let above = reached.and_then(|reached| reached.checked_sub(self.id));
-        above.map_or(0, |above| above.saturating_add(1).min(count.into()) as u32)
+    /// The number of the messages whose ids are at most `reached`.
+    fn messages_up_to(&self, reached: Option<u64>) -> u32 {
+        let counts = self.runs.iter().map_while(|run| {
+            let ids = reached?.checked_sub(run.first)?.saturating_add(1);
+            Some((ids.min(run.ids.into()) as u32).saturating_mul(run.messages))
+        });
+        counts.fold(0, u32::saturating_add)
     }
 
-    /// The ops of `count` ids that follow the op with the reference.
-    fn ops(&self, reference_op: u32, count: u32) -> Range<u32> {
+    fn last_id(&self) -> u64 {
+        let last = self.runs.last();
+        last.map_or(0, |run| {
+            run.first.saturating_add(run.ids.saturating_sub(1).into())
+        })
+    }
+
+    /// The ops of the first `messages`, which follow the op with the reference.
+    fn ops(&self, reference_op: u32, messages: u32) -> Range<u32> {
         let first = reference_op.saturating_add(1);
-        first..first.saturating_add(count.saturating_mul(self.messages))
+        first..first.saturating_add(if self.is_chunk { 1 } else { messages })
     }
 }
 
@@ -62,6 +72,7 @@ impl Machine {
         full_tables: &mut FullTables,
     ) -> Tracked {
         let (mut tracked, mut verdicts) = (Tracked::default(), Vec::new());
+        let mut partly_repeated = Vec::new();
         let (commands, mut raised) = (entry.take_commands(), BTreeSet::new());
         for command in &commands {
             let slot = entry.slots.get(usize::from(command.slot));
@@ -73,18 +84,25 @@ impl Machine {
             let (Some(stream), name) = (&mut queue.stream, &command.reference[..]) else {
                 continue;
             };
-            let change = match command.kind {
-                CommandKind::StoreOffset(offset) => Change::Offset(name, offset),
-                CommandKind::Publishes(first, count) => {
+            let change = match &command.kind {
+                CommandKind::StoreOffset(offset) => Change::Offset(name, *offset),
+                CommandKind::Publishes(publishes) => {
+                    let count = publishes.messages_up_to(Some(u64::MAX));
                     let all = stream.tracking.as_ref().map(|tracking| &tracking.sequences);
                     let reached = all.and_then(|all| all.get(name));
-                    if is_closed || first.leaves_gap(reached, all) {
-                        verdicts.push((first.ops(command.op, count), Verdict::Refuse));
+                    if is_closed || publishes.leaves_gap(reached, all) {
+                        verdicts.push((publishes.ops(command.op, count), Verdict::Refuse));
                         continue;
                     }
-                    let duplicates = first.duplicates(count, reached);
+                    let duplicates = publishes.messages_up_to(reached);
                     if duplicates > 0 {
-                        verdicts.push((first.ops(command.op, duplicates), Verdict::Duplicate));
+                        let ops = publishes.ops(command.op, duplicates);
+                        if publishes.is_chunk && duplicates < count {
+                            queue.tally.refuse(Reason::Duplicate, duplicates.into());
+                            partly_repeated.push((ops.start, duplicates as u16));
+                        } else {
+                            verdicts.push((ops, Verdict::Duplicate));
+                        }
                         // An original in the same entry commits with its duplicate.
                         if self.lead != Lead::Local && !raised.contains(&(command.slot, name)) {
                             tracked
@@ -96,11 +114,14 @@ impl Machine {
                         continue;
                     }
                     raised.insert((command.slot, name));
-                    Change::Sequence(name, first.id.saturating_add(u64::from(count - 1)))
+                    Change::Sequence(name, publishes.last_id())
                 }
             };
             let records = change.admit(queue.id, &mut stream.tracking, full_tables);
             tracked.notes.entry(queue.id).or_default().extend(records);
+        }
+        if !partly_repeated.is_empty() {
+            entry.drop_from_chunks(&partly_repeated);
         }
         if !verdicts.is_empty() {
             self.apply_verdicts(entry, &verdicts, outcome);
@@ -117,7 +138,7 @@ impl Machine {
         outcome: &mut Outcome,
     ) {
         let ids = Vec::from_iter(entry.queues());
-        entry.judge(|op, _, slot, _| {
+        entry.judge(|op, _, slot, offer| {
             let next = verdicts.get(verdicts.partition_point(|(ops, _)| ops.end <= op));
             let Some(((_, verdict), id)) =
                 next.filter(|(ops, _)| ops.contains(&op)).zip(ids.get(slot))
@@ -125,10 +146,10 @@ impl Machine {
                 return Verdict::Take;
             };
             if *verdict == Verdict::Duplicate {
-                self.count_refusals(*id, Reason::Duplicate, 1);
+                self.count_refusals(*id, Reason::Duplicate, offer.messages.into());
                 self.duplicates.extend(is_observed().then_some((op, slot)));
             } else {
-                self.count_refusals(*id, Reason::MaxLen, 1);
+                self.count_refusals(*id, Reason::MaxLen, offer.messages.into());
                 outcome.refused.push(op);
             }
             *verdict

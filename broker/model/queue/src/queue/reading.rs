@@ -119,6 +119,10 @@ impl Store for Bounded<'_> {
         self.store.read_ahead(group, queue, runs);
     }
 
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        self.store.spawn(work);
+    }
+
     fn page_out(
         &self,
         queue: QueueId,

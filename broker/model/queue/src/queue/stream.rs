@@ -11,6 +11,7 @@ mod bulk;
 mod queries;
 mod replay;
 mod seek;
+mod unpacking;
 mod unsynced;
 
 use std::cmp::Reverse;
@@ -66,6 +67,8 @@ pub(crate) struct Stream {
     recent_bytes: u64,
     /// Recently read slices, newest last.
     slices: VecDeque<Slice>,
+    /// The message for which another thread unpacks a chunk.
+    unpacking: Option<Stored>,
     /// The locations of the first messages of such slices. Relocation may make them stale.
     places: BTreeMap<Seq, Location>,
     /// A recent timestamp seek, which saves seeks for a similar time from scanning a whole segment.
@@ -124,6 +127,7 @@ impl Stream {
             recent_from: next,
             recent_bytes: 0,
             slices: VecDeque::new(),
+            unpacking: None,
             places: BTreeMap::new(),
             by_time: None,
             cursors: Vec::new(),
@@ -176,7 +180,7 @@ impl Stream {
     fn remember(&mut self, stored: Stored, store: &dyn Store) {
         self.note_record(stored.location);
         self.end = stored.seq.saturating_add(1);
-        self.recent_bytes += u64::from(stored.message.body_len());
+        self.recent_bytes += u64::from(stored.message.unpacked_body_len());
         self.recent.push_back(stored);
         let max = match store.memory_tight() {
             true => RECENT_TIGHT_MAX,
@@ -192,7 +196,7 @@ impl Stream {
     fn forget_first(&mut self) {
         if let Some(first) = self.recent.pop_front() {
             self.recent_from = first.seq.saturating_add(1);
-            let bytes = u64::from(first.message.body_len());
+            let bytes = u64::from(first.message.unpacked_body_len());
             self.recent_bytes = self.recent_bytes.saturating_sub(bytes);
         }
     }
@@ -209,7 +213,7 @@ impl Stream {
 
     /// Drops cached messages that all consumers have received.
     fn forget_read(&mut self) {
-        if self.recent.is_empty() && self.slices.is_empty() {
+        if self.recent.is_empty() && self.slices.is_empty() && self.unpacking.is_none() {
             return;
         }
         // Avoid scanning thousands of cursors on every ack while the slowest has not moved.
@@ -223,6 +227,7 @@ impl Stream {
             .filter_map(|(index, cursor)| Some((cursor.as_ref()?.next, index)))
             .min_by_key(|(next, index)| (*next, Reverse(*index)));
         let first = self.slowest.map_or(Seq::MAX, |(next, _)| next);
+        self.unpacking.take_if(|stored| stored.seq < first);
         while self.recent.front().is_some_and(|stored| stored.seq < first) {
             self.forget_first();
         }
@@ -274,6 +279,26 @@ impl Stream {
             from,
             last,
             messages,
+        });
+    }
+}
+
+/// Ends a slice before it could unpack to much memory, but not inside a chunk, which the next slice
+/// would have to unpack again.
+fn end_with_chunk(messages: &mut Vec<Stored>) {
+    let mut bytes = 0;
+    let excess = messages.iter().position(|stored| {
+        bytes += u64::from(stored.message.unpacked_body_len());
+        bytes > RECENT_BYTES_MAX && stored.message.chunk_of_view().is_some()
+    });
+    messages.truncate(excess.map_or(usize::MAX, |last| last + 1));
+    while let Some(last) = messages.last()
+        && let Some(message) = last.message.next_view()
+    {
+        messages.push(Stored {
+            seq: last.seq + 1,
+            message,
+            location: last.location,
         });
     }
 }
@@ -454,8 +479,33 @@ impl Queue {
         Ok(())
     }
 
-    /// Reads a consumer's next message.
+    /// Reads a consumer's next message, which is then quick to deliver.
     fn read(
+        &mut self,
+        index: u32,
+        cursor: Cursor,
+        ctx: &Ctx<'_>,
+    ) -> Result<Option<Stored>, StoreError> {
+        if let Some(stream) = &mut self.stream {
+            stream.take_unpacked(cursor.next);
+        }
+        let next = self.find(index, cursor, ctx)?;
+        if let (Some(stored), Some(stream)) = (&next, &mut self.stream)
+            && stored.message.is_slow_to_unpack()
+        {
+            let takes_chunks = self
+                .consumers
+                .get(index)
+                .is_some_and(|reader| reader.spec.no_ack);
+            if !takes_chunks || stored.message.whole_chunk().is_none() {
+                stream.unpack(stored, ctx.store)?;
+            }
+        }
+        Ok(next)
+    }
+
+    /// Finds a consumer's next message in memory or on the disk.
+    fn find(
         &mut self,
         index: u32,
         cursor: Cursor,
@@ -481,7 +531,8 @@ impl Queue {
             _ => SLICE_MESSAGES,
         };
         let (ready, refill, _) = self.refill(ctx.store);
-        let messages = ready.slice(&refill, cursor.next, near, max)?;
+        let mut messages = ready.slice(&refill, cursor.next, near, max)?;
+        end_with_chunk(&mut messages);
         let first = messages.first().cloned();
         if let Some(stream) = &mut self.stream {
             stream.keep(cursor.next, messages);
@@ -498,10 +549,11 @@ impl Queue {
             };
             stream.place(index, Some(cursor));
         }
+        let message = stored.message.unpacked();
         let hot = Hot {
-            size: stored.message.body_len(),
-            redelivered: stored.message.may_be_again(),
-            message: Some(stored.message),
+            size: message.body_len(),
+            redelivered: message.may_be_again(),
+            message: Some(message),
             ..held(stored.seq)
         };
         self.hand_over(index, hot, ctx);

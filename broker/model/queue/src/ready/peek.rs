@@ -1,7 +1,7 @@
 //! Peeking at ready messages, which keep their positions and are not marked as delivered.
 
 use super::{Hot, Level, Ready, Refill};
-use crate::{Location, Run, Seq, StoreError};
+use crate::{Location, Message, Run, Seq, StoreError};
 
 /// Messages read from a run at once.
 const READ_MESSAGES: u64 = 64;
@@ -24,7 +24,8 @@ impl PeekCollector<'_> {
     }
 
     fn add(&mut self, hot: Hot) {
-        self.bytes += u64::from(hot.size);
+        let unpacked = hot.message.as_ref().map(Message::unpacked_body_len);
+        self.bytes += u64::from(unpacked.unwrap_or(hot.size));
         self.found.push(hot);
     }
 

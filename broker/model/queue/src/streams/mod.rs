@@ -1,5 +1,5 @@
 //! The state that a stream keeps for clients of the stream protocol. It needs cluster version 8, and
-//! `docs/internals/stream-state.md` has the design.
+//! `docs/internals/streams.md` has the design.
 //!
 //! `tracking`: stored offsets and publisher sequences; `groups`: single active consumers; `query`:
 //! the questions that a stream's leader answers.

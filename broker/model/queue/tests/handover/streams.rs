@@ -6,6 +6,7 @@ use std::ops::Range;
 use leveret_queue::dispatch::Rules;
 use leveret_queue::internal::{NamedPublish, StreamAnswer, StreamQuery, select_queues};
 use leveret_queue::{BatchBuilder, EntryBuilder, Location, SessionId, Settings, Start};
+use leveret_stream_codec::internal::{Batch, Compression, Entry, NewChunk, Published};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};
@@ -53,6 +54,21 @@ fn add(entry: &mut EntryBuilder, name: &str, publish: NamedPublish) {
     }
 }
 
+/// Adds one chunk in which each id has a batch of this many messages.
+fn add_chunk(entry: &mut EntryBuilder, name: &str, publishes: &[NamedPublish]) {
+    let (mut chunk, mut buffers) = (NewChunk::default(), vec![Vec::new(); publishes.len()]);
+    for (publish, buffer) in publishes.iter().zip(&mut buffers) {
+        let messages = vec![b"body"; publish.messages as usize];
+        chunk.push(Published {
+            id: publish.id,
+            filter: None,
+            entry: Entry::Batch(Batch::pack(Compression::LZ4, messages, buffer).unwrap()),
+        });
+    }
+    entry.begin_named_chunk(Q, name.as_bytes(), &chunk, None);
+    entry.enqueue_chunk(Q, b"stream", &chunk, 0);
+}
+
 /// The entry of a publisher that has sent all ids from 0 on.
 fn publishes(ids: Range<u64>) -> EntryBuilder {
     let mut entry = EntryBuilder::default();
@@ -93,21 +109,25 @@ fn random_stream_follows_its_model_through_every_handover() {
                 let name = rng.below(3).to_string();
                 let first =
                     (sequences.get(&name).unwrap_or(&0) + 2).saturating_sub(rng.below(5) as u64);
-                for id in first..first + rng.below(5) as u64 {
+                let mut publishes = Vec::new();
+                for id in (first..first + rng.below(7) as u64).step_by(1 + rng.below(2)) {
                     let messages = if rng.once_in(3) { 3 } else { 1 };
-                    add(
-                        &mut entry,
-                        &name,
-                        NamedPublish {
-                            id,
-                            after: None,
-                            messages,
-                        },
-                    );
+                    publishes.push(NamedPublish {
+                        id,
+                        after: None,
+                        messages,
+                    });
                     if Some(&id) > sequences.get(&name) {
                         sequences.insert(name.clone(), id);
                         stored += u64::from(messages);
                     }
+                }
+                if !publishes.is_empty() && rng.once_in(2) {
+                    add_chunk(&mut entry, &name, &publishes);
+                } else {
+                    publishes
+                        .iter()
+                        .for_each(|publish| add(&mut entry, &name, *publish));
                 }
                 if rng.once_in(3) {
                     entry.store_offset(Q, name.as_bytes(), first);

@@ -1,11 +1,12 @@
 //! The payload of a message record.
 
 use leveret_bytes::ByteReader;
-use leveret_queue::internal::MessageState;
+use leveret_queue::internal::{MessageState, SavedChunk};
 
 const PLACE_BYTES: usize = 21;
 const REDELIVERED: u8 = 1;
 const HAS_STATE: u8 = 2;
+const IS_CHUNK: u8 = 4;
 const NO_TTL: u64 = u64::MAX;
 
 /// A message's place in one queue.
@@ -39,25 +40,48 @@ pub(crate) struct MessageRecord<'a> {
     /// The property flags and list of an AMQP content header.
     pub(crate) properties: &'a [u8],
     pub(crate) body: &'a [u8],
+    /// For a chunk of a stream: one past the index of its last record that is a message. The places
+    /// are then those of its last messages, and the file has only the first place.
+    pub(crate) chunk_end: Option<u16>,
 }
 
 impl<'a> MessageRecord<'a> {
+    /// The chunk, if the record is one.
+    pub(crate) fn chunk(&self) -> Option<SavedChunk<'a>> {
+        let end = self.chunk_end?;
+        Some(SavedChunk {
+            routing_key: self.routing_key,
+            descriptor: self.properties,
+            data: self.body,
+            window: end - self.places.len() as u16..end,
+            time_ms: self.time_ms,
+        })
+    }
+
     /// Appends the payload up to the body, which is its last part.
     pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
+        let chunk = self.chunk();
+        let places = &self.places[..chunk.as_ref().map_or(self.places.len(), |_| 1)];
         out.extend_from_slice(&self.time_ms.to_le_bytes());
-        out.extend_from_slice(&(self.places.len() as u16).to_le_bytes());
+        out.extend_from_slice(&(places.len() as u16).to_le_bytes());
         out.extend_from_slice(&[self.exchange.len() as u8, self.routing_key.len() as u8]);
         out.extend_from_slice(&(self.properties.len() as u32).to_le_bytes());
-        for place in &self.places {
+        for place in places {
             out.extend_from_slice(&place.queue.to_le_bytes());
             out.push(
-                u8::from(place.redelivered) * REDELIVERED + u8::from(place.has_state()) * HAS_STATE,
+                u8::from(place.redelivered) * REDELIVERED
+                    + u8::from(place.has_state()) * HAS_STATE
+                    + u8::from(chunk.is_some()) * IS_CHUNK,
             );
             out.extend_from_slice(&place.position.to_le_bytes());
             out.extend_from_slice(&place.ttl_ms.unwrap_or(NO_TTL).to_le_bytes());
         }
-        for place in self.places.iter().filter(|place| place.has_state()) {
+        for place in places.iter().filter(|place| place.has_state()) {
             place.state.encode(out);
+        }
+        if let Some(SavedChunk { window, .. }) = chunk {
+            out.extend_from_slice(&window.start.to_le_bytes());
+            out.extend_from_slice(&window.end.to_le_bytes());
         }
         out.extend_from_slice(self.exchange);
         out.extend_from_slice(self.routing_key);
@@ -70,12 +94,26 @@ impl<'a> MessageRecord<'a> {
         let (time_ms, places) = (input.u64().ok()?, usize::from(input.u16().ok()?));
         let [exchange, routing_key] = input.array().ok()?;
         let properties = input.u32().ok()? as usize;
-        let places = input.bytes(places * PLACE_BYTES).ok()?.chunks(PLACE_BYTES);
+        let encoded = input.bytes(places * PLACE_BYTES).ok()?;
+        let chunk_flag = if places == 1 {
+            encoded[4] & IS_CHUNK
+        } else {
+            0
+        };
+        let places = encoded.chunks(PLACE_BYTES);
+        let places = places.map(|place| decode_place(place, chunk_flag, &mut input));
+        let (mut places, mut chunk_end) = (places.collect::<Option<Vec<_>>>()?, None);
+        if chunk_flag != 0 {
+            let (first, window) = (places[0], input.u16().ok()?..input.u16().ok()?);
+            let end = first.position.checked_add(window.len() as u64)?;
+            places =
+                Vec::from_iter((first.position..end).map(|position| Place { position, ..first }));
+            chunk_end = Some((!window.is_empty()).then_some(window.end)?);
+        }
         Some(MessageRecord {
             time_ms,
-            places: places
-                .map(|place| decode_place(place, &mut input))
-                .collect::<Option<_>>()?,
+            places,
+            chunk_end,
             exchange: input.bytes(exchange.into()).ok()?,
             routing_key: input.bytes(routing_key.into()).ok()?,
             properties: input.bytes(properties).ok()?,
@@ -84,7 +122,7 @@ impl<'a> MessageRecord<'a> {
     }
 }
 
-fn decode_place(bytes: &[u8], states: &mut ByteReader<'_>) -> Option<Place> {
+fn decode_place(bytes: &[u8], chunk_flag: u8, states: &mut ByteReader<'_>) -> Option<Place> {
     let mut input = ByteReader::new(bytes);
     let (queue, flags) = (input.u32().ok()?, input.u8().ok()?);
     let (position, ttl_ms) = (input.u64().ok()?, input.u64().ok()?);
@@ -92,7 +130,7 @@ fn decode_place(bytes: &[u8], states: &mut ByteReader<'_>) -> Option<Place> {
         0 => MessageState::default(),
         _ => MessageState::decode(states)?,
     };
-    (flags & !(REDELIVERED | HAS_STATE) == 0).then_some(Place {
+    (flags & !(REDELIVERED | HAS_STATE | chunk_flag) == 0).then_some(Place {
         state,
         queue,
         redelivered: flags & REDELIVERED != 0,

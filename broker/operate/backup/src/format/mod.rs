@@ -14,7 +14,9 @@ pub(crate) use reader::{FormatError, Reader, Record};
 
 const MAGIC: &[u8; 8] = b"LVRTBKUP";
 /// The newest version that this release writes and reads.
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 3;
+/// The version without chunks, which is written below cluster version 9 and without streams.
+pub(crate) const VERSION_2: u32 = 2;
 /// The version without states, notes and pauses, which is written below cluster version 8.
 pub(crate) const VERSION_1: u32 = 1;
 /// Limit on a record's payload: the largest journal record, and room for the list of places.

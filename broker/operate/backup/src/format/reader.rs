@@ -256,17 +256,26 @@ impl<R: Read> Reader<R> {
         let frames = &self.frames;
         let message = MessageRecord::decode(&frames.payload).filter(|m| !m.places.is_empty());
         let message = message.ok_or_else(|| frames.damaged("its message is malformed"))?;
-        // The headers are not judged: the firehose nests them deeper than a publisher may.
-        use PropertiesError::{Trailing, Truncated, UnknownFlags};
-        let plain = PropertiesRef::new(message.properties).without_original();
-        let properties =
-            PropertiesRef::new(plain.as_deref().unwrap_or(message.properties)).validate();
-        if matches!(properties, Err(Trailing | Truncated | UnknownFlags(_))) {
-            return Err(frames.damaged("its message has malformed properties"));
+        if let Some(chunk) = message.chunk() {
+            if !chunk.is_valid() {
+                return Err(frames.damaged("its chunk is malformed"));
+            }
+        } else {
+            // The headers are not judged: the firehose nests them deeper than a publisher may.
+            use PropertiesError::{Trailing, Truncated, UnknownFlags};
+            let plain = PropertiesRef::new(message.properties).without_original();
+            let properties =
+                PropertiesRef::new(plain.as_deref().unwrap_or(message.properties)).validate();
+            if matches!(properties, Err(Trailing | Truncated | UnknownFlags(_))) {
+                return Err(frames.damaged("its message has malformed properties"));
+            }
         }
         for place in &message.places {
             let queue = self.queues.get_mut(place.queue as usize);
-            let queue = queue.filter(|queue| queue.messages > 0 && queue.last_record != frames.at);
+            let queue = queue.filter(|queue| match message.chunk_end {
+                Some(_) => queue.messages > 0 && queue.next_offset.is_some(),
+                None => queue.messages > 0 && queue.last_record != frames.at,
+            });
             let queue = queue.ok_or_else(|| frames.damaged("no queue expects its message"))?;
             let is_next = match queue.next_offset {
                 Some(end) => (queue.position..end).contains(&place.position),

@@ -40,6 +40,7 @@ fn place(queue: u32, position: u64) -> Place {
 
 fn message(places: Vec<Place>, body: &[u8]) -> MessageRecord<'_> {
     MessageRecord {
+        chunk_end: None,
         time_ms: 1_700_000_000_000,
         places,
         exchange: b"amq.fanout",

@@ -9,7 +9,7 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::internal::{MessageState, Receipt};
-use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_queue::{EntryBuilder, Message, NewMessage, QueueId};
 use leveret_topology::{QueueInfo, QueueType};
 
 use super::queue_rules::drops_dead_letters;
@@ -58,10 +58,13 @@ pub(super) fn entries(
     let mut full = Vec::new();
     // Messages that keep the size of their bodies have entries of their own, which go first.
     let mut open: BTreeMap<(GroupId, bool), EntryBuilder> = BTreeMap::new();
+    let keeps_chunks = ClusterFeature::StreamChunks.is_on(node.base());
+    let is_stream = |place: &Place| {
+        let queue = queues.get(place.queue as usize);
+        queue.is_some_and(|queue| queue.kind == QueueType::Stream)
+    };
     let mut batch = ByteReader::new(batch);
-    while !batch.is_empty() {
-        let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
-        let mut record = MessageRecord::decode(payload)?;
+    let mut add_record = |mut record: MessageRecord<'_>| {
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
         if !keeps_states && record.places.iter().any(Place::has_state) {
             return None;
@@ -69,6 +72,13 @@ pub(super) fn entries(
         if append.is_some_and(|append| append.had_messages) {
             // The times in a stream must not fall.
             record.time_ms = now_ms;
+        }
+        let (chunk, last_position) = (
+            record.chunk(),
+            record.places.last().map(|last| last.position),
+        );
+        if chunk.is_some() {
+            record.places.truncate(1);
         }
         let plain = if keeps_hidden_keys {
             None
@@ -110,6 +120,16 @@ pub(super) fn entries(
                 }
             };
             let add = |entry: &mut EntryBuilder| {
+                if let (Some(chunk), Some(last), &[place]) = (&chunk, last_position, &positions[..])
+                {
+                    let is_added = entry.len() < ENTRY_BYTES
+                        && entry.restore_chunk(place, chunk, sharing.redelivered);
+                    if let Some(Append { task, .. }) = append.filter(|_| is_added) {
+                        let position = last + 1;
+                        Receipt::Append { task, position }.add_to(entry, place.0, true);
+                    }
+                    return is_added;
+                }
                 entry.len() < ENTRY_BYTES
                     && sharing.state.restore(
                         entry,
@@ -134,9 +154,37 @@ pub(super) fn entries(
                 open.entry(key).or_default().count_overhead();
             }
         }
+        Some(())
+    };
+    while !batch.is_empty() {
+        let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
+        let record = MessageRecord::decode(payload)?;
+        match record.chunk() {
+            Some(chunk) if !chunk.is_valid() => return None,
+            Some(chunk) if !keeps_chunks || !is_stream(&record.places[0]) => {
+                for (view, place) in chunk.views().zip(&record.places) {
+                    add_record(unpacked(&view, *place))?;
+                }
+            }
+            _ => add_record(record)?,
+        }
     }
     full.extend(open.into_iter().map(|((group, _), entry)| (group, entry)));
     Some(full)
+}
+
+/// The record of one message of a chunk.
+fn unpacked(view: &Message, place: Place) -> MessageRecord<'_> {
+    let (exchange, routing_key, properties, body) = view.content();
+    MessageRecord {
+        time_ms: view.time_ms(),
+        places: vec![place],
+        exchange,
+        routing_key,
+        properties,
+        body,
+        chunk_end: None,
+    }
 }
 
 /// Groups a message's places by the stored copy that they share.

@@ -98,6 +98,7 @@ impl Part {
                     created_ms,
                     wall_offset_ms,
                     with_state,
+                    with_chunks,
                 },
             ) => Part::Reading(Box::new(Messages::new(
                 node,
@@ -105,7 +106,7 @@ impl Part {
                 queues,
                 created_ms,
                 wall_offset_ms,
-                with_state,
+                (with_state, with_chunks),
             ))),
             (Part::Reading(mut messages), PartStep::Read) => {
                 done = messages.read(node)?;
@@ -131,6 +132,7 @@ pub(super) struct Messages {
     created_ms: u64,
     wall_offset_ms: i64,
     with_state: bool,
+    with_chunks: bool,
     /// The downtime that does not count towards a TTL yet.
     doubt_ms: u64,
     numbers: FxHashMap<QueueId, Numbered>,
@@ -138,6 +140,8 @@ pub(super) struct Messages {
     notes: VecDeque<(u32, Note)>,
     /// Each pin ends with its reader, which frees disk space early.
     readers: VecDeque<(CaptureReader, SegmentPin)>,
+    /// The message that was read after the last one of a chunk.
+    following: Option<(Message, Vec<Position>)>,
     /// The message whose body is being written, and how many bytes of it are.
     body: Option<(Message, usize)>,
     activity: Activity,
@@ -150,7 +154,7 @@ impl Messages {
         selected: Vec<(QueueId, u32, bool)>,
         created_ms: u64,
         wall_offset_ms: i64,
-        with_state: bool,
+        (with_state, with_chunks): (bool, bool),
     ) -> Messages {
         let numbered = |(id, number, is_stream)| {
             let topology = node.topology();
@@ -187,10 +191,12 @@ impl Messages {
             created_ms,
             wall_offset_ms,
             with_state,
+            with_chunks,
             doubt_ms: node.queue_time().clock().doubt_ms,
             numbers,
             notes,
             readers,
+            following: None,
             body: None,
             activity: Activity::of(node),
         }
@@ -214,18 +220,18 @@ impl Messages {
                 data.extend_from_slice(&payload);
                 continue;
             }
-            let Some((reader, _)) = self.readers.front_mut() else {
-                break;
+            let Some(message) = self.next_message(node, &mut positions)? else {
+                if self.readers.pop_front().is_none() {
+                    break;
+                }
+                continue;
             };
-            let next = reader.next(&**node.bodies(), &mut positions);
-            let next = next.map_err(|StoreError(reason)| {
-                // The next backup then finds the damaged messages repaired or set aside.
-                node.scrubber().resolve_damage();
-                Failure::unreadable_message(&reason)
-            })?;
-            match next {
-                Some(message) => self.begin_message(message, &positions, &mut data),
-                None => drop(self.readers.pop_front()),
+            match message.chunk_of_view().filter(|_| self.with_chunks) {
+                Some((chunk, index)) => {
+                    let end = self.read_chunk(node, index, &mut positions)?;
+                    self.begin_message(chunk.clone(), Some(end), &positions, &mut data);
+                }
+                None => self.begin_message(message, None, &positions, &mut data),
             }
         }
         Ok(Done {
@@ -235,8 +241,65 @@ impl Messages {
         })
     }
 
+    /// The next message of the first reader. Replaces the contents of `positions`.
+    fn next_message(
+        &mut self,
+        node: &Node,
+        positions: &mut Vec<Position>,
+    ) -> Result<Option<Message>, Failure> {
+        if let Some((message, its_positions)) = self.following.take() {
+            *positions = its_positions;
+            return Ok(Some(message));
+        }
+        let Some((reader, _)) = self.readers.front_mut() else {
+            return Ok(None);
+        };
+        reader
+            .next(&**node.bodies(), positions)
+            .map_err(|StoreError(reason)| {
+                // The next backup then finds the damaged messages repaired or set aside.
+                node.scrubber().resolve_damage();
+                Failure::unreadable_message(&reason)
+            })
+    }
+
+    /// Adds the positions of the messages that follow record `index` in its chunk, and returns the
+    /// index after the last.
+    fn read_chunk(
+        &mut self,
+        node: &Node,
+        index: u16,
+        positions: &mut Vec<Position>,
+    ) -> Result<u16, Failure> {
+        let (mut end, mut next_positions) = (index + 1, Vec::new());
+        while let Some(message) = self.next_message(node, &mut next_positions)? {
+            let continues = message
+                .chunk_of_view()
+                .is_some_and(|(_, index)| index == end)
+                && positions
+                    .last()
+                    .zip(next_positions.first())
+                    .is_some_and(|(last, next)| {
+                        (last.queue, last.seq + 1) == (next.queue, next.seq)
+                    });
+            if !continues {
+                self.following = Some((message, next_positions));
+                break;
+            }
+            positions.append(&mut next_positions);
+            end += 1;
+        }
+        Ok(end)
+    }
+
     /// Appends the length of a message's payload, and the payload up to the body.
-    fn begin_message(&mut self, message: Message, positions: &[Position], out: &mut Vec<u8>) {
+    fn begin_message(
+        &mut self,
+        message: Message,
+        chunk_end: Option<u16>,
+        positions: &[Position],
+        out: &mut Vec<u8>,
+    ) {
         let first = positions.first().and_then(|at| self.numbers.get(&at.queue));
         // A delayed message is due at the sum of its record's time and its remaining time.
         let time_ms = match first.is_some_and(|queue| queue.is_delay_queue) {
@@ -273,6 +336,7 @@ impl Messages {
             routing_key,
             properties: &properties,
             body,
+            chunk_end,
         };
         let at = out.len();
         out.extend_from_slice(&[0; 4]);

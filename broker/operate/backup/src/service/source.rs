@@ -16,7 +16,7 @@ use super::holders::Holder;
 use super::part::{Activity, CHUNK_BYTES, is_saved};
 use super::{neighbours, refused, temporary};
 use crate::definitions::{Definitions, retain_vhost};
-use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_1, Writer};
+use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_1, VERSION_2, Writer};
 use crate::protocol::{CapturedQueue, Done, IS_NOTE, PartStep, malformed};
 
 /// A backup in progress.
@@ -58,7 +58,9 @@ impl Source {
         };
         let with_given = ClusterFeature::GivenSettings.is_on(node.base());
         let with_state =
-            format >= Some(VERSION) && ClusterFeature::RestoredState.is_on(node.base());
+            format >= Some(VERSION_2) && ClusterFeature::RestoredState.is_on(node.base());
+        let knows_chunks =
+            format >= Some(VERSION) && ClusterFeature::StreamChunks.is_on(node.base());
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;
@@ -75,8 +77,15 @@ impl Source {
         let pauses = Vec::from_iter(topology.paused_links().filter(|_| with_state));
         drop(topology);
 
+        let is_stream = |info: &QueueInfo| info.kind == QueueType::Stream && is_wanted(&info.vhost);
+        let with_chunks = knows_chunks && definitions.queues().iter().any(|info| is_stream(info));
+        let version = match (with_chunks, with_state) {
+            (true, _) => VERSION,
+            (false, true) => VERSION_2,
+            (false, false) => VERSION_1,
+        };
         let mut source = Source {
-            writer: Writer::new(if with_state { VERSION } else { VERSION_1 }, &start),
+            writer: Writer::new(version, &start),
             with_state,
             definitions: VecDeque::new(),
             queues: VecDeque::new(),
@@ -102,6 +111,7 @@ impl Source {
                 created_ms: captured_ms,
                 wall_offset_ms: start.created_ms.wrapping_sub(captured_ms).cast_signed(),
                 with_state,
+                with_chunks,
             };
             holder.run(node, select)?;
             source.holders.push_back(holder);

@@ -143,6 +143,7 @@ impl Input {
                     progress.update("Verifying", done, total);
                     done += message.places.len() as u64;
                     // The reader has checked the numbers of the queues.
+                    let mut unshared_bytes = message.body.len() as u64;
                     for place in message
                         .places
                         .iter()
@@ -152,7 +153,11 @@ impl Input {
                             (&mut totals[place.queue as usize], message.body.len() as u64);
                         sum.messages += 1;
                         sum.dead_letters += u64::from(place.state.is_dead_letter());
-                        sum.body_bytes += bytes;
+                        // The messages of a chunk share its body.
+                        sum.body_bytes += match message.chunk_end {
+                            Some(_) => std::mem::take(&mut unshared_bytes),
+                            None => bytes,
+                        };
                         sum.body_bytes_max = sum.body_bytes_max.max(bytes);
                         has_states |= place.has_state();
                     }

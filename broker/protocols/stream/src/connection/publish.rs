@@ -2,22 +2,18 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::store_verbatim;
 use leveret_node::internal::ListedPublisher;
-use leveret_node::internal::streams::{StreamPublisher, StreamRecord};
-use leveret_node::session::driver::RESERVED_BYTES_MIN;
-use leveret_replication::blocking::run_blocking;
-use leveret_stream_codec::internal::{Batch, BatchError, Code, Entry, Publish};
+use leveret_node::internal::streams::StreamPublisher;
+use leveret_stream_codec::internal::{Code, NewChunk, Publish};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};
+use crate::entries::Entries;
 use crate::error::{Error, Result};
 
 /// After one read has published this much, its next entry waits for the driver's backpressure. A
 /// frame of 1 MiB can hold batches of many gigabytes.
 const PUBLISHED_BYTES_PER_READ: usize = 2 << 20;
-/// The cost of an entry, or of a message in a batch, beyond its size.
-const ENTRY_COST_BYTES: usize = 64;
 
 pub(super) struct Publisher {
     session: StreamPublisher,
@@ -30,32 +26,6 @@ impl Publisher {
     pub fn stream(&self) -> &Arc<QueueInfo> {
         self.session.stream()
     }
-}
-
-/// Unpacks a batch, and passes its messages to `publish` in their stored form.
-fn with_records(
-    batch: Batch<'_>,
-    filter: Option<&[u8]>,
-    limit: usize,
-    publish: impl FnOnce(&[StreamRecord<'_>]) -> Result,
-) -> Result {
-    let (mut unpacked, mut properties, mut all_properties) = (Vec::new(), Vec::new(), Vec::new());
-    let mut stored = Vec::new();
-    for message in batch.unpack(limit, &mut unpacked)? {
-        let body = store_verbatim(message, filter, &mut properties);
-        let start = all_properties.len();
-        all_properties.extend_from_slice(&properties);
-        // Properties are stored in two forms, and one of them can be much longer than the input.
-        if all_properties.len() / 3 > limit {
-            return Err(BatchError::TooLarge.into());
-        }
-        stored.push((start..all_properties.len(), body));
-    }
-    let records = stored.iter().map(|(range, body)| StreamRecord {
-        properties: &all_properties[range.clone()],
-        body,
-    });
-    publish(&Vec::from_iter(records))
 }
 
 impl Connection {
@@ -143,58 +113,28 @@ impl Connection {
             .publishers
             .get_mut(&frame.publisher)
             .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))?;
-        let (channel, client) = (channel_of(&mut self.channels)?, &mut self.client);
-        let mut properties = Vec::new();
-        while let Some((published, rest)) = frame.split_first() {
-            if self.published_bytes >= PUBLISHED_BYTES_PER_READ {
-                client.outbox().wake();
+        let mut entries = Entries {
+            publisher: &mut publisher.session,
+            channel: channel_of(&mut self.channels)?,
+            client: &mut self.client,
+            batch_limit,
+            may_wait: self.frame.reservation.is_none(),
+            cost: &mut self.published_bytes,
+            has_batches: &mut self.frame.has_batches,
+            chunk: NewChunk::default(),
+            unpacked: Vec::new(),
+        };
+        while frame.unread_bytes() > 0 {
+            if *entries.cost >= PUBLISHED_BYTES_PER_READ {
+                entries.client.outbox().wake();
                 return Err(Error::Waits);
             }
-            let (id, filter) = (published.id, published.filter);
-            self.published_bytes += ENTRY_COST_BYTES;
-            match published.entry {
-                Entry::Message(message) => {
-                    self.published_bytes += message.len() + filter.map_or(0, <[u8]>::len);
-                    let body = &store_verbatim(message, filter, &mut properties);
-                    let record = StreamRecord {
-                        properties: &properties,
-                        body,
-                    };
-                    publisher.session.publish(channel, client, id, &[record])?;
-                }
-                Entry::Batch(batch) if batch.unpacked_bytes as usize > batch_limit => {
-                    return Err(BatchError::TooLarge.into());
-                }
-                Entry::Batch(batch) => {
-                    self.frame.has_batches = true;
-                    let bytes = batch.unpacked_bytes as usize;
-                    let _reservation = if bytes >= RESERVED_BYTES_MIN {
-                        // A connection must not wait for memory while it holds some.
-                        let may_wait = self.frame.reservation.is_none();
-                        Some(
-                            client
-                                .admit_body(bytes as u64, may_wait)
-                                .ok_or(Error::Waits)?,
-                        )
-                    } else {
-                        None
-                    };
-                    // The declared size can be far below that of the data or the stored messages.
-                    let record_cost = ENTRY_COST_BYTES + filter.map_or(0, <[u8]>::len);
-                    let cost =
-                        bytes.max(batch.data.len()) + usize::from(batch.records) * record_cost;
-                    self.published_bytes += cost;
-                    run_blocking(cost, || {
-                        with_records(batch, filter, batch_limit, |records| {
-                            Ok(publisher.session.publish(channel, client, id, records)?)
-                        })
-                    })?;
-                }
+            entries.publish_next(frame)?;
+            for published in entries.chunk.entries() {
+                self.writer
+                    .expect_confirm(frame.publisher, &publisher.listed, published.id);
             }
-            self.writer
-                .expect_confirm(frame.publisher, &publisher.listed, id);
-            self.frame.published += 1;
-            *frame = rest;
+            self.frame.published += entries.chunk.entries().len();
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use leveret_queue::internal::OverheadCount;
 use leveret_queue::{Message, Seq};
+use leveret_stream_codec::internal::StoredChunk;
 
 use super::{CopyId, Ledger, Machine, MessageCopy, State};
 use crate::checks::{Check, raft};
@@ -9,8 +10,16 @@ use crate::world::NodeId;
 
 /// The overhead of a message, as the manual defines it.
 pub(super) fn overhead_of(message: &Message) -> u64 {
-    let (exchange, routing_key, properties, _) = message.content();
-    (exchange.len() + routing_key.len() + properties.len() + 64) as u64
+    let Some((chunk, index)) = message.chunk_of_view() else {
+        let (exchange, routing_key, properties, _) = message.content();
+        return (exchange.len() + routing_key.len() + properties.len() + 64) as u64;
+    };
+    // The records of a chunk have equal parts of it.
+    let (_, _, descriptor, data) = chunk.content();
+    let records = StoredChunk::parse(descriptor, data)
+        .expect("a chunk")
+        .records;
+    (overhead_of(chunk) + u64::from(records - 1 - index)) / u64::from(records)
 }
 
 impl Machine {

@@ -63,7 +63,7 @@ pub(super) async fn serve(mut link: Link) -> Result<()> {
                 require(cx, Check::GroupActive, turn.is_some(), || {
                     format!("a waiting member on node {node} gets {chunk:?}")
                 });
-                reader::accept(&mut link, &chunk, &mut next);
+                reader::accept(&mut link, &chunk, &mut next, false);
                 link.client.send(&ClientFrame::StoreOffset {
                     reference: NAME,
                     stream: STREAM,

@@ -1,8 +1,11 @@
 //! Clients of the stream protocol on one stream: two named publishers, a reader that stores
-//! offsets, and a consumer group. All change their nodes, and the stream moves between groups.
+//! offsets, a consumer group and an AMQP client. All change their nodes, and the stream moves between
+//! groups.
 //!
-//! In the end, the stream must have each message of a publisher once and in order.
+//! In the end, the stream must have each message of a publisher once and in order, unless retention
+//! has removed it.
 
+mod amqp;
 mod group;
 mod link;
 mod publisher;
@@ -28,6 +31,8 @@ const PUBLISHERS: usize = 2;
 #[derive(Default)]
 pub(super) struct StreamClients {
     is_created: Cell<bool>,
+    /// The stream has a length limit.
+    is_limited: Cell<bool>,
     publishers: [publisher::Progress; PUBLISHERS],
     readings: RefCell<reader::Readings>,
     group: group::Group,
@@ -69,17 +74,19 @@ pub(super) async fn run(cx: Context) {
         })
     });
     let members = (0..cx.between(2, 3)).map(|_| reconnect(cx, "member", group::serve));
-    tokio::join!(biased; join_all(publishers), join_all(members), reconnect(cx, "reader", reader::serve), move_stream(cx));
+    tokio::join!(biased; join_all(publishers), join_all(members), reconnect(cx, "reader", reader::serve), amqp::run(cx), move_stream(cx));
 }
 
 async fn create(cx: &Context) -> Result<()> {
     let (mut link, name) = (Link::open(cx).await?, group::SUPER_STREAM);
     let (partitions, binding_keys) = (vec!["protocol-idle", STREAM], vec!["0", "1"]);
+    let is_limited = cx.uses(Feature::LengthLimits, 2);
+    cx.workload.stream_clients.is_limited.set(is_limited);
     link.call(Request::CreateSuperStream {
         name,
         partitions,
         binding_keys,
-        arguments: Vec::new(),
+        arguments: Vec::from_iter(is_limited.then_some(("max-length-bytes", "4000"))),
     })
     .await
     .map(drop)

@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use leveret_stream_codec::internal::{
     Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
@@ -36,20 +37,35 @@ fn bodies(index: usize, number: u64) -> Vec<String> {
         .collect()
 }
 
-fn publish(link: &mut Link, index: usize, number: u64) {
-    let (bodies, mut packed) = (bodies(index, number), Vec::new());
-    let entry = match &bodies[..] {
-        [only] => Entry::Message(only.as_bytes()),
-        several => Entry::Batch(
-            Batch::pack(Compression::NONE, several, &mut packed).expect("a small batch"),
-        ),
-    };
-    let published = Published {
-        id: number * stride(index),
-        filter: None,
-        entry,
-    };
-    put_publish(link.client.output(), 0, false, [published]);
+/// The filter value of a publish. The first publisher sends none.
+pub(super) fn filter_value(index: usize, number: u64) -> Option<&'static str> {
+    (index > 0).then_some(["red", "green", "blue", "red", "red"][number as usize % 5])
+}
+
+/// Sends the publishes with these numbers, in frames of any size.
+fn publish(link: &mut Link, index: usize, numbers: RangeInclusive<u64>) {
+    let all = Vec::from_iter(numbers.map(|number| (number, bodies(index, number))));
+    let mut buffers = vec![Vec::new(); all.len()];
+    let entries = all
+        .iter()
+        .zip(&mut buffers)
+        .map(|((number, bodies), buffer)| {
+            let compression = Compression::ALL[*number as usize % Compression::ALL.len()];
+            let entry = match &bodies[..] {
+                [only] => Entry::Message(only.as_bytes()),
+                several => {
+                    Entry::Batch(Batch::pack(compression, several, buffer).expect("a small batch"))
+                }
+            };
+            Published {
+                id: number * stride(index),
+                filter: filter_value(index, *number).map(str::as_bytes),
+                entry,
+            }
+        });
+    for frame in Vec::from_iter(entries).chunks(link.cx.between(1, 12) as usize) {
+        put_publish(link.client.output(), 0, index > 0, frame.iter().copied());
+    }
 }
 
 /// Publishes until the client leaves. After the faults, it waits for all confirms.
@@ -103,7 +119,7 @@ pub(super) async fn serve(mut link: Link, index: usize) -> Result<()> {
             last + 1,
             sent.get()
         ));
-        (last + 1..=sent.get()).for_each(|number| publish(&mut link, index, number));
+        publish(&mut link, index, last + 1..=sent.get());
         last = sent.get();
         while link.is_final && confirmed.get() < last {
             handle(&link.expect("confirm").await?)?;
@@ -136,10 +152,14 @@ pub(super) fn judge(cx: &Context, stored: &BTreeMap<u64, String>) {
         );
         let expected =
             Vec::from_iter((1..=progress.sent.get()).flat_map(|number| bodies(index, number)));
+        // Retention removes the oldest messages.
+        let is_limited = cx.workload.stream_clients.is_limited.get();
+        let removed = expected.len().saturating_sub(found.len()) * usize::from(is_limited);
+        let expected = &expected[removed..];
         require(cx, Check::NamedOnce, found == expected, || {
             let at = found
                 .iter()
-                .zip(&expected)
+                .zip(expected)
                 .take_while(|(one, other)| one == other)
                 .count();
             format!(

@@ -33,8 +33,10 @@ type ColdHead = (Seq, Head);
 pub(super) struct ColdHeads(Mutex<FxHashMap<(QueueId, usize), ColdHead>>);
 
 fn head_of(message: &Message) -> Head {
+    // A listing does not unpack a stream's chunk.
+    let single = Some(message).filter(|message| message.chunk_of_view().is_none());
     Head {
-        timestamp: PropertiesRef::new(message.properties()).timestamp(),
+        timestamp: single.and_then(|message| PropertiesRef::new(message.properties()).timestamp()),
         overhead: message.overhead(),
     }
 }

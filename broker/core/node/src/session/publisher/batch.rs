@@ -27,9 +27,10 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Finds the mark of an operation among marks in operation order.
-    pub(super) fn find(marks: &[Mark], op: u32) -> Option<&Mark> {
-        marks.get(marks.binary_search_by_key(&op, |mark| mark.op).ok()?)
+    /// Finds the marks of an operation among marks in operation order. A chunk has several.
+    pub(super) fn find(marks: &[Mark], op: u32) -> impl Iterator<Item = &Mark> {
+        let later = &marks[marks.partition_point(|mark| mark.op < op)..];
+        later.iter().take_while(move |mark| mark.op == op)
     }
 }
 
@@ -174,10 +175,7 @@ impl Batch {
     /// Records the receipt for a submitted part: what its confirms wait for, and which publishes
     /// were rejected. `bytes` is the size of the part's entry.
     pub fn record(&mut self, receipt: Receipt, bytes: usize, marks: &[Mark]) {
-        let rejected = receipt
-            .refused
-            .iter()
-            .filter_map(|op| Mark::find(marks, *op));
+        let rejected = receipt.refused.iter().flat_map(|op| Mark::find(marks, *op));
         self.nacks
             .extend(rejected.map(|mark| (mark.channel, mark.tag)));
         self.settled = self.settled.max(receipt.settled);

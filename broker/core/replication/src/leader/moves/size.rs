@@ -16,8 +16,6 @@ use crate::live::{LiveMessages, Reference, Source};
 const SAMPLES: usize = 512;
 const QUEUE_SAMPLES_MIN: usize = 2;
 const QUEUE_SAMPLES_MAX: usize = 32;
-/// The bytes of a copied message besides its content, with its part of the entries' overhead.
-const MESSAGE_BYTES: u64 = 64;
 /// The bytes for each queue that holds a copied message.
 const PLACE_BYTES: u64 = 16;
 /// Estimated bytes of a message besides its body, if none of its queue could be read.
@@ -60,13 +58,13 @@ fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
 
 impl Sample {
     fn add(&mut self, message: &Message, holders: usize) {
-        let (exchange, routing_key, properties, body) = message.content();
-        let content = exchange.len() + routing_key.len() + properties.len() + body.len();
-        let bytes = MESSAGE_BYTES + content as u64;
+        // The messages of a chunk share one place.
+        let place_bytes = message.chunk_of_view().map_or(PLACE_BYTES, |_| 1);
+        let bytes = message.stored_size();
         self.messages += 1;
-        self.body_bytes += body.len() as u64;
-        self.own_bytes += PLACE_BYTES + bytes;
-        self.shared_bytes += PLACE_BYTES + bytes.div_ceil(holders as u64);
+        self.body_bytes += u64::from(message.body_len());
+        self.own_bytes += place_bytes + bytes;
+        self.shared_bytes += place_bytes + bytes.div_ceil(holders as u64);
     }
 
     /// The space of a queue's copy: alone, and as its part of a shared copy.

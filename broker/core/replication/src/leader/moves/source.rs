@@ -167,12 +167,13 @@ impl Round {
         let bytes_max = (ENTRY_BYTES as f64 * distance) as usize;
         // A new leader reads the whole record once for each queue that begins in it.
         let mut started = 0;
-        while entry.bytes() * started.max(1) < bytes_max {
+        while entry.bytes() * started.max(1) < bytes_max || entry.is_inside_chunk() {
             if let Some((queue, seqs)) = self.settled.pop() {
                 entry.remove(queue, seqs);
                 continue;
             }
-            let Some((level, reader)) = self.readers.last_mut().filter(|_| self.budget > 0) else {
+            let may_read = self.budget > 0 || entry.is_inside_chunk();
+            let Some((level, reader)) = self.readers.last_mut().filter(|_| may_read) else {
                 break;
             };
             let Some(message) = reader.next(store, &mut positions)? else {

@@ -182,7 +182,12 @@ impl References {
     /// Takes a message of the replica if it is the first missing one and has the leader's content.
     pub(crate) fn offer(&mut self, seq: Seq, message: &Message, received: &ReceivedBodies) {
         while let Some(&(_, at)) = self.missing.last().filter(|missing| missing.0 == seq) {
-            let (reference, [_, content, _]) = (&self.all[at], message.split_op());
+            let reference = &self.all[at];
+            // A delivery of a whole chunk has the number of its last message.
+            let chunk = message.chunk_of_view().map(|(op, _)| op);
+            let chunk = chunk.filter(|op| op.split_op()[1].len() == reference.length);
+            let message = chunk.unwrap_or(message);
+            let [_, content, _] = message.split_op();
             run_blocking(content.len(), || {
                 if content.len() == reference.length
                     && crc32c::crc32c(content) == reference.checksum

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_cluster::{METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryError, EntryReader, Op, batch};
-use leveret_queue::{QueueId, Run, Seq};
+use leveret_queue::{Message, QueueId, Run, Seq};
 use leveret_storage::record::{HEADER_BYTES, stored_bytes};
 use leveret_storage::{Journal, Location, ReadError, Record, RecordHeader, RecordKind};
 
@@ -55,6 +55,7 @@ fn lists(items: &mut Vec<Item>) -> Vec<&[Item]> {
     // Only a walk tells the records of a moving queue's two groups apart.
     let is_of_one_group = |list: &[Item]| list.iter().all(|item| item.group == list[0].group);
     lists
+        .filter(|list| list.iter().all(|item| item.len > 0))
         .filter(|list| is_worth_listing(list) && is_of_one_group(list))
         .collect()
 }
@@ -66,7 +67,7 @@ fn add_items(record: &Record, items: &mut Vec<Item>) -> Result<(), EntryError> {
         let reader = EntryReader::new(&entry)?;
         let entry_start = HEADER_BYTES + entry.as_ptr().addr() - record.payload.as_ptr().addr();
         let mut table: Vec<(QueueId, Seq)> = reader.queues().collect();
-        for op in reader.ops() {
+        for op in reader.stored_ops() {
             let op = op?;
             if !matches!(op.op, Op::Enqueue | Op::Relocated) {
                 continue;
@@ -75,7 +76,9 @@ fn add_items(record: &Record, items: &mut Vec<Item>) -> Result<(), EntryError> {
                 // Such a wide fanout is not worth the memory.
                 return Err(EntryError::Malformed(op.at as usize));
             }
-            let message = reader.message(&op);
+            // A locator cannot name a message of a chunk. An empty item leaves its stream unlisted.
+            let message = op.record().is_none().then(|| reader.message(&op));
+            let bytes = message.as_ref().map_or(&[][..], Message::op_bytes);
             let item = Item {
                 queue: 0,
                 seq: 0,
@@ -84,8 +87,8 @@ fn add_items(record: &Record, items: &mut Vec<Item>) -> Result<(), EntryError> {
                 record_end: start + stored_bytes(record.payload.len()) as u32,
                 is_staged: header.kind == RecordKind::Relocated && header.index == STAGED,
                 op: start + entry_start as u32 + op.at,
-                len: message.encoded_len() as u32,
-                checksum: crc32c::crc32c(message.op_bytes()),
+                len: bytes.len() as u32,
+                checksum: crc32c::crc32c(bytes),
             };
             for slot in op.slots().filter(|_| op.op == Op::Enqueue) {
                 if let Some((queue, next)) = table.get_mut(usize::from(slot)) {

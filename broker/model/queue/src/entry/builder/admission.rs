@@ -8,8 +8,8 @@ use super::{EntryBuilder, SLOTS_MAX, Slot};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{
     COUNTS_OVERHEAD, DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAGS_HAND_ON,
-    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED, RESTORES,
-    u16_at, u32_at,
+    HAS_REFUSED, HAS_STATES, HEADER, HandOn, KIND_CHUNK, KIND_ENQUEUE, MESSAGE_HEADER, Op, REFUSED,
+    RESTORES, chunk, u16_at, u32_at,
 };
 use crate::{QueueId, Seq};
 
@@ -23,6 +23,14 @@ pub(crate) enum Verdict {
     PassOn,
     /// The message is dropped, and the publish is confirmed.
     Duplicate,
+}
+
+/// The messages of an op that a queue decides on. Only a chunk op has several.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Offer {
+    pub messages: u32,
+    /// The size of their bodies.
+    pub bytes: u32,
 }
 
 impl EntryBuilder {
@@ -52,7 +60,7 @@ impl EntryBuilder {
         if slots.len() > SLOTS_MAX {
             return Err(EntryError::Malformed(2));
         }
-        for op in reader.ops() {
+        for op in reader.stored_ops() {
             let op = op?;
             if restores == RESTORES | HAS_STATES
                 && (matches!(op.op, Op::Return(_)) || op.notes().is_some())
@@ -64,7 +72,7 @@ impl EntryBuilder {
             }
             for slot in op.slots() {
                 if let Some(slot) = slots.get_mut(usize::from(slot)) {
-                    slot.enqueues = slot.enqueues.saturating_add(1);
+                    slot.enqueues = slot.enqueues.saturating_add(op.messages());
                 }
             }
         }
@@ -87,23 +95,27 @@ impl EntryBuilder {
             durable: true,
             last: None,
             open_settle: None,
+            open_chunk: None,
             ahead_ms: None,
             omitted: None,
             reference_at: 0,
         })
     }
 
-    /// Calls `refuse` with (op, offset, slot, body length) for each target of every Enqueue, in
+    /// Calls `refuse` with (op, offset, slot, offer) for each target of every Enqueue, in
     /// order. Marks the slot as refused if it returns true.
-    pub(crate) fn refuse_where(&mut self, mut refuse: impl FnMut(u32, usize, usize, u32) -> bool) {
-        self.judge(|op, at, slot, body| match refuse(op, at, slot, body) {
+    pub(crate) fn refuse_where(
+        &mut self,
+        mut refuse: impl FnMut(u32, usize, usize, Offer) -> bool,
+    ) {
+        self.judge(|op, at, slot, offer| match refuse(op, at, slot, offer) {
             true => Verdict::Refuse,
             false => Verdict::Take,
         });
     }
 
     /// Like [`EntryBuilder::refuse_where`], and may also drop a message as a duplicate.
-    pub(crate) fn judge(&mut self, mut judge: impl FnMut(u32, usize, usize, u32) -> Verdict) {
+    pub(crate) fn judge(&mut self, mut judge: impl FnMut(u32, usize, usize, Offer) -> Verdict) {
         let mut at = HEADER;
         for op in 0..self.ops {
             let (Some(slots), Some(length)) =
@@ -111,8 +123,12 @@ impl EntryBuilder {
             else {
                 return;
             };
-            if self.buf[at] == KIND_ENQUEUE {
-                let body = u32_at(&self.buf, at + 8).unwrap_or(0);
+            if chunk::enqueues(self.buf[at]) {
+                let bytes = u32_at(&self.buf, at + 8).unwrap_or(0);
+                let offer = match self.buf[at] {
+                    KIND_CHUNK => self.offer_of_chunk(at, bytes),
+                    _ => Offer { messages: 1, bytes },
+                };
                 for i in 0..slots as usize {
                     let place = at + MESSAGE_HEADER + i * 2;
                     let Some(slot) = u16_at(&self.buf, place) else {
@@ -121,7 +137,7 @@ impl EntryBuilder {
                     if slot >= DUPLICATE {
                         continue;
                     }
-                    let (mark, flag) = match judge(op, at, slot as usize, body) {
+                    let (mark, flag) = match judge(op, at, slot as usize, offer) {
                         Verdict::Take => continue,
                         Verdict::PassOn => {
                             self.buf[1] |= HAS_REFUSED;
@@ -132,10 +148,50 @@ impl EntryBuilder {
                     };
                     self.buf[place..place + 2].copy_from_slice(&mark.to_le_bytes());
                     self.buf[1] |= flag;
-                    self.slots[slot as usize].enqueues -= 1;
+                    self.slots[slot as usize].enqueues -= offer.messages;
                 }
             }
             at += length as usize;
+        }
+    }
+
+    /// The offer of the chunk op at `at`, whose entries have `data_bytes`.
+    #[inline(never)]
+    fn offer_of_chunk(&self, at: usize, data_bytes: u32) -> Offer {
+        let op = &self.buf[at..at + u32_at(&self.buf, at + 4).unwrap_or(0) as usize];
+        let names = usize::from(op[16]) + usize::from(op[17]);
+        let content = op.iter().chain(self.omitted());
+        let descriptor = content.skip(MESSAGE_HEADER + 2 + names);
+        let records = descriptor
+            .take(2)
+            .fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+        let bytes_before = |index: u16| {
+            let (index, records) = (u32::from(index), records.max(1));
+            data_bytes / records * index + index.min(data_bytes % records)
+        };
+        let window = chunk::window(op);
+        Offer {
+            messages: window.len() as u32,
+            bytes: bytes_before(window.end) - bytes_before(window.start),
+        }
+    }
+
+    /// Drops the first messages of chunk ops as duplicates. `counts` ascend by their ops, and each
+    /// is below the number of its op's messages.
+    #[cold]
+    pub(crate) fn drop_from_chunks(&mut self, counts: &[(u32, u16)]) {
+        let mut found = Vec::new();
+        self.refuse_where(|op, at, slot, offer| {
+            let index = counts.binary_search_by_key(&op, |(op, _)| *op).ok();
+            let count = index.map(|index| counts[index].1);
+            let count = count.filter(|count| u32::from(*count) < offer.messages);
+            found.extend(count.map(|count| (at, slot, count)));
+            false
+        });
+        for (at, slot, count) in found {
+            let window = chunk::window(&self.buf[at..]);
+            chunk::set_window(&mut self.buf[at..], window.start + count..window.end);
+            self.slots[slot].enqueues -= u32::from(count);
         }
     }
 
@@ -291,7 +347,7 @@ impl EntryBuilder {
             };
             let head = self.buf.get_mut(at..).and_then(|op| op.first_chunk_mut());
             if let Some(head) =
-                head.filter(|head: &&mut [u8; MESSAGE_HEADER]| head[0] == KIND_ENQUEUE)
+                head.filter(|head: &&mut [u8; MESSAGE_HEADER]| chunk::enqueues(head[0]))
             {
                 change(head);
             }

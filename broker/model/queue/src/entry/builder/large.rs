@@ -50,7 +50,7 @@ impl EntryBuilder {
     /// Makes room for a large op of `bytes`. Doubling would copy the unused capacity too, and
     /// `finish` would then copy the entry into a smaller buffer.
     #[cold]
-    pub(super) fn reserve_large(&mut self, bytes: usize, queues: usize) {
+    pub(in crate::entry) fn reserve_large(&mut self, bytes: usize, queues: usize) {
         let tail = self.tail_bytes() + queues * crate::entry::TABLE_ITEM + TAIL_BYTES;
         let needed = self.buf.len() + bytes + tail;
         if needed > self.buf.capacity() {

@@ -2,9 +2,7 @@
 
 use super::EntryBuilder;
 use crate::QueueId;
-use crate::entry::{
-    COPIES, DUPLICATE, HEADER, KIND_ENQUEUE, MESSAGE_HEADER, OP_HEADER, u16_at, u32_at,
-};
+use crate::entry::{COPIES, DUPLICATE, HEADER, MESSAGE_HEADER, OP_HEADER, chunk, u16_at, u32_at};
 
 impl EntryBuilder {
     pub(crate) fn mark_as_copies(&mut self) {
@@ -29,7 +27,7 @@ impl EntryBuilder {
         while let (Some(slots), Some(length)) =
             (u16_at(&self.buf, at + 2), u32_at(&self.buf, at + 4))
         {
-            let is_message = self.buf[at] == KIND_ENQUEUE;
+            let is_message = chunk::enqueues(self.buf[at]);
             let first = at
                 + if is_message {
                     MESSAGE_HEADER

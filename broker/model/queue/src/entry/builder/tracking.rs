@@ -7,20 +7,27 @@
 //! PUBLISHES  capacity: the number of consecutive publishing ids; their messages follow the op
 //!            key: the first id, and the messages of each id
 //!            time_ms: the id that the stream must have reached; all ones: none
+//! CHUNK      the next op is a chunk; time_ms: as above
+//!            the body has runs of its ascending ids: first id u64, ids u32, messages of each u32
 //! OFFSET     key: the offset, 0
 //! ```
 //! After admission, a Duplicate record in `PUBLISHES` has in its key the id that the publisher had
 //! reached before the entry.
 
+use leveret_stream_codec::internal::NewChunk;
+
 use super::{EntryBuilder, NewMessage};
 use crate::QueueId;
 use crate::dedup::{Key, Scope};
 use crate::entry::keys::{KeyAction, KeyRecord};
-use crate::entry::{EntryReader, HEADER, MESSAGE_HEADER, Op, u32_at};
+use crate::entry::{EntryReader, HEADER, MESSAGE_HEADER, Message, Op, u32_at, u64_at};
 
 /// No exchange and no receipt has these scopes.
 pub(crate) const PUBLISHES: Scope = Scope(5 << 61);
 const OFFSET: Scope = Scope(5 << 61 | 1);
+const CHUNK: Scope = Scope(5 << 61 | 2);
+/// The size of a run of ids in the body of a `CHUNK` command.
+const RUN_BYTES: usize = 16;
 /// The `time_ms` of publishes that follow no other. No id is higher, so none can follow this one.
 const NO_PREDECESSOR: u64 = u64::MAX;
 /// The offset of the routing key's length in an Enqueue op.
@@ -42,7 +49,8 @@ impl EntryReader<'_> {
     /// Whether a session's entry has messages of a named publisher, which its stream may refuse.
     #[doc(hidden)]
     pub fn has_named_publishes(&self) -> bool {
-        self.keys().any(|record| record.scope == PUBLISHES)
+        self.keys()
+            .any(|record| matches!(record.scope, PUBLISHES | CHUNK))
     }
 }
 
@@ -60,10 +68,25 @@ pub(crate) struct Command {
     pub kind: CommandKind,
 }
 
+/// Consecutive publishing ids that have equally many messages.
 #[derive(Clone, Copy)]
+pub(crate) struct IdRun {
+    pub first: u64,
+    pub ids: u32,
+    pub messages: u32,
+}
+
+/// The ascending ids of a command.
+pub(crate) struct Publishes {
+    pub runs: Vec<IdRun>,
+    /// See [`NamedPublish::after`].
+    pub after: Option<u64>,
+    /// One chunk op has all messages. Otherwise each has an op.
+    pub is_chunk: bool,
+}
+
 pub(crate) enum CommandKind {
-    /// The first of this many consecutive publishing ids, which have equally many messages.
-    Publishes(NamedPublish, u32),
+    Publishes(Publishes),
     StoreOffset(u64),
 }
 
@@ -108,7 +131,33 @@ impl EntryBuilder {
             time_ms: publish.after.unwrap_or(NO_PREDECESSOR),
             ..KeyRecord::default()
         };
-        self.add_command(stream, reference, record);
+        self.add_command(stream, reference, &[], record);
+    }
+
+    /// Assigns the next op, which must be `chunk` for `stream`, to its ascending publishing ids.
+    /// `after` is that of the first: see [`NamedPublish::after`].
+    #[doc(hidden)]
+    pub fn begin_named_chunk(
+        &mut self,
+        stream: QueueId,
+        reference: &[u8],
+        chunk: &NewChunk<'_>,
+        after: Option<u64>,
+    ) {
+        let mut runs = Vec::new();
+        for run in chunk.entries().chunk_by(|earlier, later| {
+            earlier.id + 1 == later.id && earlier.entry.records() == later.entry.records()
+        }) {
+            runs.extend(run[0].id.to_le_bytes());
+            runs.extend((run.len() as u32).to_le_bytes());
+            runs.extend(u32::from(run[0].entry.records()).to_le_bytes());
+        }
+        let record = KeyRecord {
+            scope: CHUNK,
+            time_ms: after.unwrap_or(NO_PREDECESSOR),
+            ..KeyRecord::default()
+        };
+        self.add_command(stream, reference, &runs, record);
     }
 
     /// Stores a consumer's offset. A reference has at most 255 bytes.
@@ -119,7 +168,7 @@ impl EntryBuilder {
             key: Key([offset, 0]),
             ..KeyRecord::default()
         };
-        self.add_command(stream, reference, record);
+        self.add_command(stream, reference, &[], record);
     }
 
     /// Removes the commands of [`EntryBuilder::store_offset`].
@@ -128,12 +177,12 @@ impl EntryBuilder {
         self.keys.retain(|record| record.scope != OFFSET);
     }
 
-    fn add_command(&mut self, stream: QueueId, reference: &[u8], record: KeyRecord) {
+    fn add_command(&mut self, stream: QueueId, reference: &[u8], body: &[u8], record: KeyRecord) {
         let placeholder = NewMessage {
             exchange: &[],
             routing_key: reference,
             properties: &[0, 0],
-            body: &[],
+            body: &[body],
             persistent: true,
             expiration_ms: None,
             priority: 0,
@@ -151,26 +200,41 @@ impl EntryBuilder {
     /// Removes the commands, and returns them in the order of their ops.
     pub(crate) fn take_commands(&mut self) -> Vec<Command> {
         let (mut op, mut at) = (0, HEADER);
-        let records = self
-            .keys
-            .extract_if(.., |record| matches!(record.scope, PUBLISHES | OFFSET));
+        let records = self.keys.extract_if(.., |record| {
+            matches!(record.scope, PUBLISHES | CHUNK | OFFSET)
+        });
         let commands = records.filter_map(|record| {
             while u64::from(op) < record.number && op < self.ops {
                 (op, at) = (op + 1, at + u32_at(&self.buf, at + 4)? as usize);
             }
+            let after = Some(record.time_ms).filter(|id| *id != NO_PREDECESSOR);
+            let publishes = |runs, is_chunk| {
+                CommandKind::Publishes(Publishes {
+                    runs,
+                    after,
+                    is_chunk,
+                })
+            };
             let kind = match (record.scope, record.key.0) {
                 (OFFSET, [offset, _]) => CommandKind::StoreOffset(offset),
-                (_, [id, messages]) => {
-                    let after = Some(record.time_ms).filter(|id| *id != NO_PREDECESSOR);
-                    let messages = u32::try_from(messages).ok()?;
-                    CommandKind::Publishes(
-                        NamedPublish {
-                            id,
-                            after,
-                            messages,
-                        },
-                        record.capacity,
-                    )
+                (CHUNK, _) => {
+                    let (.., body) = Message::content_of(self.buf.get(at..)?)?;
+                    let runs = body.chunks_exact(RUN_BYTES).map(|run| {
+                        Some(IdRun {
+                            first: u64_at(run, 0)?,
+                            ids: u32_at(run, 8)?,
+                            messages: u32_at(run, 12)?,
+                        })
+                    });
+                    publishes(runs.collect::<Option<_>>()?, true)
+                }
+                (_, [first, messages]) => {
+                    let run = IdRun {
+                        first,
+                        ids: record.capacity,
+                        messages: u32::try_from(messages).ok()?,
+                    };
+                    publishes(vec![run], false)
                 }
             };
             Some(Command {
@@ -196,7 +260,7 @@ pub(crate) fn has_originals(
     reader: &EntryReader<'_>,
     sequence_of: impl Fn(QueueId, &[u8]) -> Option<u64>,
 ) -> bool {
-    let mut ops = (0..).zip(reader.ops().map_while(Result::ok));
+    let mut ops = (0..).zip(reader.stored_ops().map_while(Result::ok));
     reader
         .keys()
         .filter(|record| record.scope == PUBLISHES)

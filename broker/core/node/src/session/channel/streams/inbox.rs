@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use leveret_protocol::FieldTable;
 use leveret_queue::internal::{MemberLink, Membership};
-use leveret_queue::{Delivery, Link, Start, Waiter};
+use leveret_queue::{Delivery, Link, Message, Start, Waiter};
 use parking_lot::Mutex;
 
 use crate::Subscription;
@@ -63,7 +63,8 @@ impl Inbox {
                     })
                 }),
                 buffer: Mutex::new(Buffer {
-                    credit: credit(channel, client),
+                    // A reader that replays keeps its first deliveries until the replay ends.
+                    credit: BYTES_MIN,
                     ..Buffer::default()
                 }),
             })
@@ -88,11 +89,11 @@ impl Inbox {
         ))
     }
 
-    /// The number and the stored size of the oldest waiting message.
-    pub(super) fn first(&self) -> Option<(u64, usize)> {
+    /// The oldest waiting delivery.
+    pub(super) fn first(&self) -> Option<(u64, Message)> {
         let buffer = self.buffer.lock();
         let first = buffer.deliveries.first()?;
-        Some((first.seq, first.message.encoded_len()))
+        Some((first.seq, first.message.clone()))
     }
 
     /// The number of the newest waiting message.

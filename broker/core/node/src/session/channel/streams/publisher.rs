@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_queue::internal::NamedPublish;
+use leveret_queue::internal::{NamedPublish, SavedChunk};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_stream_codec::internal::{NewChunk, Published};
 use leveret_topology::{Permission, QueueInfo};
 
 use super::{check_reference, find_stream, not_found};
@@ -44,6 +46,7 @@ pub struct StreamPublisher {
     last_id: Option<u64>,
     /// The topology's version and the time at which the stream and the permission were checked.
     checked: (u64, u64),
+    stores_chunks: bool,
 }
 
 impl StreamPublisher {
@@ -59,6 +62,7 @@ impl StreamPublisher {
             route: [find_stream(client, stream, Permission::Write)?].into(),
             last_id: None,
             checked,
+            stores_chunks: ClusterFeature::StreamChunks.is_on(&client.base),
         })
     }
 
@@ -77,8 +81,107 @@ impl StreamPublisher {
             .is_none()
     }
 
-    /// Publishes the messages of one publishing id, of which the stream stores all or none. They use
-    /// one confirm tag of the channel.
+    /// Checks that the publisher may still publish. Call it before each publish.
+    #[inline]
+    pub fn prepare(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
+        client.await_metadata()?;
+        let (version, checked_ms) = self.checked;
+        // An external backend's decisions change without the topology.
+        if version != client.base.topology.version()
+            || client.external.is_some() && checked_ms != client.now_ms
+        {
+            self.check_again(client)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster's version allows [`StreamPublisher::publish_chunk`].
+    #[inline]
+    pub fn stores_chunks(&self) -> bool {
+        self.stores_chunks
+    }
+
+    /// Whether `next` can be published together with the entries of `chunk`.
+    #[inline]
+    pub fn takes(&self, chunk: &NewChunk<'_>, next: &Published<'_>) -> bool {
+        chunk.entries().last().is_none_or(|last| {
+            // The duplicates of a chunk must be its first entries.
+            let is_in_order = self.reference.is_empty() || last.id < next.id;
+            self.stores_chunks && is_in_order && chunk.takes(next)
+        })
+    }
+
+    /// Publishes a chunk with at least one entry. Each entry uses one confirm tag of the channel.
+    ///
+    /// # Errors
+    /// Nothing is published, and no tag is used.
+    pub fn publish_chunk(
+        &mut self,
+        channel: &mut SessionChannel,
+        client: &mut ClientSession,
+        chunk: &NewChunk<'_>,
+    ) -> Result<(), Fault> {
+        let (entries, bytes) = (chunk.entries(), chunk.stored_bytes());
+        if entries.len() != usize::from(chunk.records()) {
+            check_batch(client, chunk.records().into(), bytes)?;
+            // A few compressed bytes can be much work for each replica.
+            client.count_fan_out(chunk.records().into());
+        }
+        client.spend_allowance(1, bytes);
+        let last_id = std::mem::replace(&mut self.last_id, entries.last().map(|last| last.id));
+        let (stream, now_ms) = (self.stream(), client.now_ms);
+        let op = run_blocking(bytes, || {
+            let entry = client.entry_of(stream);
+            if !self.reference.is_empty() {
+                let after = last_id.filter(|last| *last < entries[0].id);
+                entry.begin_named_chunk(stream.id.0, &self.reference, chunk, after);
+            }
+            entry.enqueue_chunk(stream.id.0, stream.name.as_bytes(), chunk, now_ms)
+        });
+        if client.tap.is_some() {
+            self.tap_chunk(channel, client, chunk);
+        }
+        for published in entries {
+            let mut mode = channel.mode(false);
+            if let Some((channel, tag)) = channel.next_mark(client, mode) {
+                let marks = &mut client.batch.part(stream.group).marks;
+                marks.push(Mark { op, channel, tag });
+            }
+            let (records, bytes) = (published.entry.records(), published.entry.message_bytes());
+            for _ in 0..records {
+                channel.count_publish_now(client, &[], bytes, &self.route, mode);
+                client
+                    .counts
+                    .received(std::mem::take(&mut mode.is_confirmed), 1);
+            }
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn tap_chunk(
+        &self,
+        channel: &mut SessionChannel,
+        client: &mut ClientSession,
+        chunk: &NewChunk<'_>,
+    ) {
+        let mut encoded = Vec::new();
+        let descriptor_bytes = chunk.encode(&mut encoded);
+        let (descriptor, data) = encoded.split_at(descriptor_bytes);
+        let saved = SavedChunk {
+            routing_key: self.stream().name.as_bytes(),
+            descriptor,
+            data,
+            window: 0..chunk.records(),
+            time_ms: client.now_ms,
+        };
+        for view in saved.views() {
+            view.with_new(|message| channel.tap_publish(client, &self.route, message, &[]));
+        }
+    }
+
+    /// Publishes the messages of one publishing id without a chunk. The stream stores all or none
+    /// of them, and they use one confirm tag of the channel.
     ///
     /// # Errors
     /// Nothing is published, and no tag is used.
@@ -89,14 +192,6 @@ impl StreamPublisher {
         id: u64,
         records: &[StreamRecord<'_>],
     ) -> Result<(), Fault> {
-        client.await_metadata()?;
-        let (version, checked_ms) = self.checked;
-        // An external backend's decisions change without the topology.
-        if version != client.base.topology.version()
-            || client.external.is_some() && checked_ms != client.now_ms
-        {
-            self.check_again(client)?;
-        }
         let mut bytes = 0;
         for record in records {
             client.check_body_size(record.body.len() as u64)?;
@@ -130,6 +225,7 @@ impl StreamPublisher {
             return Err(not_found(&stream));
         }
         (self.route, self.checked) = ([stream].into(), checked);
+        self.stores_chunks = ClusterFeature::StreamChunks.is_on(&client.base);
         Ok(())
     }
 

@@ -1,20 +1,30 @@
 //! A replay: a reader that is behind takes blocks from this node's replica in place of deliveries.
 //!
 //! The reader's consumer stays attached, and its full inbox stops the deliveries. A replay may end
-//! after any block, because the stream then delivers the following messages.
+//! after any message, because the stream then delivers the following ones.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 
 use leveret_queue::{Location, Message, Seq};
+use leveret_replication::internal::{Block, BlockRequest};
+use parking_lot::Mutex;
 
 use crate::Subscription;
-use crate::queues::replay_blocks::{
-    Block, BlockChunk, BlockEncoder, BlockStart, ReplayBlocks, SEARCH_BYTES_MAX,
-};
-use crate::queues::streams::{local_run, skip_replayed};
+use crate::queues::streams::{has_lease, local_run, skip_replayed};
 use crate::session::ClientSession;
 
+/// The bytes of the journal in one block, and the same while the node's blocks exceed their limit.
+const BLOCK_BYTES: u64 = 512 << 10;
+const SMALL_BLOCK_BYTES: u64 = 64 << 10;
+/// While a node's blocks have this many bytes, a reader that has to wait gives its block up.
+const NODE_BYTES_MAX: usize = 16 << 20;
+/// A replay that has met cold data keeps this many bytes of the journal requested ahead of it.
+const AHEAD_BYTES: u64 = 8 << 20;
+/// It renews the request after this many bytes.
+const AHEAD_STEP_BYTES: u64 = 1 << 20;
 /// A block pays for its system calls and its report with this many bytes of messages.
 const BLOCK_COST_BYTES: usize = 32 << 10;
 /// One byte of messages pays for reading this many bytes of records.
@@ -22,103 +32,180 @@ const RECORD_BYTES_PER_BYTE: usize = 8;
 /// Limit on [`Replay::balance`].
 const BALANCE_MAX: usize = 512 << 10;
 
+/// The block whose messages the reader has.
+#[derive(Debug)]
+struct Current {
+    /// The number and the record after its last message.
+    end: (Seq, Location),
+    bytes: usize,
+    node_bytes: Arc<AtomicUsize>,
+}
+
+impl Drop for Current {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Replay {
     consumer: Subscription,
-    blocks: Arc<ReplayBlocks>,
-    encode: BlockEncoder,
-    /// The messages of the blocks so far, including the current one.
+    /// The reader is the active member of a consumer group.
+    is_member: bool,
+    /// The messages that the reader has read so far.
     pub seqs: Range<Seq>,
-    /// The record after the current block.
+    /// The record of the next message, or an earlier one.
     position: Location,
-    /// The block that is being sent, and the index of its next chunk.
-    current: Option<(Arc<Block>, usize)>,
+    current: Option<Current>,
+    /// The result of the read that a reader thread does.
+    loading: Option<Arc<Mutex<Poll<Option<Block>>>>>,
+    /// The requested bytes after `position`, once a block was not in the page cache.
+    ahead_bytes: Option<u64>,
     /// The bytes by which recent blocks exceeded their cost. The replay ends at 0, because
     /// deliveries are cheaper for a sparse stream and at a stream's end.
     balance: usize,
 }
 
 impl Replay {
-    /// Starts a replay at message `seq`, if this node can read that.
-    pub fn start(
-        client: &ClientSession,
-        consumer: &Subscription,
-        seq: Seq,
-        encode: BlockEncoder,
-    ) -> Option<Replay> {
-        let blocks = Arc::clone(&client.parts.queues.replay_blocks);
-        blocks.add_replay(consumer.queue.id.0);
-        let mut replay = Replay {
+    pub fn new(consumer: &Subscription, seq: Seq, is_member: bool) -> Replay {
+        Replay {
             consumer: consumer.clone(),
-            blocks,
-            encode,
+            is_member,
             seqs: seq..seq,
             position: Location::NONE,
             current: None,
+            loading: None,
+            ahead_bytes: None,
             balance: BALANCE_MAX,
-        };
-        replay.advance(client)?;
-        Some(replay)
+        }
     }
 
-    /// Makes the next block the current one. Returns `None` if the replay has to end.
-    fn advance(&mut self, client: &ClientSession) -> Option<()> {
-        self.current = None;
-        // A trace needs each message by itself.
-        if self.balance == 0 || client.tap.is_some() {
-            return None;
+    /// Whether the replay has ended because its blocks had too few messages.
+    pub fn is_sparse(&self) -> bool {
+        self.balance == 0
+    }
+
+    /// Whether a reader thread has yet to finish the next block. It then wakes the connection.
+    pub fn is_loading(&self) -> bool {
+        let loading = self.loading.as_ref();
+        loading.is_some_and(|result| result.lock().is_pending())
+    }
+
+    /// Gives the current block up if the node is short of memory. The caller then drops the block's
+    /// unread messages, which a later block has again.
+    pub fn gives_up_block(&mut self, client: &ClientSession) -> bool {
+        self.current.take_if(|_| is_tight(client)).is_some()
+    }
+
+    /// The messages that follow [`Replay::seqs`], or `None` if the replay has to end.
+    pub fn next_block(&mut self, client: &ClientSession) -> Poll<Option<Vec<(Seq, Message)>>> {
+        let queues = &client.parts.queues;
+        if let Some(finished) = self.current.take() {
+            debug_assert_eq!(self.seqs.end, finished.end.0);
+            self.position = finished.end.1;
+            skip_replayed(queues, &self.consumer, self.seqs.clone(), client.now_ms);
         }
-        let (stream, seq) = (&self.consumer.queue, self.seqs.end);
-        let (group, run) = local_run(&client.parts.queues, stream, seq)?;
-        let skipped_bytes = (seq - run.first) * u64::from(run.span) / u64::from(run.count);
-        let position = match seq > run.first && run.covers(self.position) {
-            true => self.position,
-            false if skipped_bytes <= SEARCH_BYTES_MAX / 2 => run.location,
-            false => return None,
+        // A member that is cut off from the leader does not learn that it has been replaced.
+        if self.is_sparse() || self.is_member && !has_lease(queues, &self.consumer, client.now_ms) {
+            return Poll::Ready(None);
+        }
+        let block = match &self.loading {
+            Some(result) => std::mem::replace(&mut *result.lock(), Poll::Pending),
+            None => self.read(client),
         };
-        let start = BlockStart {
+        block.map(|block| {
+            self.loading = None;
+            self.begin(block?, client)
+        })
+    }
+
+    fn read(&mut self, client: &ClientSession) -> Poll<Option<Block>> {
+        let (stream, seq) = (&self.consumer.queue, self.seqs.end);
+        let Some((group, run)) = local_run(&client.parts.queues, stream, seq) else {
+            return Poll::Ready(None);
+        };
+        let is_known = seq > run.first && run.covers(self.position);
+        let request = BlockRequest {
             group,
             stream: stream.id.0,
             seq,
             run,
-            position,
+            position: if is_known {
+                self.position
+            } else {
+                run.location
+            },
+            bytes: block_bytes(client),
         };
-        let block = self.blocks.read(&client.base, start, self.encode)?;
-        let cost = BLOCK_COST_BYTES + block.record_bytes / RECORD_BYTES_PER_BYTE;
-        self.balance = (self.balance + block.message_bytes)
-            .saturating_sub(cost)
-            .min(BALANCE_MAX);
-        (self.seqs.end, self.position) = block.next;
-        self.current = Some((block, 0));
-        skip_replayed(
-            &client.parts.queues,
-            &self.consumer,
-            self.seqs.clone(),
-            client.now_ms,
-        );
-        Some(())
+        let store = client.base.bodies();
+        if let Some(block) = store.cached_block(&request) {
+            return Poll::Ready(Some(block));
+        }
+        // A search from the start of a run can also be too long for this thread.
+        if is_known || seq == run.first {
+            self.ahead_bytes.get_or_insert(0);
+        }
+        let result = Arc::downgrade(self.loading.insert(Arc::new(Mutex::new(Poll::Pending))));
+        let outbox = Arc::clone(&client.outbox);
+        store.load_block(request, move |block| {
+            if let Some(result) = result.upgrade() {
+                *result.lock() = Poll::Ready(block);
+                outbox.wake();
+            }
+        });
+        Poll::Pending
     }
 
-    /// Offers chunks until `take` declines one. Returns `false` if the replay has ended instead, and
-    /// `take` then has had all of [`Replay::seqs`].
-    pub fn offer(
-        &mut self,
-        client: &ClientSession,
-        mut take: impl FnMut(&Message, &BlockChunk) -> bool,
-    ) -> bool {
-        while let Some((block, index)) = &mut self.current {
-            match block.chunks.get(*index) {
-                Some(chunk) if take(&block.encoded, chunk) => *index += 1,
-                Some(_) => return true,
-                None => _ = self.advance(client),
+    /// Makes `block` the current one.
+    fn begin(&mut self, block: Block, client: &ClientSession) -> Option<Vec<(Seq, Message)>> {
+        let Range { start, end } = block.records;
+        let message_bytes = block
+            .messages
+            .iter()
+            .map(|(_, message)| message.encoded_len());
+        let cost = BLOCK_COST_BYTES + block.record_bytes / RECORD_BYTES_PER_BYTE;
+        self.balance = (self.balance + message_bytes.sum::<usize>())
+            .saturating_sub(cost)
+            .min(BALANCE_MAX);
+        if let Some(ahead_bytes) = &mut self.ahead_bytes {
+            // The replay may have skipped records of other queues, or left its segment.
+            let skipped = match start.segment() == self.position.segment() {
+                true => start.0.abs_diff(self.position.0),
+                false => u64::MAX,
+            };
+            *ahead_bytes = ahead_bytes.saturating_sub(skipped.saturating_add(end.0 - start.0));
+            let missing = AHEAD_BYTES - *ahead_bytes;
+            if missing >= AHEAD_STEP_BYTES {
+                client.base.bodies().prefetch(end, *ahead_bytes, missing);
+                *ahead_bytes = AHEAD_BYTES;
             }
         }
-        false
+        let last_seq = block.messages.last()?.0;
+        let bytes = block.record_bytes + size_of_val(&block.messages[..]);
+        let node_bytes = Arc::clone(&client.parts.queues.replay_bytes);
+        node_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.position = start;
+        self.current = Some(Current {
+            end: (last_seq + 1, end),
+            bytes,
+            node_bytes,
+        });
+        Some(block.messages)
     }
 }
 
-impl Drop for Replay {
-    fn drop(&mut self) {
-        self.blocks.remove_replay(self.consumer.queue.id.0);
+fn block_bytes(client: &ClientSession) -> u64 {
+    // The simulation's streams are short.
+    if leveret_host::is_simulated() {
+        2 << 10
+    } else if is_tight(client) {
+        SMALL_BLOCK_BYTES
+    } else {
+        BLOCK_BYTES
     }
+}
+
+fn is_tight(client: &ClientSession) -> bool {
+    client.parts.queues.replay_bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX
+        || client.base.bodies().memory_budget().is_exceeded()
 }

@@ -1,0 +1,122 @@
+//! Reads *blocks* for the replay of a stream: its messages in a stretch of the journal, with each
+//! stored chunk as one message.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_queue::internal::read_chunks;
+use leveret_queue::{Location, Message, QueueId, Run, Seq};
+use leveret_storage::{Journal, RecordHeader};
+
+use super::piece::{SHORT_RECORD_BYTES, Wanted};
+use crate::BodyStore;
+
+/// A read from the page cache gives up after this many bytes without the first message.
+const CACHED_SEARCH_BYTES: u64 = 1 << 20;
+/// The kernel ignores the excess of a request that is larger than its own read-ahead.
+const PREFETCH_STEP_BYTES: u64 = 128 << 10;
+
+/// The block that a replay needs next.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockRequest {
+    /// The stream's group.
+    pub group: GroupId,
+    /// The stream.
+    pub stream: QueueId,
+    /// The number of the first message.
+    pub seq: Seq,
+    /// The run that has that message.
+    pub run: Run,
+    /// The record of that message, or an earlier one of the run.
+    pub position: Location,
+    /// The block ends with the record that brings it to this many bytes of the journal.
+    pub bytes: u64,
+}
+
+/// Consecutive messages of a stream, from verified records. It has at least one.
+#[derive(Debug)]
+pub struct Block {
+    /// Each has the number of its last message.
+    pub messages: Vec<(Seq, Message)>,
+    /// From the record of the first message to the record after the last one.
+    pub records: std::ops::Range<Location>,
+    /// The size of the records that were read, which can also have messages of other queues.
+    pub record_bytes: usize,
+}
+
+impl BlockRequest {
+    /// A block ends before a damaged record. The stream's own read of that reports the error.
+    fn read(&self, journal: &Journal, may_block: bool) -> Option<Block> {
+        let wanted = Wanted::of(self.group, self.stream, self.run);
+        let mut walk = journal.walk_segment(leveret_storage::Location::from_u64(self.position.0));
+        if !may_block {
+            walk = walk.exact().cached_only();
+        }
+        let is_read = |header: &RecordHeader| {
+            wanted.may_be_in(header) && (may_block || header.len <= SHORT_RECORD_BYTES)
+        };
+        let mut seqs = self.seq..self.run.end();
+        let mut block = Block {
+            messages: Vec::new(),
+            records: self.position..self.position,
+            record_bytes: 0,
+        };
+        while !seqs.is_empty()
+            && block.records.end.0 - block.records.start.0 < self.bytes
+            && (may_block || block.records.start.0 - self.position.0 < CACHED_SEARCH_BYTES)
+            && let Some(Ok(record)) = walk.next_reading(is_read)
+            && self.run.covers(Location(record.location.to_u64()))
+        {
+            if is_read(&record.header) {
+                read_chunks(&record.payload, self.stream, &mut seqs, &mut block.messages).ok()?;
+                block.record_bytes += record.payload.len();
+            } else if wanted.may_be_in(&record.header) {
+                break;
+            }
+            block.records.end = Location(walk.position().to_u64());
+            if block.messages.is_empty() {
+                (block.records.start, block.record_bytes) = (block.records.end, 0);
+            }
+        }
+        (!block.messages.is_empty()).then_some(block)
+    }
+}
+
+impl BodyStore {
+    /// Reads a block from the page cache. Returns `None` if that needs [`BodyStore::load_block`].
+    #[doc(hidden)]
+    pub fn cached_block(&self, request: &BlockRequest) -> Option<Block> {
+        request.read(self.journal(), false)
+    }
+
+    /// Reads a block on a reader thread. `done` gets `None` if the first message is unreadable.
+    #[doc(hidden)]
+    pub fn load_block(
+        &self,
+        request: BlockRequest,
+        done: impl FnOnce(Option<Block>) + Send + 'static,
+    ) {
+        let journal = Arc::clone(self.journal());
+        let read = move || done(request.read(&journal, true));
+        self.reader.spawn_read(Box::new(read));
+    }
+
+    /// Makes a reader thread bring `bytes` of the journal into the page cache. They continue in the
+    /// following segments.
+    #[doc(hidden)]
+    pub fn prefetch(&self, from: Location, skipped_bytes: u64, bytes: u64) {
+        let journal = Arc::clone(self.journal());
+        self.reader.spawn_read(Box::new(move || {
+            let (size, start) = (
+                u64::from(journal.segment_size_bytes()),
+                u64::from(from.offset()),
+            );
+            let offsets = start + skipped_bytes..start + skipped_bytes + bytes;
+            for offset in offsets.step_by(PREFETCH_STEP_BYTES as usize) {
+                let segment = from.segment().saturating_add((offset / size) as u32);
+                let at = leveret_storage::Location::new(segment, (offset % size) as u32);
+                journal.prefetch(at, PREFETCH_STEP_BYTES as usize);
+            }
+        }));
+    }
+}
