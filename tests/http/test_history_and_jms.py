@@ -205,7 +205,7 @@ def test_invalid_lengths_and_selectors_are_refused(channel, api, vhost):
     channel.exchange_declare("jms", "x-jms-topic")
     whole = """{'like',{'ident',<<"é">>},<<"a!%">>,<<"!">>}."""
     cut = [whole[:end] + "." for end in range(len(whole) - 1)]
-    for selector in None, 5, "true", "a = 1", "{foo,1,2}.", "{'not',1,2}.", whole.replace("!%", "!"), "{'not'," * 5000 + "true" + "}" * 5000 + ".", f'<<"{"a" * 70_000}">>.', *cut:
+    for selector in None, 5, "true", "a = 1", "{foo,1,2}.", "{or,{or,true},true}.", "{or,{or,true,true,true},true}.", "{'not',1,2}.", whole.replace("!%", "!"), "{'not'," * 5000 + "true" + "}" * 5000 + ".", "{'or',{'and'," * 70 + "true" + ",true},true}" * 70 + ".", *cut:
         with pytest.raises(ChannelClosedByBroker, match="406.*cannot parse selector"):
             channel.connection.channel().exchange_bind("amq.fanout", "jms", "", {SELECTOR: selector})
     assert api.get(f"/exchanges/{vhost}/jms/bindings/source").json == []
@@ -218,7 +218,9 @@ SELECTED = {
     "{'=',{'/',{'+',{'*',N,2},1},2},1.5}": b"a", "{'between',N,-3,1}": b"ac", "{'not_between',N,0,1}": b"bc", "{'is_null',S}": b"cd", "{'not_null',S}": b"ab",
     """{'in',S,[<<"x">>,<<"r%\\"é">>]}""": b"b", """{'not_in',S,[<<"red">>]}""": b"b", """{'like',S,<<"r_d%">>,'no_escape'}""": b"a",
     """{'not_like',S,<<"r!%%">>,<<"!">>}""": b"a", "{'or',B,{'<',N,0}}": b"ac", "{'not',{'and',B,{'>=',N,0}}}": b"bc", "{'=',S,1}": b"",
-    "{'or'," * 127 + "B" + ",'false'}" * 127: b"a",
+    "{'or'," * 2000 + "B" + "".join(f",{{'=',N,{n}}}}}" for n in range(-2002, -2)): b"ac",
+    "".join(f"{{'and',{{'<>',N,{n}}}," for n in range(1, 2001)) + "{'and',{'and','true','true'},'true'}" + "}" * 2000: b"bc",
+    "{'is_null',{'or',{'or','false',B},'false'}}": b"cd",
 }
 
 

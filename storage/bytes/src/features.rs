@@ -182,6 +182,8 @@ features! {
         PlannedMoves = 9,
         /// The entries of a stream client are stored, sent between nodes and backed up as chunks.
         StreamChunks = 9,
+        /// A JMS selector may have a chain of `AND` or `OR` of any length, and up to 128 KiB.
+        LongSelectors = 9,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that

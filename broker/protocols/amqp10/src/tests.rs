@@ -48,6 +48,27 @@ fn sql_has_three_valued_logic_and_refuses_bad_syntax() {
 }
 
 #[test]
+fn flat_sql_may_be_long_and_its_nesting_is_bounded() {
+    let stored = pass_through(&messages()[0]).unwrap();
+    let result = |sql: &str| matches(&filter_set(SQL_FILTER, sql.into()), &stored).ok();
+    let any_of = |from: u32| Vec::from_iter((from..from + 2000).map(|n| format!("n = {n}")));
+    assert_eq!(result(&any_of(7).join(" OR ")), Some(true));
+    assert_eq!(result(&any_of(8).join(" OR ")), Some(false));
+    assert_eq!(result(&["n = 7"; 2000].join(" AND ")), Some(true));
+    assert_eq!(result("n - 1 - 2 = 4 AND n - (1 - 2) = 8"), Some(true));
+    let nested =
+        |levels: usize| "n = 0 OR n > 0 AND (".repeat(levels) + "TRUE" + &")".repeat(levels);
+    assert_eq!(result(&nested(90)), Some(true));
+    // A chain takes its further operands without a check of their height.
+    let appended = "FALSE OR FALSE OR TRUE AND TRUE AND (".repeat(199) + "TRUE" + &")".repeat(199);
+    assert_eq!(result(&appended), Some(true));
+    let alternating = format!("n{}", " + 1 - 1".repeat(4000));
+    for sql in [nested(2000), alternating, "NOT ".repeat(9000) + "TRUE"] {
+        assert_eq!(result(&sql), None);
+    }
+}
+
+#[test]
 fn nesting_and_claimed_sizes_are_bounded() {
     let check = |mut bytes: &[u8]| Value::read(&mut bytes).and_then(Value::check);
     let nested = |depth| (0..depth).fold(vec![0x40], |inner, _| list([Encoded(&inner)]));

@@ -42,7 +42,8 @@ impl MetadataLog {
         self.rules.check_count_limits(&self.base, command, pending)
     }
 
-    /// Checks the exchange types, policy keys and queue arguments that earlier releases lack.
+    /// Checks the exchange types, selectors, policy keys and queue arguments that earlier releases
+    /// lack.
     pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
         if matches!(command, Command::DeclareQueue(declare) if declare.restores_rabbitmq_43()) {
@@ -53,6 +54,13 @@ impl MetadataLog {
         if matches!(command, Command::DeclareSuperStream(_)) {
             self.base
                 .require_version(ClusterFeature::StreamProtocol.since(), "a super stream")?;
+        }
+        if let Command::Bind(bind) = command
+            && !ClusterFeature::LongSelectors.is_on(&self.base)
+            && self.base.topology().has_long_selector(bind)
+        {
+            let version = ClusterFeature::LongSelectors.since();
+            self.base.require_version(version, "so long a selector")?;
         }
         command.check_plugin_version(version)?;
         command.check_dispatch(&self.base.topology(), version)

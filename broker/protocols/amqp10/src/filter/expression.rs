@@ -42,7 +42,8 @@ pub enum Expression {
     IsNull(Box<Expression>),
     In(Box<Expression>, Vec<Expression>),
     Like(Box<Expression>, LikePattern),
-    Binary(Operator, Box<[Expression; 2]>),
+    /// Two or more operands, to which the operator applies from left to right.
+    Operation(Operator, Vec<Expression>),
 }
 
 /// The fields of the message that is being tested.
@@ -124,11 +125,24 @@ impl Expression {
     }
 
     pub fn with(self, operator: Operator, right: Expression) -> Expression {
-        Expression::Binary(operator, Box::new([self, right]))
+        Expression::Operation(operator, vec![self, right])
     }
 
     pub fn negated(self) -> Expression {
         Expression::Not(self.into())
+    }
+
+    /// The levels of the expression, which are those of its evaluation's recursion.
+    pub fn height(&self) -> usize {
+        let highest = |all: &[Expression]| all.iter().map(Self::height).max().unwrap_or(0);
+        1 + match self {
+            Expression::Not(operand)
+            | Expression::IsNull(operand)
+            | Expression::Like(operand, _) => operand.height(),
+            Expression::In(operand, list) => operand.height().max(highest(list)),
+            Expression::Operation(_, operands) => highest(operands),
+            _ => 0,
+        }
     }
 
     fn evaluate<'a>(
@@ -180,11 +194,14 @@ impl Expression {
                     Err(_) => Scalar::Unknown,
                 }
             }
-            Expression::Binary(operator, operands) => {
-                let left = operands[0].evaluate(fields, budget)?;
-                let right = operands[1].evaluate(fields, budget)?;
-                budget.scan(left.compared_bytes(&right))?;
-                operator.apply(&left, &right).unwrap_or(Scalar::Unknown)
+            Expression::Operation(operator, operands) => {
+                let mut left = operands[0].evaluate(fields, budget)?;
+                for operand in &operands[1..] {
+                    let right = operand.evaluate(fields, budget)?;
+                    budget.scan(left.compared_bytes(&right))?;
+                    left = operator.apply(&left, &right).unwrap_or(Scalar::Unknown);
+                }
+                left
             }
         })
     }

@@ -4,9 +4,9 @@ use leveret_topology::internal::{LikePattern, Operator, Scalar};
 
 use super::expression::Expression;
 
-const CHARACTERS_MAX: usize = 4096;
-/// The limit on tokens, which also bounds the recursion of the parser and of the evaluation.
-const TOKENS_MAX: usize = 200;
+const CHARACTERS_MAX: usize = 64 << 10;
+/// Bounds the recursion of the parser and of the evaluation. A chain of one operator is one level.
+const DEPTH_MAX: usize = 200;
 
 const KEYWORDS: [&str; 11] = [
     "AND", "OR", "NOT", "LIKE", "IN", "IS", "NULL", "ESCAPE", "TRUE", "FALSE", "UTC",
@@ -35,18 +35,15 @@ pub fn parse(sql: &str) -> Result<Expression> {
     }
     let (mut tokens, mut rest) = (Vec::new(), sql.trim_start());
     while !rest.is_empty() {
-        if tokens.len() == TOKENS_MAX {
-            return Err(format!("SQL has at most {TOKENS_MAX} tokens"));
-        }
         let (token, after) =
             token(rest).ok_or_else(|| format!("cannot read the SQL at {rest:?}"))?;
         tokens.push((token, rest));
         rest = after.trim_start();
     }
     tokens.reverse();
-    let mut parser = Parser(tokens);
+    let mut parser = Parser { tokens, depth: 0 };
     let expression = parser.expression(0)?;
-    if parser.0.is_empty() {
+    if parser.tokens.is_empty() {
         Ok(expression)
     } else {
         Err(parser.expected("an operator"))
@@ -149,19 +146,30 @@ fn operator(word: &str) -> Option<(Operator, u8)> {
     })
 }
 
-/// The remaining tokens in reverse order, each with the text from it on.
-struct Parser<'a>(Vec<(Token, &'a str)>);
+fn check_depth(depth: usize) -> Result<()> {
+    if depth > DEPTH_MAX {
+        return Err(format!("SQL is nested at most {DEPTH_MAX} levels deep"));
+    }
+    Ok(())
+}
+
+struct Parser<'a> {
+    /// The remaining tokens in reverse order, each with the text from it on.
+    tokens: Vec<(Token, &'a str)>,
+    /// The number of operands that have begun and not ended.
+    depth: usize,
+}
 
 impl Parser<'_> {
     fn expected(&self, what: &str) -> String {
-        match self.0.last() {
+        match self.tokens.last() {
             Some((_, rest)) => format!("expected {what} at {rest:?}"),
             None => format!("expected {what} at the end of the SQL"),
         }
     }
 
     fn accept(&mut self, word: &'static str) -> bool {
-        self.0
+        self.tokens
             .pop_if(|(token, _)| *token == Token::Word(word))
             .is_some()
     }
@@ -175,7 +183,10 @@ impl Parser<'_> {
     }
 
     fn text(&mut self) -> Result<String> {
-        match self.0.pop_if(|(token, _)| matches!(token, Token::Text(_))) {
+        match self
+            .tokens
+            .pop_if(|(token, _)| matches!(token, Token::Text(_)))
+        {
             Some((Token::Text(text), _)) => Ok(text),
             _ => Err(self.expected("a string")),
         }
@@ -184,24 +195,40 @@ impl Parser<'_> {
     /// Parses operators of precedence `least` and higher.
     fn expression(&mut self, least: u8) -> Result<Expression> {
         let mut left = self.operand()?;
-        while let Some(&(Token::Word(word), _)) = self.0.last() {
+        while let Some(&(Token::Word(word), _)) = self.tokens.last() {
             left = match operator(word) {
                 Some((operator, precedence)) if precedence >= least => {
-                    self.0.pop();
-                    left.with(operator, self.expression(precedence + 1)?)
+                    self.tokens.pop();
+                    let right = self.expression(precedence + 1)?;
+                    if let Expression::Operation(chained, operands) = &mut left
+                        && *chained == operator
+                    {
+                        operands.push(right);
+                        continue;
+                    }
+                    left.with(operator, right)
                 }
                 None if least <= COMPARISON && matches!(word, "IS" | "NOT" | "IN" | "LIKE") => {
                     self.predicate(left.into())?
                 }
                 _ => break,
             };
+            check_depth(left.height())?;
         }
         Ok(left)
     }
 
     fn operand(&mut self) -> Result<Expression> {
+        self.depth += 1;
+        check_depth(self.depth)?;
+        let operand = self.nested_operand();
+        self.depth -= 1;
+        operand
+    }
+
+    fn nested_operand(&mut self) -> Result<Expression> {
         let zero = Expression::Literal(Scalar::Integer(0));
-        Ok(match self.0.pop() {
+        Ok(match self.tokens.pop() {
             Some((Token::Operand(operand), _)) => operand,
             Some((Token::Text(text), _)) => {
                 Expression::Literal(Scalar::Bytes(text.into_bytes().into()))
@@ -223,7 +250,7 @@ impl Parser<'_> {
                 inner
             }
             other => {
-                self.0.extend(other);
+                self.tokens.extend(other);
                 return Err(self.expected("a value"));
             }
         })

@@ -29,6 +29,8 @@ enum Selector {
     Like(Box<Selector>, LikePattern),
     Between(Box<[Selector; 3]>),
     Binary(Operator, Box<[Selector; 2]>),
+    /// Two or more operands of `AND` or `OR`.
+    Chain(Operator, Vec<Selector>),
 }
 
 /// The evaluation of one selector for one message.
@@ -118,16 +120,24 @@ impl<'a> Evaluation<'a, '_> {
                 let right = self.value(&operands[1])?;
                 self.apply(*operator, &left, &right)?
             }
+            Selector::Chain(operator, operands) => {
+                let mut result = Scalar::Bool(*operator == Operator::And);
+                for operand in operands {
+                    let next = operator.apply(&result, &self.value(operand)?);
+                    result = next.unwrap_or(Scalar::Unknown);
+                }
+                Some(result).filter(|result| *result != Scalar::Unknown)
+            }
         })
     }
 }
 
-/// Checks the selector of a new binding.
-pub(crate) fn check_selector(arguments: &Arguments) -> Result<(), Refusal> {
+/// Checks the selector of a new binding. `may_be_long` needs cluster version 9.
+pub(crate) fn check_selector(arguments: &Arguments, may_be_long: bool) -> Result<(), Refusal> {
     let source = arguments
         .text(ARGUMENT)
         .ok_or("it is missing, or is not a string");
-    let parsed = source.and_then(parse::selector).map(drop);
+    let parsed = source.and_then(|source| parse::selector(source, may_be_long).map(drop));
     parsed.map_err(|reason| {
         Refusal::precondition(format!("cannot parse selector '{ARGUMENT}': {reason}"))
     })
@@ -140,7 +150,7 @@ pub(crate) struct JmsTopic(BTreeMap<String, (Selector, Targets)>);
 impl JmsTopic {
     pub fn add(&mut self, arguments: &Arguments, target: Target) {
         let source = arguments.text(ARGUMENT).unwrap_or_default();
-        if let Ok(selector) = parse::selector(source) {
+        if let Ok(selector) = parse::selector(source, true) {
             let entry = self.0.entry(source.to_owned());
             entry
                 .or_insert((selector, Targets::default()))

@@ -8,21 +8,28 @@ use super::Selector;
 use crate::like::LikePattern;
 use crate::sql::{Operator, Scalar};
 
-const BYTES_MAX: usize = 64 << 10;
-/// Bounds the recursion. The client nests one level for each `AND` or `OR` of a chain.
+/// Bounds the recursion.
 const DEPTH_MAX: usize = 128;
 const MALFORMED: &str = "it is not a term of the JMS client";
 
 type Parsed<T> = Result<T, &'static str>;
 
-pub(super) fn selector(source: &str) -> Parsed<Selector> {
-    if source.len() > BYTES_MAX {
+/// The client nests one level for each `AND` or `OR` of a chain. With `may_be_long`, a whole chain
+/// counts as one level.
+pub(super) fn selector(source: &str, may_be_long: bool) -> Parsed<Selector> {
+    if source.len() > 128 << 10 {
+        return Err("it is longer than 128 KiB");
+    }
+    if source.len() > 64 << 10 && !may_be_long {
         return Err("it is longer than 64 KiB");
     }
-    let mut parser = Parser(source.trim_end().strip_suffix('.').ok_or(MALFORMED)?);
+    let mut parser = Parser {
+        rest: source.trim_end().strip_suffix('.').ok_or(MALFORMED)?,
+        flattens_chains: may_be_long,
+    };
     let selector = parser.term(0)?;
     parser
-        .0
+        .rest
         .trim()
         .is_empty()
         .then_some(selector)
@@ -47,14 +54,18 @@ fn operator(name: &str) -> Parsed<Operator> {
     })
 }
 
-/// The text that is left.
-struct Parser<'a>(&'a str);
+#[derive(Clone, Copy)]
+struct Parser<'a> {
+    /// The text that is left.
+    rest: &'a str,
+    flattens_chains: bool,
+}
 
 impl<'a> Parser<'a> {
     fn accept(&mut self, token: &str) -> bool {
-        self.0 = self.0.trim_start();
-        let rest = self.0.strip_prefix(token);
-        self.0 = rest.unwrap_or(self.0);
+        self.rest = self.rest.trim_start();
+        let rest = self.rest.strip_prefix(token);
+        self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
@@ -65,14 +76,14 @@ impl<'a> Parser<'a> {
     /// An atom without its quotes, or a number.
     fn word(&mut self) -> Parsed<&'a str> {
         let (word, rest) = match self.accept("'") {
-            true => self.0.split_once('\'').ok_or(MALFORMED)?,
+            true => self.rest.split_once('\'').ok_or(MALFORMED)?,
             false => {
                 let is_other = |c: char| !c.is_ascii_alphanumeric() && !"_.+-".contains(c);
-                self.0
-                    .split_at(self.0.find(is_other).unwrap_or(self.0.len()))
+                self.rest
+                    .split_at(self.rest.find(is_other).unwrap_or(self.rest.len()))
             }
         };
-        self.0 = rest;
+        self.rest = rest;
         Ok(word)
     }
 
@@ -82,7 +93,7 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         self.require("\"")?;
-        let (mut text, mut rest) = (String::new(), self.0.chars());
+        let (mut text, mut rest) = (String::new(), self.rest.chars());
         loop {
             text.push(match rest.next().ok_or(MALFORMED)? {
                 '"' => break,
@@ -93,7 +104,7 @@ impl<'a> Parser<'a> {
                 other => other,
             });
         }
-        self.0 = rest.as_str();
+        self.rest = rest.as_str();
         self.require(">>").map(|()| Some(text))
     }
 
@@ -126,6 +137,7 @@ impl<'a> Parser<'a> {
         self.require(",")?;
         let selector = match name {
             "ident" => Selector::Header(self.binary()?.ok_or(MALFORMED)?),
+            "and" | "or" if self.flattens_chains => self.chain(name, depth + 1)?,
             _ => {
                 let first = self.term(depth + 1)?;
                 self.operation(name, first, depth + 1)?
@@ -138,6 +150,38 @@ impl<'a> Parser<'a> {
             }
             _ => selector,
         })
+    }
+
+    /// Skips the start of a term with the operator `name`, if one comes next.
+    fn accept_start(&mut self, name: &str) -> bool {
+        let mut ahead = *self;
+        let is_next = ahead.accept("{") && ahead.word() == Ok(name) && ahead.accept(",");
+        if is_next {
+            *self = ahead;
+        }
+        is_next
+    }
+
+    /// Parses the operands of an `AND` or `OR`. Those with the same operator join the chain, on
+    /// either side and without recursion.
+    fn chain(&mut self, name: &str, depth: usize) -> Parsed<Selector> {
+        let mut operands = Vec::new();
+        // For each open term, whether its first operand is complete.
+        let mut open = vec![false];
+        loop {
+            while self.accept_start(name) {
+                open.push(false);
+            }
+            operands.push(self.term(depth)?);
+            while open.pop() == Some(true) {
+                if open.is_empty() {
+                    return Ok(Selector::Chain(operator(name)?, operands));
+                }
+                self.require("}")?;
+            }
+            self.require(",")?;
+            open.push(true);
+        }
     }
 
     /// Parses the operands after the first. The caller adds a negation.
