@@ -551,6 +551,17 @@ def test_cycle_with_a_rejection_goes_round(ch, names):
         ch.reject(message.delivery_tag, requeue=False)
 
 
+@pytest.mark.leveret_only
+def test_repeated_x_death_entries_are_merged(ch, mortal, graveyard):
+    """Retry code that appends to the list publishes such entries."""
+    name = mortal()
+    own = [{"queue": name, "reason": "rejected", "count": count} for count in (2, 1)]
+    earlier = [{"queue": "earlier", "reason": "expired"}] * 3
+    ch.put(name, b"x", headers={"x-death": [*earlier, *own, *earlier]})
+    ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
+    assert [(d["queue"], d["count"]) for d in fetch(ch, graveyard).headers["x-death"]] == [(name, 3), ("earlier", 6)]
+
+
 def test_foreign_x_death_header_is_replaced(ch, mortal, graveyard):
     """An x-death that is not a list starts anew (and the first-death headers are not set)."""
     name = mortal()

@@ -1,5 +1,7 @@
 //! The `x-death` header, which records a message's dead-letter history in RabbitMQ's format.
 
+use std::collections::BTreeMap;
+
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use leveret_queue::DeadLetter;
 use leveret_topology::QueueInfo;
@@ -15,6 +17,39 @@ fn deaths(headers: &FieldTable) -> &[FieldValue] {
         .get("x-death")
         .and_then(FieldValue::as_array)
         .unwrap_or_default()
+}
+
+fn queue_and_reason(entry: &FieldValue) -> Option<(&[u8], &[u8])> {
+    match entry {
+        FieldValue::Table(entry) => text(entry, "queue").zip(text(entry, "reason")),
+        _ => None,
+    }
+}
+
+/// Keeps the most recent entry for each queue and reason, because a client may publish repeated
+/// ones. As in RabbitMQ 3, a repeated entry without a count gets the number of its occurrences.
+fn without_repeats(entries: &[FieldValue]) -> Vec<FieldValue> {
+    if entries.len() < 2 {
+        return entries.to_vec();
+    }
+    let mut occurrences = BTreeMap::new();
+    for key in entries.iter().filter_map(queue_and_reason) {
+        *occurrences.entry(key).or_insert(0_i64) += 1;
+    }
+    let mut kept = Vec::new();
+    for entry in entries {
+        let count = queue_and_reason(entry).map_or(Some(1), |key| occurrences.remove(&key));
+        let Some(count) = count else { continue };
+        let mut entry = entry.clone();
+        if let FieldValue::Table(fields) = &mut entry
+            && count > 1
+            && !fields.contains("count")
+        {
+            fields.insert("count", FieldValue::Long(count));
+        }
+        kept.push(entry);
+    }
+    kept
 }
 
 /// RabbitMQ's cycle detection: a message is not routed to a queue that it has already been
@@ -52,11 +87,10 @@ pub(super) fn add_death(
     let (exchange, routing_key, raw, _) = dead.message.content();
     let queue = source.declared_name().as_bytes();
     let reason = dead.reason.as_str().as_bytes();
-    let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
-    let known = entries.iter().position(|entry| {
-        matches!(entry, FieldValue::Table(t)
-            if text(t, "queue") == Some(queue) && text(t, "reason") == Some(reason))
-    });
+    let mut entries = without_repeats(deaths(headers));
+    let known = entries
+        .iter()
+        .position(|entry| queue_and_reason(entry) == Some((queue, reason)));
     let own = dead.message.deaths();
     let own = own.saturating_add(u8::from(known.is_none_or(|at| at >= own.into())));
     let keys = || {
