@@ -4,14 +4,17 @@ The gate checks Leveret against those values. The other tests need RabbitMQ 4.3:
 """
 
 import re
+import time
 
 import pytest
+from harness import amqp10 as a
 from harness.management import q
-from proton import symbol
+from proton import symbol, timestamp
 
 from judge import brokers, queue_scenario
 from judge.amqp091 import Client
 from judge.amqp10_peer import Peer
+from judge.amqp10_types import number
 from judge.test_amqp10_links import symbols
 
 QUORUM = {"x-queue-type": "quorum"}
@@ -97,6 +100,31 @@ def amqp10_detach_is_no_failure_but_the_end_of_a_session_is(side):
             seen.append((annotations.get(":x-acquired-count"), annotations.get(":x-delivery-count")))
             leave()
     return seen
+
+
+@returns(["published", "past", "timed", True])
+def delivery_time_holds_back_a_modified_message_and_no_published_one(side):
+    def now_ms():
+        return int(time.time() * 1000)
+
+    def annotations(at_ms):
+        return {symbol("x-opt-delivery-time"): timestamp(at_ms)}
+
+    def take(peer):
+        delivery = peer.until("transfer")[-1]
+        return number(delivery["id"]), delivery["message"]["body"][0]["value"]
+
+    with Peer(side, 1) as peer:
+        address = peer.declare("q", queue_type="quorum")
+        first = a.encode(a.ANNOTATIONS, annotations(now_ms() + 3_600_000))
+        peer.publish_to(address, first + a.encode(a.VALUE, "published"), a.encode(a.VALUE, "timed"), a.encode(a.VALUE, "past"))
+        peer.attach(0, True, address)
+        peer.flow(0, 5)
+        (_, published), (timed, _), (past, _) = (take(peer) for _ in range(3))
+        due_ms = now_ms() + 1500
+        for delivery, at_ms in (timed, due_ms), (past, 1):
+            peer.settle(delivery, delivery, a.described(a.MODIFIED, [False, False, annotations(at_ms)]))
+        return [published, take(peer)[1], take(peer)[1], now_ms() >= due_ms]
 
 
 @returns(([31, 200, 30, 5, None, 4, None, 3, 0], [5, 31, 200, 30, 4, 3, None, 0, None]))
@@ -234,7 +262,7 @@ def test_documented_differences(both):
 
     def refusals(client):
         declares = [{"arguments": {"x-consumer-timeout": 1000}}, {"arguments": QUORUM | {"x-max-priority": 5}}]
-        return ["code" in client.declare(f"q{number}", **fields) for number, fields in enumerate(declares)]
+        return ["code" in client.declare(f"q{at}", **fields) for at, fields in enumerate(declares)]
 
     clients = both.each(Client)
     assert list(clients.each(kept_under_a_byte_limit)) == [0, 1]

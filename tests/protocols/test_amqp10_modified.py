@@ -1,6 +1,7 @@
 """What a quorum queue keeps of AMQP 1.0's outcomes: the failed deliveries and the annotations of `modified`."""
 
 import subprocess
+import time
 
 import pika
 import pytest
@@ -8,7 +9,7 @@ from harness.amqp10 import Client
 from harness.cluster import Cluster, name_of
 from harness.federation import take, until
 from harness.options import address
-from proton import Delivery, Message, symbol
+from proton import Delivery, Message, symbol, timestamp
 from wire import Wire
 
 
@@ -125,7 +126,7 @@ def test_count_and_annotations_survive_the_loss_of_the_leader(shared, tmp_path):
     try:
         with Client(cluster.start().nodes[0]) as first:
             first.fill(queue := first.queue(queue_type="quorum"), "job")
-            leader = until(lambda: first.request("GET", queue)[1]["leader"], "the queue has a leader")
+            leader = until(lambda: first.request("GET", queue)[1].get("leader"), "the queue has a leader")
         survivor, _, victim = sorted(cluster.nodes, key=lambda node: name_of(node) == leader)
         with Client(survivor) as client:
             modify(client, queue, x_try=1)
@@ -134,5 +135,53 @@ def test_count_and_annotations_survive_the_loss_of_the_leader(shared, tmp_path):
             receiver = client.receiver(queue)
             found = {it.body: added(it) for it in (receiver.receive(), receiver.receive())}
             assert found == {"job": (1, {"x-try": 1}), "later": (0, {})}
+    finally:
+        cluster.close()
+
+
+def delay(client, queue, seconds):
+    """Returns the queue's one message with a delivery time, and returns that time."""
+    due = time.time() + seconds
+    modify(client, queue, failed=False, x_opt_delivery_time=timestamp(due * 1000 + 1))
+    client.fill(queue, "later")
+    return due
+
+
+def assert_delayed(client, queue, due):
+    receiver = client.receiver(queue)
+    times = {receiver.receive().body: time.time() for _ in range(2)}
+    assert times["job"] >= due
+
+
+def test_delivery_time_needs_the_rules_of_rabbitmq_43(shared):
+    with Client(shared) as client:
+        client.fill(queue := client.queue(queue_type="quorum"), "job")
+        delay(client, queue, 3600)
+        assert [message.body for message in client.drain(client.receiver(queue))] == ["job", "later"]
+
+
+def test_delivery_time_survives_a_restart_and_exceeds_the_longest_retry(launch):
+    node = launch("node")
+    node.settings["leveret.compatibility"] = "rabbitmq-4.3"
+    with node.start():
+        with Client(node) as client:
+            client.fill(queue := client.queue(queue_type="quorum", delayed_retry_type="all", delayed_retry_min=1, delayed_retry_max=1), "job")
+            due = delay(client, queue, 3.5)
+        node.kill()
+        with Client(node.start()) as client:
+            assert_delayed(client, queue, due)
+
+
+def test_delivery_time_survives_the_loss_of_the_leader(shared, tmp_path):
+    cluster = Cluster(shared.binary, tmp_path, **{"cluster.queue_groups": 1, "leveret.compatibility": "rabbitmq-4.3"})
+    try:
+        with Client(cluster.start().nodes[0]) as first:
+            first.fill(queue := first.queue(queue_type="quorum"), "job")
+            leader = until(lambda: first.request("GET", queue)[1].get("leader"), "the queue has a leader")
+        survivor, _, victim = sorted(cluster.nodes, key=lambda node: name_of(node) == leader)
+        with Client(survivor) as client:
+            due = delay(client, queue, 3)
+            victim.kill()
+            assert_delayed(client, queue, due)
     finally:
         cluster.close()

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -16,11 +17,12 @@ use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_queue::amendment::Amendment;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::memory::Area;
 use leveret_queue::{
-    EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
-    StoreError, Stored, UnderWay,
+    DeadReason, EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq,
+    Store, StoreError, Stored, UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
 use leveret_topology::DELAY_HEADER;
@@ -41,6 +43,9 @@ const PAGER_GROUP: u32 = 1;
 /// A callback that stops the node with the given reason. Called at most once.
 pub type Fatal = Box<dyn Fn(&str) + Send + Sync>;
 
+/// Implements [`Store::delivery_time_ms`], which needs the node's clock and AMQP 1.0's types.
+type DeliveryTimes = Box<dyn Fn(Amendment<'_>) -> Option<u64> + Send + Sync>;
+
 /// The queue machines' [`Store`], backed by the journal and the pager.
 pub struct BodyStore {
     journal: Arc<Journal>,
@@ -59,6 +64,7 @@ pub struct BodyStore {
     under_way: Arc<UnderWay>,
     pins: Pins,
     clock: AtomicCell<QueueClock>,
+    delivery_times: OnceLock<DeliveryTimes>,
     pub(crate) reader: Reader,
     index: IndexStore,
     /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
@@ -149,6 +155,7 @@ impl BodyStore {
             under_way: UnderWay::default().with_budgets(tenants.clone()),
             tenants,
             clock: AtomicCell::default(),
+            delivery_times: OnceLock::new(),
             pins: Pins::default(),
             index: IndexStore::default(),
         }
@@ -183,6 +190,12 @@ impl BodyStore {
         store.is_some_and(|store| DataFeature::StoredSizes.is_on(&store))
     }
 
+    /// Sets the function behind [`Store::delivery_time_ms`]. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_delivery_times(&self, read: DeliveryTimes) {
+        self.delivery_times.get_or_init(|| read);
+    }
+
     /// Sets the result of [`Store::clock`].
     pub fn set_clock(&self, clock: QueueClock) {
         self.clock.store(clock);
@@ -205,6 +218,13 @@ impl BodyStore {
             self.discards.lock().add(&more);
         }
         self.follow_stream_references(effects);
+    }
+
+    /// See [`leveret_queue::Discards::count_at_most_once`].
+    #[doc(hidden)]
+    pub fn count_at_most_once(&self, is_quorum: bool, reason: DeadReason, has_exchange: bool) {
+        let mut discards = self.discards.lock();
+        discards.count_at_most_once(is_quorum, reason, has_exchange);
     }
 
     /// The messages that this node's queues have discarded since it started.
@@ -474,6 +494,10 @@ impl Store for BodyStore {
         store
             .is_none_or(|store| DataFeature::RetryTimes.is_on(&store))
             .then_some(retry)
+    }
+
+    fn delivery_time_ms(&self, amendment: Amendment<'_>) -> Option<u64> {
+        self.delivery_times.get()?(amendment)
     }
 
     fn dispatch_rules(&self, queue: QueueId) -> leveret_queue::dispatch::Rules {

@@ -244,6 +244,12 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// The time, as a `now_ms`, until which a consumer's annotations hold a requeued message back.
+    #[doc(hidden)]
+    fn delivery_time_ms(&self, _amendment: crate::amendment::Amendment<'_>) -> Option<u64> {
+        None
+    }
+
     /// The rules of a queue. It asks before its first run, and after [`crate::Machine::update`].
     fn dispatch_rules(&self, _queue: QueueId) -> crate::dispatch::Rules {
         crate::dispatch::Rules::default()

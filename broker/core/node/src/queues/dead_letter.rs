@@ -19,7 +19,7 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::{QueueId, QueueInfo, QueueType};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
 
@@ -249,11 +249,8 @@ impl DeadLetters {
         now_ms: u64,
     ) {
         let Some(exchange) = source.settings.dead_letter_exchange.clone() else {
-            return;
+            return self.count_dead(source, dead, false);
         };
-        if !dead.refused {
-            self.count_dead(dead.reason);
-        }
         let (_, routing_key, _, body) = dead.message.content();
         let stored = &*amended_properties(&dead.message);
         let (keys, rekeyed) = match &source.settings.dead_letter_routing_key {
@@ -293,6 +290,11 @@ impl DeadLetters {
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
         let (mut queues, checks) = attempt.route(groups, &exchange, &key_refs, &attributes);
+        let has_exchange = !queues.is_empty() || {
+            let topology = self.base.topology();
+            topology.expect_exchange(&source.vhost, &exchange).is_ok()
+        };
+        self.count_dead(source, dead, has_exchange);
         if dead.reason != DeadReason::Rejected {
             let cyclic: Vec<_> = queues
                 .extract_if(.., |queue| {
@@ -334,9 +336,21 @@ impl DeadLetters {
         attempt.add(groups, delayed.others.clone(), checks, &message, deaths);
     }
 
-    fn count_dead(&self, reason: DeadReason) {
+    /// Counts the first attempt of a dead letter. Without its exchange, an at-most-once one is lost.
+    fn count_dead(&self, source: &QueueInfo, dead: &DeadLetter, has_exchange: bool) {
+        if dead.refused {
+            return;
+        }
+        if !dead.sure {
+            let is_quorum = source.kind == QueueType::Quorum;
+            let bodies = self.base.bodies();
+            bodies.count_at_most_once(is_quorum, dead.reason, has_exchange);
+            if !has_exchange {
+                return;
+            }
+        }
         let mut counts = Counts::default();
-        match reason {
+        match dead.reason {
             DeadReason::Rejected => counts.dead_lettered_rejected = 1,
             DeadReason::Expired => counts.dead_lettered_expired = 1,
             DeadReason::MaxLen => counts.dead_lettered_maxlen = 1,

@@ -216,6 +216,9 @@ impl Queue {
             over
         });
         let dead: Vec<Hot> = dead.collect();
+        if may_wait && self.amendments.is_some() {
+            self.await_delivery_times(&mut held, &mut counted, ctx);
+        }
         match retry {
             Some(retry) => self.delay_retries(held, retry, &mut counted, ctx),
             None => self.ready.put_all_back(held),

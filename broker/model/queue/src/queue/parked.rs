@@ -36,6 +36,8 @@ pub(crate) struct Parked {
     pub(super) may_be_late: bool,
     /// The steady time at which those messages have waited for the queue's longest delay.
     pub(super) release_late_ms: Option<u64>,
+    /// The due time and number from which on the messages have been checked for being late.
+    pub(super) checked_from: Option<(u64, Seq)>,
     /// The message that was last seen at the front of each lane of a delay queue.
     pub(super) fronts: FxHashMap<u8, Front>,
 }
@@ -106,6 +108,12 @@ impl Parked {
     pub(super) fn pop_due(&mut self, until_ms: u64) -> Option<Hot> {
         let (_, seq) = *self.order.first().filter(|(at, _)| *at <= until_ms)?;
         self.remove(seq)
+    }
+
+    /// The due time and number of the last message before `checked_from`.
+    pub(super) fn last_unchecked(&self) -> Option<(u64, Seq)> {
+        let end = self.checked_from.unwrap_or((u64::MAX, Seq::MAX));
+        self.order.range(..end).next_back().copied()
     }
 
     /// Takes the message that is due last.

@@ -156,6 +156,10 @@ impl Store for Bounded<'_> {
         self.store.retry(queue)
     }
 
+    fn delivery_time_ms(&self, amendment: crate::amendment::Amendment<'_>) -> Option<u64> {
+        self.store.delivery_time_ms(amendment)
+    }
+
     fn dispatch_rules(&self, queue: QueueId) -> crate::dispatch::Rules {
         self.store.dispatch_rules(queue)
     }

@@ -1,4 +1,5 @@
-//! Delayed retry: a requeued message is parked before it is ready again.
+//! Delayed retry: a requeued message is parked before it is ready again, for its queue's delay or
+//! until the delivery time that its consumer has named.
 //!
 //! The log has its retry time beside its delivery count, rounded up to a second. The next leader, or
 //! the restarted node, parks the message again before it delivers anything. Retry times are queue
@@ -46,6 +47,38 @@ impl Queue {
         }
     }
 
+    /// The delivery time among a message's annotations, if it is still to come. Only a queue with
+    /// the rules of RabbitMQ 4.3 follows it.
+    fn delivery_time_ms(&self, seq: Seq, ctx: &Ctx<'_>) -> Option<u64> {
+        let amendments = self.amendments.as_ref();
+        let amendment = amendments.filter(|_| self.counts_only_failures)?.get(seq)?;
+        let at_ms = ctx.store.delivery_time_ms(amendment)?;
+        (at_ms > ctx.now_ms).then_some(at_ms)
+    }
+
+    /// Removes the requeued messages that have a delivery time from `held`, and parks them. Adds
+    /// their retry times to `log`.
+    pub(super) fn await_delivery_times(
+        &mut self,
+        held: &mut Vec<Hot>,
+        log: &mut Vec<(Seq, u32)>,
+        ctx: &Ctx<'_>,
+    ) {
+        let mut times = Vec::new();
+        let timed = held.extract_if(.., |hot| {
+            let at_ms = self.delivery_time_ms(hot.seq, ctx);
+            times.extend(at_ms);
+            at_ms.is_some()
+        });
+        for (hot, at_ms) in Vec::from_iter(timed).into_iter().zip(times) {
+            // Steady time is rounded down, and may be a millisecond ahead of the host's clock.
+            let due_ms = ctx.store.clock().to_queue(at_ms.saturating_add(1));
+            log.extend(hot.location.is_journaled().then(|| logged(hot.seq, due_ms)));
+            let parked = self.parked.get_or_insert_default();
+            parked.insert(hot, due_ms, ctx.store);
+        }
+    }
+
     /// Makes the due messages ready, and sets the timer for the others. Returns `false` while
     /// restored messages remain to be parked; nothing may be delivered until then.
     pub(super) fn run_retries(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
@@ -78,7 +111,8 @@ impl Queue {
     }
 
     /// Ends the waits that are too long because the clock was set back. They first last for the
-    /// queue's longest delay, so that none ends early if this node's clock is the wrong one.
+    /// queue's longest delay, so that none ends early if this node's clock is the wrong one. A
+    /// message with a delivery time may wait for longer.
     fn limit_retry_times(&mut self, ctx: &mut Ctx<'_>) {
         let Some(parked) = &mut self.parked else {
             return;
@@ -87,6 +121,7 @@ impl Queue {
         let longest_ms = || Some(ctx.store.retry(self.id)?.max_ms.saturating_add(1000));
         if std::mem::take(&mut parked.may_be_late) {
             parked.release_late_ms = longest_ms().map(|ms| ctx.now_ms.saturating_add(ms));
+            parked.checked_from = None;
         }
         let Some(at_ms) = parked.release_late_ms else {
             return;
@@ -94,14 +129,21 @@ impl Queue {
         let now_ms = ctx.store.clock().to_queue(ctx.now_ms);
         let limit_ms = longest_ms().map_or(u64::MAX, |ms| now_ms.saturating_add(ms));
         for _ in 0..SLICE_MESSAGES {
-            if parked.due_span_ms().is_none_or(|(_, ms)| ms <= limit_ms) {
+            let last = self.parked.as_ref().and_then(|all| all.last_unchecked());
+            let late = last.filter(|(due_ms, _)| *due_ms > limit_ms);
+            let is_timed = late.is_some_and(|(_, seq)| self.delivery_time_ms(seq, ctx).is_some());
+            let parked = self.parked.get_or_insert_default();
+            let Some((_, seq)) = late else {
                 parked.release_late_ms = None;
                 return;
-            }
-            let Some(hot) = (at_ms <= ctx.now_ms).then(|| parked.pop_last()).flatten() else {
-                break;
             };
-            parked.insert(hot, now_ms, ctx.store);
+            if at_ms > ctx.now_ms {
+                break;
+            }
+            parked.checked_from = late;
+            if !is_timed && let Some(hot) = parked.remove(seq) {
+                parked.insert(hot, now_ms, ctx.store);
+            }
         }
         self.ring(at_ms.max(ctx.now_ms.saturating_add(1)), ctx);
     }

@@ -1,6 +1,7 @@
 //! The node's three times: steady time for timeouts and leases, wall time for dates that people and
 //! certificates use, and queue time for the age of messages. See `docs/internals/clocks.md`.
 
+mod delivery_time;
 pub(crate) mod file;
 mod queue_time;
 pub(crate) mod timeline;

@@ -90,6 +90,8 @@ impl QueueTime {
         let saved = saved.filter(|_| !is_empty);
         let timeline = Timeline::start(saved, read(&clock, boot), config.clock_settle_ms);
         bodies.set_clock(timeline.clock);
+        let steady = clock.clone();
+        bodies.set_delivery_times(Box::new(move |added| steady.delivery_time_ms(added)));
         QueueTime {
             clock,
             boot,

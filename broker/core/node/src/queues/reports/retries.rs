@@ -42,7 +42,7 @@ impl QueueReports {
             Some((queue.id(), report))
         };
         let mut reports = FxHashMap::default();
-        if self.base.bodies.retries().was_used() {
+        if self.may_have_retries() {
             for group in self.queues.group_handles() {
                 group.with_machine(|machine| {
                     let ids = self.retrying.of(group.id(), machine).into_iter();
@@ -53,10 +53,16 @@ impl QueueReports {
         reports
     }
 
+    /// With the rules of RabbitMQ 4.3, a consumer can delay a message in any quorum queue.
+    fn may_have_retries(&self) -> bool {
+        let rules = self.base.compatibility().quorum_rules;
+        self.base.bodies.retries().was_used() || rules.counts_only_failures()
+    }
+
     /// Like [`Self::retry_reports`], for all queues of the cluster. Blocks, so runtime threads must
     /// not call it.
     pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
-        match self.base.bodies.retries().was_used() {
+        match self.may_have_retries() {
             true => self.gather(QueueQuery::Retries, self.retry_reports()),
             false => FxHashMap::default(),
         }
