@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from harness.federation import until
 from wire import Refused, Wire
 
 from judge import queue_scenario, topology_scenario
@@ -172,3 +173,20 @@ def test_republished_dead_letter_is_routed_by_its_cc_keys(both):
         return [it["body"] for it in client.receive()]
 
     assert both.each(Client).same("expire twice", expire) == [b"job"]
+
+
+def test_passive_declares_keep_only_a_classic_queue_from_expiring(both):
+    clients = both.each(Client)
+
+    def polled(client):
+        for kind in "classic", "quorum":
+            client.declare(kind, {"x-queue-type": kind, "x-expires": 1500})
+        until(lambda: [client.declare(kind, passive=True).get("code") for kind in ("classic", "quorum")][1], "the quorum queue expires")
+        return client.declare("classic", passive=True)
+
+    assert "code" not in clients.same("polls", polled)
+
+
+def test_unknown_exchange_type_closes_only_the_channel(both):
+    reply = both.each(Client).same("declare", lambda client: client.call("exchange.declare", exchange="x", type="x-no-such"))
+    assert (reply["name"], reply["code"]) == ("channel.close", 406)

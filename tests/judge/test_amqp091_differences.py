@@ -154,6 +154,13 @@ def consumer_count_after_a_get(client):
     return count(client, "consumer_count")
 
 
+@shows("consumer-count", rabbitmq=0, leveret=1)
+def consumer_count_of_a_stream(client):
+    fill(client, STREAM)
+    consume(client, "reader", 1)
+    return count(client, "consumer_count")
+
+
 @shows("quorum-queue-has-every-operation", rabbitmq=[406, 406, 406, 406, 406, 540, 540], leveret=["ok"] * 7)
 def operations_of_classic_queues(client):
     fill(client, QUORUM)
@@ -220,12 +227,6 @@ def integer_binding_and_float_header(client):
     client.call("queue.bind", queue="q", exchange="amq.match", arguments={"n": 1})
     client.publish("amq.match", "", b"a", headers={"n": 1.0})
     return bodies(client.drain("q"))
-
-
-@shows("unknown-exchange-type", rabbitmq=["channel.close", 406], leveret=["connection.close", 503])
-def unknown_exchange_type(client):
-    reply = client.call("exchange.declare", exchange="x", type="unknown")
-    return [reply["name"], reply["code"]]
 
 
 @shows("built-in-exchange-types", rabbitmq=[406] * 2, leveret=["ok"] * 2)

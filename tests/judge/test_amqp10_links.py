@@ -9,12 +9,16 @@ from harness.amqp10 import described, encode, frame
 from proton import UNDESCRIBED, Array, Data, Described, int32, symbol, timestamp, ubyte, uint, ulong
 
 from judge.amqp10_peer import EXCUSES, Peer
+from judge.amqp10_types import number
 
 BODY = encode(a.DATA, b"body")
 
 
 def symbols(*names):
     return Array(UNDESCRIBED, Data.SYMBOL, *map(symbol, names))
+
+
+REPLY_SOURCE = [None, None, symbol("link-detach"), None, True, *[None] * 5, symbols("rabbitmq:volatile-queue")]
 
 
 def nameless(value):
@@ -131,6 +135,7 @@ def test_sloppy_and_invalid_messages(peers):
         "broker's annotations": annotated(x_exchange="x", x_routing_key="k", x_delivery_count=5),
         "cc": annotated(x_cc=["nowhere"]),
         "cc as a string": annotated(x_cc="nowhere"),
+        "cc with a symbol": annotated(x_cc=[symbol("nowhere")]),
         "garbage": b"\1\2\3",
     }
 
@@ -150,6 +155,29 @@ def test_sloppy_and_invalid_messages(peers):
         with Peer(peer.side) as other:
             other.request("DELETE", "/queues/doomed")
         return peer.until("detach")
+
+    def deleted_target(peer):
+        peer.attach(1, False, peer.declare("target", queue_type="quorum"))
+        peer.publish(1, BODY)
+        with Peer(peer.side, 1) as other:
+            other.request("DELETE", "/queues/target")
+        return peer.until("detach")
+
+    def departed_requester(peer):
+        address = peer.attach(0, True, REPLY_SOURCE, 1)[0]["source"]["address"]
+        with Peer(peer.side, 1) as responder:
+            before = summary(responder.attach(0, False, address))
+            peer.detach(0)
+            return before, summary(responder.attach(1, False, address))
+
+    def settled_for_a_missing_exchange(peer, part_bytes):
+        peer.attach(1, False, None)
+        peer.transfer(1, addressed("/exchanges/missing"), True, part_bytes)
+        return peer.until("detach")
+
+    def against_the_mode(peer):
+        peer.attach(1, False, "/exchanges/amq.direct/nowhere", 1)
+        return peer.publish(1, BODY)
 
     def null_annotation(peer):
         peer.publish_to(peer.declare("null"), annotated(x_a=None))
@@ -185,6 +213,11 @@ def test_sloppy_and_invalid_messages(peers):
         "small frames": lambda peer: (peer.attach(0, False, "/queues/classic"), peer.publish(0, BODY, 3), peer.take("/queues/classic"))[1:],
         "deleted exchange": deleted_exchange,
         "deleted queue": deleted_queue,
+        "deleted target": deleted_target,
+        "departed requester": departed_requester,
+        "settled for a missing exchange": lambda peer: settled_for_a_missing_exchange(peer, 1000),
+        "the same in small frames": lambda peer: settled_for_a_missing_exchange(peer, 9),
+        "against the settle mode": against_the_mode,
         "null annotation": null_annotation,
         "too large for the receiver": too_large,
         "no outcome": lambda peer: settled_with(peer, "none", None),
@@ -197,6 +230,8 @@ def test_sloppy_and_invalid_messages(peers):
     listed = {
         "no body": ("tolerated", "detach decode-error", delivered),
         "annotation without x-": ("tolerated", "end internal-error", delivered),
+        "cc with a symbol": ("tolerated", "disposition released, detach invalid-field", delivered),
+        "against the settle mode": ("tolerated", "detach invalid-field", "disposition released"),
         "no outcome": ("tolerated", "end invalid-field", "transfer, flow"),
         "modified with a string key": ("tolerated", "end internal-error", "transfer, flow"),
         "foreign user": ("invalid-messages", "detach unauthorized-access", "disposition rejected, detach unauthorized-access"),
@@ -249,6 +284,9 @@ def test_management_requests(peers):
         ("GET", "/bindings?src=x&dstq=classic&key=a+b", None), ("GET", "/bindings?src=x&dste=plain&key=", None), ("GET", "/bindings?src=no&dstq=no&key=k", None),
         ("DELETE", "/bindings/src=x;dstq=classic;key=a%20b;args=", None), ("DELETE", "/bindings/src=no;dstq=no;key=k;args=", None),
         ("DELETE", "/exchanges/x", None), ("DELETE", "/exchanges/missing", None), ("DELETE", "/exchanges/amq.topic", None),
+        ("PUT", "/exchanges/", {"type": "direct"}), ("DELETE", "/exchanges/", None),
+        ("PUT", "/queues/bad", {"auto_delete": True, "arguments": {"x-queue-type": "stream"}}),
+        ("PUT", "/queues/bad", {"argument": {}}), ("PUT", "/exchanges/bad", {"argument": {}}), ("POST", "/bindings", binding | {"source": "plain", "argument": {}}),
     ]  # fmt: skip
 
     def answers(peer):
@@ -258,9 +296,37 @@ def test_management_requests(peers):
     peers.same("requests", answers, {"amqp10.texts": ["*/text/0/value", "*dste=plain*/location"]})
     exclusive = "PUT", "/queues/bad", {"exclusive": True, "arguments": {"x-queue-type": "quorum"}}
     peers.differs("amqp10.exclusive-quorum-queue", lambda peer: peer.request(*exclusive)["properties"]["subject"], "400", "201")
+    own = "PUT", "/queues/durable", {"exclusive": True, "durable": True}
+    peers.differs("amqp10.exclusive-quorum-queue", lambda peer: peer.request(*own)["body"][0]["value"]["durable"], True, False)
+
+    def fields_of_a_reply_queue(peer):
+        address = peer.attach(0, True, REPLY_SOURCE, 1)[0]["source"]["address"]
+        with Peer(peer.side, 1) as responder:
+            found = responder.request("GET", address)["body"][0]["value"]
+        return [name for name, value in found.items() if value is None]
+
+    assert peers.same("null fields", fields_of_a_reply_queue) == []
+    peers.each(lambda peer: peer.side.api.put(f"/vhost-limits/{peer.side.vhost}/max-queues", {"value": 0}))
+    assert peers.same("the queue limit", lambda peer: peer.request("PUT", "/queues/extra", durable)["properties"]["subject"]) == "403"
 
 
-@shows("invalid-filter", "combined-filters")
+@shows("next-active-consumer")
+def test_next_single_active_consumer(peers):
+    def successor(peer):
+        address = peer.declare("single", queue_type="quorum", single_active_consumer=True)
+        for handle in range(3):
+            peer.attach(handle, True, address)
+            peer.flow(handle, 1 + handle, echo=True)
+            peer.until("flow", handle=handle)
+        peer.detach(0)
+        with Peer(peer.side) as other:
+            other.publish_to(address, BODY)
+        return number(peer.until("transfer")[-1]["handle"])
+
+    peers.differs("amqp10.next-active-consumer", successor, 2, 1)
+
+
+@shows("invalid-filter", "combined-filters", "long-filter")
 def test_stream_filters(peers):
     def numbered(n):
         annotations = encode(a.ANNOTATIONS, {symbol("x-stream-filter-value"): f"v{n % 2}"} if n < 5 else {})
@@ -290,6 +356,13 @@ def test_stream_filters(peers):
     }
     excuses = {"amqp10.combined-filters": ["*n = 3*/filter/:sql-filter"]}
     run_cases(peers, {str(it[0]): lambda peer, it=it: read(peer, *it) for it in filters}, listed, EXCUSES | excuses)
+
+    def first_of_a_long_filter(peer):
+        peer.end()
+        sql = " OR ".join(f"n = {n}" for n in range(3, 103))
+        return number(read(peer, {"amqp:sql-filter": sql}, 1)[-1]["message"]["annotations"][":x-stream-offset"])
+
+    peers.differs("amqp10.long-filter", first_of_a_long_filter, 0, 3)
 
 
 @pytest.mark.one_node

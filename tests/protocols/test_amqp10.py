@@ -239,7 +239,7 @@ def test_alarm_withdraws_credit_and_lets_the_connection_consume(node):
 def test_links_keep_their_credit_and_deliveries_when_the_leader_is_killed(three, kind):
     with Client(three.start().nodes[0]) as first:
         queue = first.queue(queue_type=kind)
-        leader = until(lambda: first.request("GET", queue)[1]["leader"], "the queue has a leader")
+        leader = until(lambda: first.request("GET", queue)[1].get("leader"), "the queue has a leader")
     survivor, _, victim = sorted(three.nodes, key=lambda node: name_of(node) == leader)
     with Client(survivor) as client:
         receiver, sender = client.receiver(queue), client.create_sender(queue)
@@ -252,3 +252,13 @@ def test_links_keep_their_credit_and_deliveries_when_the_leader_is_killed(three,
         assert (client.ready(queue), receiver.fetcher.has_message) == (300 if kind == "stream" else 150, 150)
         assert {delivery.remote_state for delivery in sent} == {Delivery.ACCEPTED}
         assert bodies(client.drain(receiver)) == list(range(300))
+
+
+def test_default_mode_keeps_the_sender_of_a_deleted_queue_and_ignores_unknown_fields(shared):
+    with Client(shared) as client:
+        sender = client.create_sender(queue := client.queue())
+        sender.send(Message("before"))
+        client.request("DELETE", queue)
+        assert client.request("PUT", queue, {"comment": "again"})[0] == 201
+        sender.send(Message("after"))
+        assert client.ready(queue) == 1

@@ -386,6 +386,53 @@ def test_blocked_message_of_a_new_amqp10_link_waits_beside_its_consumers(full, s
     full.reaches(size, size > 2000)
 
 
+def drain(worker):
+    receiver = worker.connection.create_receiver("/queues/q", credit=0)
+    for _ in range(3):
+        assert bytes(receiver.receive(DEADLINE_S).body) == BODY
+        receiver.accept()
+    receiver.close()
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_settled_message_of_a_new_amqp10_link_waits_beside_its_consumers(full, is_detached):
+    """After the detach, the receiver takes the sender's handle."""
+    full.declare("status")
+    worker = full.client(Amqp10)
+    worker.connection.wait(lambda: worker.sender.credit == 1)
+    worker.sender.link.send(proton.Message(bytes(10), address="/queues/status", inferred=True)).settle()
+    if is_detached:
+        worker.sender.close()
+    drain(worker)
+    full.reaches(10, False)
+
+
+def test_close_of_an_amqp10_connection_waits_for_its_settled_message(full, pool):
+    sender = full.client(Amqp10)
+    sender.connection.wait(lambda: sender.sender.credit == 1)
+    sender.sender.link.send(proton.Message(BODY, address="/queues/q", inferred=True)).settle()
+    closing = pool.submit(sender.close)
+    with pytest.raises(TimeoutError):
+        closing.result(0.5)
+    full.limit(-1)
+    closing.result(DEADLINE_S)
+    until(lambda: full.api.get(f"/queues/{full.name}/q").json["messages"] == 4, "the message arrives")
+
+
+@pytest.mark.parametrize("is_settled", [False, True])
+def test_large_blocked_message_closes_its_new_amqp10_link_and_not_the_consumers(full, is_settled):
+    worker = full.client(Amqp10)
+    worker.connection.wait(lambda: worker.sender.credit == 1)
+    delivery = worker.sender.link.send(proton.Message(bytes(600_000), address="/queues/q", inferred=True))
+    if is_settled:
+        delivery.settle()
+    with pytest.raises(proton.utils.LinkDetached, match="amqp:resource-limit-exceeded"):
+        worker.connection.wait(lambda: False, timeout=10)
+    assert is_settled or delivery.remote_state == proton.Delivery.REJECTED
+    drain(worker)
+    full.reaches(0, False)
+
+
 @pytest.mark.parametrize("is_settled", [False, True])
 def test_new_amqp10_links_do_not_lift_the_limit(full, is_settled):
     worker = full.client(Amqp10)

@@ -5,7 +5,7 @@ How each type routes is in test_routing.py.
 
 import pytest
 
-from rabbitmq_4 import either
+from rabbitmq_4 import by_version
 from support import refused
 
 TYPES = ["direct", "fanout", "topic", "headers"]
@@ -122,7 +122,7 @@ def test_inequivalence_is_found_in_order(ch, names):
 
 
 def refused_type(why):
-    code, name, scope = either((503, "COMMAND_INVALID", "connection"), (406, "PRECONDITION_FAILED", "channel"))
+    code, name, scope = by_version((503, "COMMAND_INVALID", "connection"), (406, "PRECONDITION_FAILED", "channel"))
     return refused(code, f"{name} - {why}", "exchange.declare", scope)
 
 

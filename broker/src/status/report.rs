@@ -291,14 +291,12 @@ fn inter_node_listeners(node: &Node) -> impl Iterator<Item = ListenerReport> {
     })
 }
 
-/// The number of a connection's channels that have published, or of its declared stream publishers.
+/// The number of a connection's publishers. Those of the stream protocol are declared.
 fn publishers(node: &Node, connection: &ConnectionInfo) -> u64 {
     if connection.protocol().family() == "stream" {
         return super::streams::own(node).publisher_count(connection.id);
     }
-    let flows = connection.flows.lock();
-    let publish = flows.values().filter(|flow| flow.stats().publish > 0);
-    publish.count() as u64
+    connection.publishers()
 }
 
 fn message_stats(counts: &leveret_node::Counts) -> MessageStats {

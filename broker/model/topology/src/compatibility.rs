@@ -76,6 +76,10 @@ table! {
     classic_timeout: Option<TimeoutAction> = [Some(Close), Some(Close), None],
     /// A passive declare needs one of the three permissions on its queue or exchange.
     checks_passive_declares: bool = [false, false, true],
+    /// A passive declare restarts the `x-expires` timer of a quorum queue.
+    passive_declares_renew_quorum_queues: bool = [true, false, false],
+    /// An unknown exchange type closes the channel with 406, and not the connection with 503.
+    unknown_types_close_channels: bool = [false, true, true],
     /// A declare may have `x-queue-type: undefined`, `min-masters`, and digits for some numbers.
     has_lenient_arguments: bool = [false, true, true],
     /// Refusals have the [texts](crate::wording) of RabbitMQ 4.
@@ -88,6 +92,11 @@ table! {
     treats_replies_as_deliveries: bool = [false, true, true],
     /// The queue of an AMQP 1.0 dynamic source or target is named `amq.dyn-`, not `amq.gen-`.
     names_dynamic_queues: bool = [false, true, true],
+    /// The deletion of a queue closes the AMQP 1.0 links that have sent to it, and a link to a
+    /// reply address without a consumer is refused.
+    detaches_senders_of_deleted_queues: bool = [false, true, true],
+    /// An AMQP 1.0 management request with an unknown field gets 400.
+    refuses_unknown_fields: bool = [false, true, true],
     /// A STOMP subscription without a prefetch count has that of the one before it.
     stomp_inherits_prefetch: bool = [false, true, true],
     /// A transient STOMP message has no delivery mode, and mode 1 is shown as `persistent:1`.

@@ -87,6 +87,10 @@ pub enum RefusalCause {
     UserConnectionLimit,
     /// The user has reached `max-channels`.
     UserChannelLimit,
+    /// The cluster has reached `cluster_queue_limit`.
+    ClusterQueueLimit,
+    /// A flag of a new queue, such as auto-delete, does not fit its type.
+    InvalidProperty,
 }
 
 impl RefusalCause {
@@ -114,6 +118,12 @@ impl RefusalCause {
                 "': queue limit in vhost '",
                 Some(VhostQueueLimit),
             ),
+            (
+                "cannot declare queue '",
+                "': queue limit in cluster (",
+                Some(ClusterQueueLimit),
+            ),
+            ("invalid property '", "", Some(InvalidProperty)),
             (
                 "connection refused for user '",
                 "': user connection limit (",

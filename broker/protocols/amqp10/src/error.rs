@@ -21,6 +21,8 @@ pub const UNAUTHORIZED: &str = "amqp:unauthorized-access";
 
 /// A description of this size fits into the smallest frame that a client may ask for.
 const TEXT_BYTES_MAX: usize = 400;
+/// The same beside a delivery tag.
+const TAGGED_TEXT_BYTES_MAX: usize = 340;
 
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -90,10 +92,20 @@ impl Error {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let fields = [
-            Value::Symbol(self.condition.as_bytes()),
-            self.text.as_str().into(),
-        ];
+        self.encode_with(&self.text, &[])
+    }
+
+    /// Encodes the error with the tag of the message that has caused it, as AMQP's anonymous
+    /// terminus requires for a settled message.
+    pub fn encode_for(&self, tag: &[u8]) -> Vec<u8> {
+        let info = encode::map([(Value::Symbol(b"delivery-tag"), Value::Binary(tag))]);
+        let end = (0..=TAGGED_TEXT_BYTES_MAX).rfind(|at| self.text.is_char_boundary(*at));
+        self.encode_with(&self.text[..end.unwrap_or(0)], &[Value::Encoded(&info)])
+    }
+
+    fn encode_with(&self, text: &str, info: &[Value<'_>]) -> Vec<u8> {
+        let condition = Value::Symbol(self.condition.as_bytes());
+        let fields = [&[condition, text.into()], info].concat();
         encode::composite(descriptor::ERROR, &fields)
     }
 }

@@ -1,8 +1,10 @@
 //! The state of a link (part 2.6). Directions are the broker's.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use leveret_node::session::Message;
+use leveret_topology::QueueInfo;
 
 use crate::address::Address;
 use crate::error::Error;
@@ -67,6 +69,21 @@ pub struct Incoming {
     pub is_new_in_block: bool,
     /// A complete delivery that waits until `max-bytes` lets it pass.
     pub held: Option<Box<Partial>>,
+    /// The client has detached the link, which only remains to publish a settled `held`.
+    pub is_detached: bool,
+    /// The tag of the last delivery that took several frames.
+    pub first_tag: Vec<u8>,
+    /// The queue to which the link has sent, if its deletion closes the link.
+    pub queue: Option<Arc<QueueInfo>>,
+    /// Counts the link among the node's publishers.
+    pub _counted: Option<Arc<()>>,
+}
+
+impl Incoming {
+    /// Whether the link holds a message whose client would not learn of its loss from an outcome.
+    pub fn holds_settled(&self) -> bool {
+        (self.held.as_ref()).is_some_and(|held| held.unsettled_id.is_none())
+    }
 }
 
 #[derive(Debug, Default)]

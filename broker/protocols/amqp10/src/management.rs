@@ -56,6 +56,24 @@ fn path_name(segment: &str) -> Result<Name> {
     )
 }
 
+/// The name of an exchange. The node refuses the empty one, which is the default exchange.
+fn exchange_name(segment: &str) -> Result<Name> {
+    name(unescape(segment).as_deref(), "a name")
+}
+
+/// Refuses a body with a field that is not `known`, because that is usually a misspelled one.
+fn check_fields(client: &ClientSession, body: Value<'_>, known: &[&str]) -> Result<()> {
+    let mut fields = body.pairs().map(|(key, _)| key.text().unwrap_or_default());
+    let mode = client.configuration().compatibility();
+    match fields.find(|field| !known.contains(field)) {
+        Some(field) if mode.refuses_unknown_fields => Err(bad_request(format!(
+            "unknown field {field:?}; the fields are {}",
+            known.join(", ")
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn flag(body: Value<'_>, key: &str, default: bool) -> Result<bool> {
     match body.get(key) {
         None | Some(Null) => Ok(default),
@@ -156,16 +174,20 @@ impl Request {
             ("DELETE", ["", "queues", queue, "messages"]) => {
                 return client.purge_queue(&path_name(queue)?).map(counted);
             }
-            ("PUT", ["", "exchanges", exchange]) => client.declare_exchange(ExchangeSpec {
-                name: path_name(exchange)?,
-                kind: name(body.get("type").map_or(Some("direct"), Value::text), "type")?,
-                durable: flag(body, "durable", true)?,
-                auto_delete: flag(body, "auto_delete", false)?,
-                internal: flag(body, "internal", false)?,
-                arguments: arguments(body)?,
-            })?,
+            ("PUT", ["", "exchanges", exchange]) => {
+                let known = ["type", "durable", "auto_delete", "internal", "arguments"];
+                check_fields(client, body, &known)?;
+                client.declare_exchange(ExchangeSpec {
+                    name: exchange_name(exchange)?,
+                    kind: name(body.get("type").map_or(Some("direct"), Value::text), "type")?,
+                    durable: flag(body, "durable", true)?,
+                    auto_delete: flag(body, "auto_delete", false)?,
+                    internal: flag(body, "internal", false)?,
+                    arguments: arguments(body)?,
+                })?
+            }
             ("DELETE", ["", "exchanges", exchange]) => {
-                client.delete_exchange(path_name(exchange)?, false)?
+                client.delete_exchange(exchange_name(exchange)?, false)?
             }
             ("POST", ["", "bindings"]) => {
                 let keys = [
@@ -174,6 +196,7 @@ impl Request {
                     "destination_exchange",
                     "binding_key",
                 ];
+                check_fields(client, body, &[&keys[..], &["arguments"]].concat())?;
                 let spec = binding(keys.map(|key| body.get(key)?.text()))?;
                 client.bind(BindingSpec {
                     arguments: arguments(body)?,
@@ -197,6 +220,8 @@ impl Request {
         name: Name,
         body: Value<'_>,
     ) -> Result<Response> {
+        let known = ["durable", "exclusive", "auto_delete", "arguments"];
+        check_fields(client, body, &known)?;
         if self.existed.is_none() {
             self.existed = Some(client.has_queue(&name)?);
         }
@@ -249,7 +274,13 @@ fn refusal(fault: Fault, method: &str) -> error::Result<Response> {
         ReplyCode::AccessRefused => "403",
         // A new binding names its missing end in the body, not in the path.
         ReplyCode::NotFound if method != "POST" => "404",
-        ReplyCode::PreconditionFailed => "409",
+        ReplyCode::PreconditionFailed => match fault.cause() {
+            Some(FaultCause::Refused(
+                RefusalCause::VhostQueueLimit | RefusalCause::ClusterQueueLimit,
+            )) => "403",
+            Some(FaultCause::Refused(RefusalCause::InvalidProperty)) => "400",
+            _ => "409",
+        },
         ReplyCode::InternalError => "503",
         _ => "400",
     };
@@ -279,7 +310,9 @@ fn describe_queue(client: &mut ClientSession, found: &DeclaredQueue) -> Result<V
     if let Some(info) = info.filter(|_| !arguments.contains(setting::QUEUE_TYPE.argument)) {
         arguments.insert(setting::QUEUE_TYPE.argument, info.kind.as_str());
     }
-    Ok(object(&[
+    let arguments = encode::to_vec(|out| put_table(out, &arguments));
+    let replicas = encode::array(STRING, &replicas);
+    let mut fields = vec![
         ("name", found.name.as_str().into()),
         ("vhost", client.principal().vhost.as_str().into()),
         ("durable", wide_flag(info.is_some_and(|it| it.durable))),
@@ -296,15 +329,14 @@ fn describe_queue(client: &mut ClientSession, found: &DeclaredQueue) -> Result<V
             info.map_or("rabbit_volatile_queue", |it| it.kind.as_str())
                 .into(),
         ),
-        (
-            "arguments",
-            Encoded(&encode::to_vec(|out| put_table(out, &arguments))),
-        ),
-        ("leader", leader.as_deref().map_or(Null, Value::from)),
-        ("replicas", Encoded(&encode::array(STRING, &replicas))),
+        ("arguments", Encoded(&arguments)),
+        ("replicas", Encoded(&replicas)),
         ("message_count", Value::Ulong(found.messages)),
         ("consumer_count", Value::Uint(found.consumers)),
-    ]))
+    ];
+    // RabbitMQ's Erlang client crashes on a null leader.
+    fields.extend(leader.as_deref().map(|node| ("leader", node.into())));
+    Ok(object(&fields))
 }
 
 fn binding([source, queue, exchange, key]: [Option<&str>; 4]) -> Result<BindingSpec> {

@@ -106,7 +106,9 @@ impl Session {
 
     /// Sets the credit of an incoming link.
     pub fn grant(&mut self, out: &mut Output, handle: u32, credit: u32) {
-        if let Some(Link::Incoming(link)) = self.links.get_mut(&handle) {
+        if let Some(Link::Incoming(link)) = self.links.get_mut(&handle)
+            && !link.is_detached
+        {
             link.credit = credit;
             let fields = [handle, link.delivery_count, credit].map(Uint);
             self.put_flow(out, &fields);
@@ -262,6 +264,21 @@ impl Session {
         }
         self.presettled.extend(progress.tag);
         true
+    }
+
+    /// Moves a link that the client detaches to a spare handle, if it holds a settled message. The
+    /// client may use its own handle again at once.
+    pub fn keep_settled(&mut self, handle: u32) {
+        let last = self.links.last_key_value().map_or(0, |(last, _)| *last);
+        if let Some(spare) = last.max(1 << 31).checked_add(1)
+            && let Some(link) = self.links.get_mut(&handle)
+            && let Link::Incoming(incoming) = link
+            && incoming.holds_settled()
+        {
+            incoming.is_detached = true;
+            let kept = std::mem::replace(link, Link::Detaching);
+            self.links.insert(spare, kept);
+        }
     }
 
     /// Replaces a link with a detached state, and forgets its deliveries.

@@ -9,7 +9,8 @@ use leveret_storage::Location;
 use leveret_topology::internal::Command;
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
-    Destination, Key, Name, Outcome, Permission, QueueInfo, Refusal, Resource, in_use, not_empty,
+    Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Refusal, Resource, in_use,
+    not_empty,
 };
 
 use super::audit::Discard;
@@ -204,7 +205,8 @@ impl ClientSession {
             .is_some())
     }
 
-    /// Looks a queue up, and restarts its `x-expires` timer.
+    /// Looks a queue up, and restarts its `x-expires` timer. In the modes of RabbitMQ 4, that of a
+    /// quorum queue runs on.
     pub fn find_queue(&mut self, name: &Name) -> Result<DeclaredQueue, Fault> {
         self.await_metadata_for_declare()?;
         if let Some(address) = self.find_reply_address(name)? {
@@ -215,7 +217,12 @@ impl ClientSession {
         let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
         leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
         // A passive declare must not keep an auto-delete queue that waits for its dead letters.
-        let touch = queue.settings.expires_ms.is_some() || !queue.auto_delete;
+        let touch = if queue.settings.expires_ms.is_some() {
+            let mode = self.base.compatibility();
+            queue.kind != QueueType::Quorum || mode.passive_declares_renew_quorum_queues
+        } else {
+            !queue.auto_delete
+        };
         if touch {
             self.parts.queues.touch(&queue, self.now_ms);
         }

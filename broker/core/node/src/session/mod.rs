@@ -57,6 +57,7 @@ mod returns;
 mod routes;
 pub(crate) mod routing;
 mod sasl;
+mod sending_links;
 mod shares;
 mod spread;
 mod stored;

@@ -219,6 +219,7 @@ fn death(entry: FieldRef<'_>, added: Added<'_>) -> Option<Vec<u8>> {
     let times = added.death_times(bytes(b"queue")?, bytes(b"reason")?);
     let [first_time, last_time] = times.unwrap_or([timestamp(seconds); 2]);
     let pairs = [
+        (Symbol(b"ttl"), ttl(bytes(b"original-expiration"))),
         (Symbol(b"queue"), text(bytes(b"queue")?)),
         (
             Symbol(b"reason"),
@@ -232,7 +233,6 @@ fn death(entry: FieldRef<'_>, added: Added<'_>) -> Option<Vec<u8>> {
         (Symbol(b"last-time"), last_time),
         (Symbol(b"exchange"), text(bytes(b"exchange")?)),
         (Symbol(b"routing-keys"), Encoded(&keys)),
-        (Symbol(b"ttl"), ttl(bytes(b"original-expiration"))),
     ];
     Some(encode::map(
         pairs.into_iter().filter(|(_, value)| !value.is_null()),

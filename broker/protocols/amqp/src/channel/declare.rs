@@ -25,8 +25,8 @@ impl Channel {
         m: ExchangeDeclare,
     ) -> Result<(), Fault> {
         let name = clean_name(&m.exchange);
-        let at = match m.passive {
-            true => core.client.find_exchange(&name).map(|()| None)?,
+        let result = match m.passive {
+            true => core.client.find_exchange(&name).map(|()| None),
             false => core.client.declare_exchange(ExchangeSpec {
                 name,
                 kind: crate::connection::name(&m.kind),
@@ -34,8 +34,15 @@ impl Channel {
                 auto_delete: m.auto_delete,
                 internal: m.internal,
                 arguments: m.arguments,
-            })?,
+            }),
         };
+        let mode = core.client.configuration().compatibility();
+        let at = result.map_err(|fault| match fault.code {
+            ReplyCode::CommandInvalid if mode.unknown_types_close_channels => {
+                Fault::precondition(fault.text)
+            }
+            _ => fault,
+        })?;
         self.reply(core, m.no_wait, ExchangeDeclareOk {}, at)
     }
 

@@ -401,8 +401,13 @@ impl Connection {
                     self.ensure_queue(queue, durable.number_or(0_u32)? > 0, Usage::Target)?;
                 }
                 self.client.check_exchange(&address.exchange)?;
+                let mode = self.client.configuration().compatibility();
                 if let Some(queue) = queue {
                     self.client.queue_info(queue)?;
+                } else if let Some(reply_address) = address.queue()
+                    && mode.detaches_senders_of_deleted_queues
+                {
+                    self.client.find_queue(&reply_address.into())?;
                 }
                 Target::Fixed(address.into_owned())
             }
@@ -419,9 +424,14 @@ impl Connection {
         let has_whole_address = target
             .address()
             .is_some_and(|address| address.key.is_some());
+        let is_management = matches!(target, Target::Management(_));
         let link = Incoming {
             is_new_in_block: !has_whole_address && self.intake.alarm_allowance.is_some(),
             held: None,
+            is_detached: false,
+            first_tag: Vec::new(),
+            queue: None,
+            _counted: self.client.count_sending_link().filter(|_| !is_management),
             target,
             size_max,
             delivery_count: attach.delivery_count,

@@ -39,6 +39,14 @@ impl Connection {
         if code == TRANSFER && !self.is_suspended && !self.admit_transfer(&frame) {
             return Parsed::Blocked;
         }
+        if matches!(code, END | CLOSE) && self.intake.has_held {
+            if !self.publish_held() {
+                return Parsed::Deferred;
+            }
+            if self.would_drop_settled((code == END).then_some(frame.channel)) {
+                return Parsed::Blocked;
+            }
+        }
         self.client.begin_request();
         let handled = self.handle(code, &frame);
         self.is_suspended = handled

@@ -3,11 +3,16 @@
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Uint, Ushort};
 use leveret_amqp10_codec::descriptor::{BEGIN, DETACH, END};
 use leveret_node::session::{Fault, SessionChannel};
+use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};
 use crate::error::{Error, FRAMING_ERROR, ILLEGAL_STATE, RESOURCE_DELETED, Result};
-use crate::link::{Link, consumer_tag, handle_of};
+use crate::link::{Incoming, Link, consumer_tag, handle_of};
 use crate::session::{OUTGOING_WINDOW, Session, channel_number};
+
+pub(super) fn queue_deleted() -> Error {
+    Error::link(RESOURCE_DELETED, "the link's queue was deleted")
+}
 
 fn insert<T>(slots: &mut Vec<Option<Box<T>>>, index: u16, value: T) {
     slots.resize_with(slots.len().max(usize::from(index) + 1), || None);
@@ -125,7 +130,9 @@ impl Connection {
     pub(super) fn detach(&mut self, channel: u16, performative: Value<'_>) -> Result {
         let [handle, closed] = performative.fields()?;
         let (handle, closed) = (handle.number()?, closed.flag()?);
-        let link = self.wire.session(channel)?.0.link(handle)?;
+        let (session, _) = self.wire.session(channel)?;
+        session.keep_settled(handle);
+        let link = session.link(handle)?;
         let is_answer = matches!(link, Link::Detached);
         if matches!(link, Link::Incoming(_) | Link::Outgoing(_)) {
             self.release_link(channel, handle, Link::Detaching);
@@ -143,14 +150,50 @@ impl Connection {
 
     /// Closes a link with an error.
     pub(super) fn detach_link(&mut self, channel: u16, handle: u32, error: &Error) {
+        self.detach_for_message(channel, handle, error, None);
+    }
+
+    /// Like [`Self::detach_link`]. `tag` names the settled message that has caused the error.
+    pub(super) fn detach_for_message(
+        &mut self,
+        channel: u16,
+        handle: u32,
+        error: &Error,
+        tag: Option<&[u8]>,
+    ) {
         tracing::debug!(channel, handle, text = ?error.text, "detaching a link");
         self.flush();
         self.release_link(channel, handle, Link::Detached);
-        self.wire.send(
-            channel,
-            DETACH,
-            &[Uint(handle), Bool(true), Encoded(&error.encode())],
-        );
+        let error = tag.map_or_else(|| error.encode(), |tag| error.encode_for(tag));
+        let fields = [Uint(handle), Bool(true), Encoded(&error)];
+        self.wire.send(channel, DETACH, &fields);
+    }
+
+    /// Closes the sending links whose queues are deleted. It waits while a frame is suspended,
+    /// because that frame may be a transfer of such a link.
+    #[inline]
+    pub(super) fn detach_lost_senders(&mut self) {
+        if self.is_suspended || !self.client.take_lost_target() {
+            return;
+        }
+        let is_deleted = |queue: &QueueInfo| self.client.is_deleted(queue);
+        let lost = self.incoming_links(|link| link.queue.as_deref().is_some_and(is_deleted));
+        for (channel, handle) in lost {
+            self.detach_link(channel, handle, &queue_deleted());
+        }
+    }
+
+    /// The channel and handle of each incoming link that passes `test`.
+    pub(super) fn incoming_links(&self, test: impl Fn(&Incoming) -> bool) -> Vec<(u16, u32)> {
+        let mut found = Vec::new();
+        for session in self.wire.sessions.iter().flatten() {
+            for (handle, link) in &session.links {
+                if matches!(link, Link::Incoming(link) if test(link)) {
+                    found.push((session.channel, *handle));
+                }
+            }
+        }
+        found
     }
 
     /// Stops a link, and requeues its unsettled deliveries.

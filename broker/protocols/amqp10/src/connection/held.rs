@@ -3,21 +3,23 @@
 //! Only a message shows whether such a link adds to a backlog, so the link needs credit for one. If
 //! that message must wait, it waits in its link. In the input it would also stop the connection's
 //! consumers, which are what ends the block.
-
-use leveret_amqp10_codec::Frame;
-use leveret_amqp10_codec::Value::Bool;
+//!
+//! The client of a settled message would not learn of its loss from an outcome. It therefore outlasts
+//! its link, and the end of its session or connection waits for it.
 
 use super::publish::{ALARM_ALLOWANCE, Delivery, is_message_exempt};
 use super::{Connection, Phase};
-use crate::error::{Result, Scope};
-use crate::link::{Incoming, Link, Partial};
+use crate::error::{Error, LIMIT_EXCEEDED, Result, Scope};
+use crate::link::{Incoming, Link, Partial, Target};
 
-/// Whether the message of a blocked transfer could be held, beside `partial_bytes` of others. A
-/// settled message cannot: its client would not learn that a detach has dropped it.
-pub(super) fn can_hold(frame: &Frame<'_>, link: &Incoming, partial_bytes: usize) -> bool {
-    let began_settled = (link.partial.as_ref()).is_some_and(|first| first.unsettled_id.is_none());
-    let is_settled = matches!(frame.performative.fields(), Ok([_, _, _, _, Bool(true)]));
-    !began_settled && !is_settled && partial_bytes + frame.payload.len() <= ALARM_ALLOWANCE
+/// The unit in which held messages count, which also bounds their number.
+const HELD_BYTES_MIN: usize = 1024;
+
+/// The error for a message that can neither pass nor be held.
+pub(super) fn no_room() -> Error {
+    let text = "publishers are blocked, and more than 256 KiB of messages would wait. The message \
+                is not stored; send it again on a link that has a target address";
+    Error::link(LIMIT_EXCEEDED, text)
 }
 
 impl Connection {
@@ -32,7 +34,39 @@ impl Connection {
             && is_message_exempt(&self.client, &link.target, message, properties) == Some(false))
     }
 
-    fn incoming(&mut self, channel: u16, handle: u32) -> Option<&mut Incoming> {
+    /// Whether a frame's message has to wait, and the connection's links hold too much for that.
+    #[cold]
+    pub(super) fn exceeds_room(&mut self, channel: u16, handle: u32, payload: &[u8]) -> bool {
+        let sessions = self.wire.sessions.iter().flatten();
+        let holding = sessions
+            .flat_map(|session| session.links.values())
+            .filter(|link| matches!(link, Link::Incoming(link) if link.is_new_in_block || link.held.is_some()));
+        let held = holding.map(|link| link.partial_bytes().next_multiple_of(HELD_BYTES_MIN));
+        let bytes = payload.len() + held.sum::<usize>();
+        if bytes <= ALARM_ALLOWANCE || self.is_suspended || !self.client.blocks_publish(None) {
+            return false;
+        }
+        let Ok((session, _)) = self.wire.session(channel) else {
+            return false;
+        };
+        let Ok(Link::Incoming(link)) = session.link(handle) else {
+            return false;
+        };
+        let properties = &mut self.intake.properties;
+        let passes = link.partial.is_none()
+            && is_message_exempt(&self.client, &link.target, payload, properties) == Some(true);
+        link.is_new_in_block && !matches!(link.target, Target::Management(_)) && !passes
+    }
+
+    /// Whether the end of the session `channel`, or without one of the connection, would drop a
+    /// settled message.
+    #[cold]
+    pub(super) fn would_drop_settled(&self, channel: Option<u16>) -> bool {
+        let mut holders = self.incoming_links(Incoming::holds_settled).into_iter();
+        holders.any(|(holder, _)| channel.is_none_or(|channel| channel == holder))
+    }
+
+    pub(super) fn incoming(&mut self, channel: u16, handle: u32) -> Option<&mut Incoming> {
         match self.wire.session(channel).ok()?.0.link(handle).ok()? {
             Link::Incoming(link) => Some(link),
             _ => None,
@@ -44,7 +78,6 @@ impl Connection {
     pub(super) fn hold_if_blocked(&mut self, delivery: Delivery, message: &[u8]) -> Result<bool> {
         let link = self.incoming(delivery.channel, delivery.handle);
         let holds = link.is_some_and(|link| link.is_new_in_block)
-            && delivery.unsettled_id.is_some()
             && !self.is_suspended
             && self.must_wait(delivery, message)?;
         if holds && let Some(link) = self.incoming(delivery.channel, delivery.handle) {
@@ -66,14 +99,7 @@ impl Connection {
         if self.is_suspended || !matches!(self.phase, Phase::Running) {
             return true;
         }
-        let mut links = Vec::new();
-        for session in self.wire.sessions.iter().flatten() {
-            for (handle, link) in &session.links {
-                if matches!(link, Link::Incoming(link) if link.held.is_some()) {
-                    links.push((session.channel, *handle));
-                }
-            }
-        }
+        let links = self.incoming_links(|link| link.held.is_some());
         self.intake.has_held = !links.is_empty();
         let is_done = links
             .into_iter()
@@ -88,6 +114,7 @@ impl Connection {
 
     fn publish_held_of(&mut self, channel: u16, handle: u32) -> bool {
         let link = self.incoming(channel, handle);
+        let is_detached = link.as_ref().is_some_and(|link| link.is_detached);
         let Some(held) = link.and_then(|link| link.held.take()) else {
             return true;
         };
@@ -113,8 +140,12 @@ impl Connection {
             return is_blocked;
         }
         self.intake.shrink(held.bytes.len());
+        if is_detached && let Ok((session, _)) = self.wire.session(channel) {
+            session.links.remove(&handle);
+        }
         match result {
             Ok(()) => {}
+            Err(error) if error.scope == Scope::Link && is_detached => error.note(&self.client),
             Err(error) if error.scope == Scope::Link => {
                 // This fails only without the session, which the link still has.
                 let _ = self.reject(delivery, &error);

@@ -192,7 +192,12 @@ impl ClientProtocol for Connection {
         true
     }
 
+    fn after_input(&mut self) {
+        self.detach_lost_senders();
+    }
+
     fn after_deliveries(&mut self) {
+        self.detach_lost_senders();
         if self.acknowledge_presettled() {
             self.flush();
         }

@@ -12,11 +12,12 @@ use leveret_node::Reservation;
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, Publish};
 
+use super::endpoints::queue_deleted;
 use super::{Connection, channel_of};
 use crate::address::{Address, NAME_BYTES_MAX, is_reply_queue};
 use crate::error::{
     DECODE_ERROR, Error, ILLEGAL_STATE, INVALID_FIELD, LIMIT_EXCEEDED, NOT_IMPLEMENTED,
-    PRECONDITION_FAILED, RESOURCE_DELETED, Result, SIZE_EXCEEDED, Scope,
+    PRECONDITION_FAILED, Result, SIZE_EXCEEDED, Scope,
 };
 use crate::link::{Incoming, Link, Partial, Progress, Source, Target, Transfer};
 use crate::session::{ACCEPTED, RELEASED, Unconfirmed};
@@ -24,6 +25,8 @@ use crate::wire::Returns;
 
 /// The bytes that a client may publish after the start of an alarm, because they were in flight.
 pub(super) const ALARM_ALLOWANCE: usize = 256 << 10;
+/// The longest delivery tag that the standard allows.
+const TAG_BYTES_MAX: usize = 32;
 /// The size of one reservation. A transfer does not announce the size of its message.
 const RESERVATION_BYTES: usize = 4 << 20;
 /// The limit on a connection's incomplete deliveries, unless two messages can be larger.
@@ -211,7 +214,8 @@ impl Connection {
             }
         }
         if link.is_new_in_block {
-            return super::held::can_hold(frame, link, self.intake.partial_bytes);
+            // Its message is held or refused.
+            return true;
         }
         let has_allowance = *allowance > 0;
         *allowance = allowance.saturating_sub(frame.size);
@@ -220,9 +224,11 @@ impl Connection {
 
     #[inline]
     pub(super) fn transfer(&mut self, frame: &Frame<'_>) -> Result {
-        let [handle, id, _, format, settled, more, _, _, _, aborted] =
+        let [handle, id, tag, format, settled, more, _, _, _, aborted] =
             frame.performative.fields()?;
         let (channel, handle) = (frame.channel, handle.number()?);
+        let exceeds_room = self.intake.alarm_allowance.is_some()
+            && self.exceeds_room(channel, handle, frame.payload);
         let link = match self.wire.session(channel)?.0.link(handle)? {
             Link::Incoming(link) => link,
             Link::Outgoing(_) => {
@@ -241,6 +247,11 @@ impl Connection {
             handle,
             unsettled_id: unsettled_id.filter(|_| !is_settled),
         };
+        let is_first = link.partial.is_none();
+        let tag = tag.bytes().filter(|tag| tag.len() <= TAG_BYTES_MAX);
+        if is_first && !is_last {
+            tag.unwrap_or_default().clone_into(&mut link.first_tag);
+        }
         let result = if is_aborted {
             link.partial = None;
             self.intake.shrink(before);
@@ -255,7 +266,9 @@ impl Connection {
                 NOT_IMPLEMENTED,
                 "only message format 0 is supported",
             ))
-        } else if is_last && link.partial.is_none() {
+        } else if exceeds_room {
+            Err(super::held::no_room())
+        } else if is_last && is_first {
             self.receive(delivery, frame.payload)
         } else {
             let bytes = link.partial.take().map(|it| it.bytes).unwrap_or_default();
@@ -264,7 +277,19 @@ impl Connection {
         match result {
             Err(error) if error.scope == Scope::Link => {
                 self.reject(delivery, &error)?;
-                self.detach_link(channel, handle, &error);
+                let link = self.incoming(channel, handle);
+                let tag = link
+                    .filter(|link| {
+                        link.target.address().is_none() && delivery.unsettled_id.is_none()
+                    })
+                    .and_then(|link| {
+                        if is_first {
+                            tag.map(Vec::from)
+                        } else {
+                            Some(link.first_tag.clone())
+                        }
+                    });
+                self.detach_for_message(channel, handle, &error, tag.as_deref());
             }
             other => other?,
         }
@@ -371,7 +396,7 @@ impl Connection {
     #[inline]
     pub(super) fn publish(&mut self, delivery: Delivery, message: &[u8]) -> Result {
         let (session, _) = self.wire.session(delivery.channel)?;
-        let (fixed, last_route) = match session.link(delivery.handle)? {
+        let (fixed, last_route, is_first) = match session.link(delivery.handle)? {
             Link::Incoming(Incoming {
                 target: Target::Management(name),
                 ..
@@ -379,11 +404,16 @@ impl Connection {
                 let source = Source::Management(name.clone());
                 return self.manage(delivery, &source, message);
             }
-            Link::Incoming(link) => (link.target.address(), Some(&mut link.last_route)),
-            _ => (None, None),
+            Link::Incoming(link) => (
+                link.target.address(),
+                Some(&mut link.last_route),
+                !link.has_published,
+            ),
+            _ => (None, None, false),
         };
         let open = channel_of(&mut self.channels, delivery.channel)?;
         let mut returns = Returns::default();
+        let is_for_queue = fixed.is_some_and(|address| address.queue().is_some());
         let (gets_timestamp, stored) = (self.client.adds_timestamps(), &mut self.intake.properties);
         let published = with_publish(fixed, message, gets_timestamp, stored, |publish| {
             if fixed.is_none_or(|address| address.key.is_none())
@@ -396,7 +426,15 @@ impl Connection {
             }
             Ok(match delivery.unsettled_id {
                 Some(_) => open.publish(&mut self.client, publish, &mut returns),
-                None => open.publish_unconfirmed(&mut self.client, publish, &mut returns),
+                None => {
+                    // Without an outcome, a return serves only to notice a deleted queue.
+                    let mandatory = publish.mandatory && is_for_queue;
+                    let publish = Publish {
+                        mandatory,
+                        ..*publish
+                    };
+                    open.publish_unconfirmed(&mut self.client, &publish, &mut returns)
+                }
             }?)
         });
         match published {
@@ -410,7 +448,6 @@ impl Connection {
             }
             other => other?,
         }
-        let is_for_queue = fixed.is_some_and(|it| it.queue().is_some());
         if let Some(id) = delivery.unsettled_id {
             let handle = delivery.handle;
             let publish = (!returns.is_unroutable).then_some(Unconfirmed { id, handle });
@@ -419,12 +456,21 @@ impl Connection {
         if returns.is_unroutable {
             // As in RabbitMQ, the release of its first message leaves a link attached.
             let link = session.link(delivery.handle)?;
-            let has_published = matches!(link, Link::Incoming(it) if it.has_published);
+            let has_published = matches!(link, Link::Incoming(link) if link.has_published);
             self.settle_now(delivery, RELEASED)?;
             if is_for_queue && has_published {
-                let error = Error::link(RESOURCE_DELETED, "the link's queue was deleted");
-                self.detach_link(delivery.channel, delivery.handle, &error);
+                self.detach_link(delivery.channel, delivery.handle, &queue_deleted());
             }
+        } else if is_first
+            && let Link::Incoming(link) = session.link(delivery.handle)?
+            && let Some(name) = link.target.address().and_then(Address::queue)
+            && self
+                .client
+                .configuration()
+                .compatibility()
+                .detaches_senders_of_deleted_queues
+        {
+            link.queue = self.client.watch_target(name);
         }
         Ok(())
     }

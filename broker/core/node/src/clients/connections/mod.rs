@@ -88,6 +88,20 @@ impl ConnectionInfo {
         self.traffic.protocol
     }
 
+    /// The connection's publishers, as RabbitMQ counts them: the sending links of AMQP 1.0, or the
+    /// channels that have published.
+    #[doc(hidden)]
+    pub fn publishers(&self) -> u64 {
+        if self.protocol().label() == "amqp10" {
+            return Arc::strong_count(&self.traffic.sending_links) as u64 - 1;
+        }
+        let flows = self.flows.lock();
+        flows
+            .values()
+            .filter(|flow| flow.stats().publish > 0)
+            .count() as u64
+    }
+
     /// The channel limit as the handshake gave it. AMQP 1.0 gives the highest channel number.
     pub fn announced_channel_max(&self) -> u16 {
         let is_highest = self.protocol().label() == "amqp10";
@@ -163,6 +177,10 @@ pub struct Traffic {
     throttled_ms: AtomicU64,
     /// Samples of the bytes received and sent.
     series: Mutex<Series<2>>,
+    /// Each open AMQP 1.0 link that sends messages has a clone.
+    pub(crate) sending_links: Arc<()>,
+    /// A queue to which such a link has sent is deleted.
+    pub(crate) has_lost_target: AtomicBool,
 }
 
 /// A snapshot of [`Traffic`].
@@ -269,6 +287,8 @@ pub struct Connections {
     /// The socket counters of closed connections. Locked after `vhosts`.
     closed_sockets: Mutex<[u64; 4]>,
     pub(crate) readers: Mutex<readers::Readers>,
+    /// The connections with an AMQP 1.0 link that has sent to each queue.
+    pub(crate) senders: Mutex<readers::Readers>,
     pub(crate) streams: streams::StreamRegistry,
     pub(crate) unacked: unacked::UnackedQueries,
 }
@@ -338,6 +358,7 @@ impl Connections {
     /// Removes a closed connection. Its virtual host keeps its counters.
     pub fn remove(&self, id: OwnerId) {
         self.readers.lock().remove_connection(id);
+        self.senders.lock().remove_connection(id);
         self.streams.remove_connection(id);
         let mut vhosts = self.vhosts.lock();
         let removed = self.all.lock().remove(&id);
@@ -506,8 +527,17 @@ impl Connections {
     }
 
     /// Forgets the readers of a deleted queue. Those of a stream are woken, because they include the
-    /// publishers of the stream protocol, which have no consumer that could be cancelled.
+    /// publishers of the stream protocol, which have no consumer that could be cancelled. The
+    /// queue's AMQP 1.0 senders are woken too.
     pub(crate) fn queue_deleted(&self, queue: &leveret_topology::QueueInfo) {
+        let senders = self.senders.lock().remove_queue(queue.id.0);
+        for sender in senders.into_iter().filter_map(|id| self.get(id)) {
+            sender
+                .traffic
+                .has_lost_target
+                .store(true, Ordering::Release);
+            sender.outbox.wake();
+        }
         let readers = self.readers.lock().remove_queue(queue.id.0);
         if queue.kind == leveret_topology::QueueType::Stream {
             for reader in readers.into_iter().filter_map(|id| self.get(id)) {

@@ -1,4 +1,5 @@
-//! The connections that have read from each queue. The listing of one queue asks only those.
+//! The connections that use each queue. The listing of one queue asks only those that have read
+//! from it.
 
 use std::collections::BTreeSet;
 
