@@ -4,10 +4,11 @@
 //! that message must wait, it waits in its link. In the input it would also stop the connection's
 //! consumers, which are what ends the block.
 //!
-//! The client of a settled message would not learn of its loss from an outcome. It therefore outlasts
-//! its link, and the end of its session or connection waits for it.
+//! The client of a settled message would not learn of its loss from an outcome. It therefore
+//! outlasts its link, and the end of its session or connection waits for it.
 
-use super::publish::{ALARM_ALLOWANCE, Delivery, is_message_exempt};
+use super::intake::{ALARM_ALLOWANCE, is_message_exempt};
+use super::publish::Delivery;
 use super::{Connection, Phase};
 use crate::error::{Error, LIMIT_EXCEEDED, Result, Scope};
 use crate::link::{Incoming, Link, Partial, Target};
@@ -37,10 +38,11 @@ impl Connection {
     /// Whether a frame's message has to wait, and the connection's links hold too much for that.
     #[cold]
     pub(super) fn exceeds_room(&mut self, channel: u16, handle: u32, payload: &[u8]) -> bool {
+        let may_hold = |link: &Incoming| link.is_new_in_block || link.held.is_some();
         let sessions = self.wire.sessions.iter().flatten();
         let holding = sessions
             .flat_map(|session| session.links.values())
-            .filter(|link| matches!(link, Link::Incoming(link) if link.is_new_in_block || link.held.is_some()));
+            .filter(|link| matches!(link, Link::Incoming(link) if may_hold(link)));
         let held = holding.map(|link| link.partial_bytes().next_multiple_of(HELD_BYTES_MIN));
         let bytes = payload.len() + held.sum::<usize>();
         if bytes <= ALARM_ALLOWANCE || self.is_suspended || !self.client.blocks_publish(None) {

@@ -9,6 +9,7 @@ mod dispatch;
 mod endpoints;
 mod handshake;
 mod held;
+mod intake;
 mod late;
 mod publish;
 
@@ -77,7 +78,7 @@ pub struct Connection {
     hold: Option<Location>,
     /// The batch may hold a requeue.
     has_requeued: bool,
-    intake: publish::Intake,
+    intake: intake::Intake,
 }
 
 /// The channel of a session that has not ended.
@@ -109,7 +110,7 @@ impl Connection {
             steps: None,
             hold: None,
             has_requeued: false,
-            intake: publish::Intake::default(),
+            intake: intake::Intake::default(),
         }
     }
 
@@ -140,7 +141,7 @@ impl Connection {
     fn release(&mut self) {
         self.flush();
         (self.hold, self.is_suspended) = (None, false);
-        self.intake = publish::Intake::default();
+        self.intake = intake::Intake::default();
         self.wire.sessions.clear();
         self.client.release(&mut self.channels);
     }
