@@ -35,6 +35,7 @@
 //! - [`server`]: listeners, signals, start and stop.
 //! - [`management`]: the node's side of the HTTP API.
 //! - [`admin`]: the node's side of `leveret ctl`.
+//! - `deployment`: finds out which program has started the process.
 //! - `doctor`: gathers the facts for a diagnosis.
 //! - `status`: the reports of this node and of its peers.
 //! - [`shovels`]: runs the shovels that are placed on this node.
@@ -47,6 +48,7 @@
 pub mod admin;
 pub mod cli;
 mod compat;
+mod deployment;
 mod doctor;
 mod listeners;
 pub mod local_cluster;

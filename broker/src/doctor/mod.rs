@@ -6,7 +6,6 @@
 mod absence;
 mod arguments;
 mod clients;
-pub(crate) mod deployment;
 mod message_keys;
 mod moves;
 pub(crate) mod probe;
@@ -104,7 +103,7 @@ pub(crate) fn diagnose(
     }
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
-        deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
+        crate::deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
     more.services = queries::by_node(
         node,
         &StatusQuery::Service { window_s },

@@ -95,7 +95,7 @@ fn announce_streams(node: &Node, sockets: &Sockets) {
     let all = addresses(node).into_iter();
     let open = all.filter(|(protocol, _)| is_open && *protocol == Service::Stream);
     let open = Vec::from_iter(open.map(|(_, at)| (at.address, at.tls)));
-    let is_in_container = is_open && crate::doctor::deployment::is_in_container();
+    let is_in_container = is_open && crate::deployment::is_in_container();
     node.sessions().set_stream_listeners(&open, is_in_container);
 }
 

@@ -175,10 +175,8 @@ impl Change<'_> {
         full: &mut FullTables,
     ) -> Vec<u8> {
         let mut logged = Vec::new();
-        if full.may_grow
-            && self.displaced(tracking).is_some()
-            && !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes())
-        {
+        // This cannot wait for a full table: replicas apply a restored piece before the leader does.
+        if full.may_grow && !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes()) {
             Change::BoundByBytes.apply(tracking);
             logged = records::tracking(Change::BoundByBytes);
         }

@@ -9,7 +9,7 @@ use leveret_ctl::local_cluster::DIR_VARIABLE;
 use leveret_doctor::{Deployment, Launcher};
 
 /// `data_dir` is `None` if the commands run on another host.
-pub(super) fn detect(data_dir: Option<&Path>) -> Deployment {
+pub(crate) fn detect(data_dir: Option<&Path>) -> Deployment {
     let mut deployment = Deployment::default();
     // The real process's facts would change a seed's trace.
     if leveret_host::is_simulated() {
