@@ -2,7 +2,7 @@
 //!
 //! Switches may appear anywhere, the first other word is the command, and `--` ends the switches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::tools::Tool;
 use crate::verbs::Verb;
@@ -86,6 +86,15 @@ pub(crate) const GLOBAL: &[Switch] = &[
     flag("version"),
 ];
 
+/// Switches that all of RabbitMQ's commands take, and that mean nothing here.
+const WITHOUT_EFFECT: &[Switch] = &[
+    flag("pad-to-header"),
+    text("plugins-dir"),
+    text("printer"),
+    text("rabbitmq-home"),
+    text("script-name"),
+];
+
 /// A parsed command line.
 #[derive(Debug, Default)]
 pub struct Invocation {
@@ -118,6 +127,32 @@ impl Invocation {
         GLOBAL.iter().chain(own)
     }
 
+    /// The switch that is written as `shown`, such as `--vhost` or `-p`.
+    fn switch(&self, shown: &str) -> Option<&'static Switch> {
+        let mut all = self.switches().chain(WITHOUT_EFFECT);
+        match (shown.strip_prefix("--"), &Vec::from_iter(shown.chars())[..]) {
+            (Some(name), _) => all.find(|switch| switch.name == name),
+            (None, ['-', '?']) => all.find(|switch| switch.name == "help"),
+            (None, ['-', letter]) => all.find(|switch| switch.letter == Some(*letter)),
+            (None, _) => None,
+        }
+    }
+
+    /// The words for which another spelling stands: `--no-quiet`, `-qs` or `-t5`.
+    fn spelled_out(&self, word: &str) -> Option<Vec<String>> {
+        if let Some(name) = word.strip_prefix("--no-") {
+            let switch = self.switch(&format!("--{name}"))?;
+            return (switch.takes == Takes::Nothing).then(|| vec![format!("--{name}=false")]);
+        }
+        let letters = word.trim_end_matches(|c: char| c.is_ascii_digit());
+        let digits = word
+            .get(letters.len()..)
+            .filter(|digits| !digits.is_empty());
+        let words = Vec::from_iter(letters.chars().skip(1).map(|letter| format!("-{letter}")));
+        let is_known = !words.is_empty() && words.iter().all(|word| self.switch(word).is_some());
+        is_known.then(|| words.into_iter().chain(digits.map(str::to_owned)).collect())
+    }
+
     fn word(&mut self, tool: Tool, word: String) {
         if self.name.is_some() {
             self.args.push(word);
@@ -128,19 +163,20 @@ impl Invocation {
     }
 
     fn take(&mut self, switch: &Switch, shown: &str, value: Option<String>) {
-        let fits = match (switch.takes, &value) {
-            (Takes::Nothing, None) | (Takes::Text, Some(_)) => true,
-            (Takes::Nothing, Some(value)) => {
-                value == "true" || value == "false" && switch.name == PROTECTION.name
+        let fits = match (switch.takes, value.as_deref()) {
+            (Takes::Nothing, Some("false")) if switch.name != PROTECTION.name => {
+                self.options.remove(switch.name);
+                return;
             }
+            (Takes::Nothing, None | Some("true" | "false")) | (Takes::Text, Some(_)) => true,
             (Takes::Integer, Some(value)) => value.parse::<i64>().is_ok(),
-            (_, None) => false,
+            _ => false,
         };
-        if fits {
+        if !fits {
+            self.invalid.push((shown.to_owned(), value));
+        } else if WITHOUT_EFFECT.iter().all(|other| other.name != switch.name) {
             let value = value.unwrap_or_else(|| "true".to_owned());
             self.options.insert(switch.name.to_owned(), value);
-        } else {
-            self.invalid.push((shown.to_owned(), value));
         }
     }
 }
@@ -153,11 +189,38 @@ fn is_switch(word: &str) -> bool {
 /// Parses a tool's command line. Parsing never fails: bad switches are collected in
 /// [`Invocation::invalid`].
 pub fn parse(tool: Tool, words: impl IntoIterator<Item = String>) -> Invocation {
-    let mut invocation = Invocation::default();
-    let mut words = words.into_iter().peekable();
-    while let Some(word) = words.next() {
+    let words = VecDeque::from_iter(words);
+    let plain = parse_as(tool, None, words.clone());
+    if plain.invalid.is_empty() {
+        return plain;
+    }
+    // A command's own switches may come before it, and their values may look like commands.
+    let verbs = tool
+        .verbs()
+        .filter(|verb| words.iter().any(|word| word == verb.name));
+    let found = verbs.filter_map(|verb| {
+        let invocation = parse_as(tool, Some(verb), words.clone());
+        (invocation.name.as_deref() == Some(verb.name)).then_some(invocation)
+    });
+    let best = found.min_by_key(|invocation| invocation.invalid.len());
+    best.unwrap_or(plain)
+}
+
+/// Parses a command line. The switches of `expected` are also known before the command's name.
+fn parse_as(
+    tool: Tool,
+    expected: Option<&'static Verb>,
+    mut words: VecDeque<String>,
+) -> Invocation {
+    let mut invocation = Invocation {
+        verb: expected,
+        ..Invocation::default()
+    };
+    while let Some(word) = words.pop_front() {
         if word == "--" {
-            words.by_ref().for_each(|word| invocation.word(tool, word));
+            words
+                .into_iter()
+                .for_each(|word| invocation.word(tool, word));
             break;
         }
         if !is_switch(&word) {
@@ -165,26 +228,23 @@ pub fn parse(tool: Tool, words: impl IntoIterator<Item = String>) -> Invocation 
             continue;
         }
         let (shown, mut value) = match word.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (word, None),
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (word.as_str(), None),
         };
-        let found = match shown.strip_prefix("--") {
-            Some(name) => invocation.switches().find(|s| s.name == name),
-            None => {
-                let mut letters = shown.chars().skip(1);
-                let letter = letters.next().filter(|_| letters.next().is_none());
-                let with = |s: &&Switch| letter.is_some() && s.letter == letter;
-                invocation.switches().find(with)
+        if let Some(switch) = invocation.switch(shown) {
+            let has_value = words.front().is_some_and(|next| !is_switch(next));
+            if value.is_none() && switch.takes != Takes::Nothing && has_value {
+                value = words.pop_front();
             }
-        };
-        let Some(switch) = found else {
-            invocation.invalid.push((shown, value));
-            continue;
-        };
-        if value.is_none() && switch.takes != Takes::Nothing {
-            value = words.next_if(|next| !is_switch(next));
+            invocation.take(switch, shown, value);
+        } else if let Some(plain) = invocation.spelled_out(&word) {
+            plain
+                .into_iter()
+                .rev()
+                .for_each(|word| words.push_front(word));
+        } else {
+            invocation.invalid.push((shown.to_owned(), value));
         }
-        invocation.take(switch, &shown, value);
     }
     invocation
 }
@@ -201,6 +261,8 @@ mod tests {
     fn switches_may_appear_anywhere() {
         for line in [
             "-p v1 set_policy --priority 3 name ^a {}",
+            "--priority 3 -p v1 set_policy name ^a {}",
+            "--priority=3 --apply-to status set_policy name ^a {} -p v1",
             "set_policy name -p v1 ^a --priority=3 {}",
             "set_policy name ^a {} --vhost=v1 --priority 3",
         ] {
@@ -210,6 +272,38 @@ mod tests {
             assert_eq!(read.option("vhost"), Some("v1"), "{line}");
             assert_eq!(read.option("priority"), Some("3"), "{line}");
             assert!(read.invalid.is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_switch_of_every_command_may_come_first() {
+        for verb in Tool::Leveret.verbs() {
+            for switch in verb.switches {
+                let value = if switch.takes == Takes::Nothing {
+                    ""
+                } else {
+                    " 1"
+                };
+                let (name, given) = (verb.name, format!("--{}{value}", switch.name));
+                let [first, last] = [format!("{given} {name}"), format!("{name} {given}")];
+                assert_eq!(format!("{:?}", read(&first)), format!("{:?}", read(&last)));
+            }
+        }
+    }
+
+    #[test]
+    fn other_spellings_mean_the_plain_ones() {
+        for (other, plain) in [
+            ("list -em", "list -e -m"),
+            ("-qt5 list_users", "list_users -q -t 5"),
+            ("list_users -q --no-quiet --silent=false", "list_users"),
+            (
+                "list_users --printer stdio --no-table-headers",
+                "list_users --no-table-headers",
+            ),
+            ("list_users -?", "list_users --help"),
+        ] {
+            assert_eq!(format!("{:?}", read(other)), format!("{:?}", read(plain)));
         }
     }
 
@@ -236,7 +330,7 @@ mod tests {
             pair("--priority", Some("x"))
         );
         assert_eq!(invalid("list_users --priority 3"), pair("--priority", None));
-        assert_eq!(invalid("list_users -qs"), pair("-qs", None));
+        assert_eq!(invalid("list_users -qx"), pair("-qx", None));
         assert_eq!(invalid("list_users -p -q"), pair("-p", None));
     }
 }
