@@ -139,9 +139,12 @@ fn configure(
         apply_plugin(explicit, family, &plugins, http);
     }
     configure_inter_node(&mut config, environment)?;
-    let unused = environment.unused().map(|(key, path)| Ignored {
+    config.warnings.extend(environment.warnings());
+    let is_new = |name: &str| config.ignored.iter().all(|ignored| ignored.key != name);
+    let unused = Vec::from_iter(environment.unused().filter(|(name, _)| is_new(name)));
+    let unused = unused.into_iter().map(|(key, path)| Ignored {
         consequence: if key.contains("ERL") {
-            Consequence::Tuning
+            Consequence::Harmless
         } else {
             Consequence::NoEffect
         },
@@ -172,11 +175,14 @@ fn settings(
     {
         set("listeners.tcp.default", environment.listener()?);
     }
+    let is_log_file = |key: &str| key.starts_with("log.") && key.ends_with(".file");
+    let mut has_log_file = given.iter().any(|(key, _)| is_log_file(key));
     if !is_given("log.file")
         && let Some(log) = environment.log_file(no_console)
     {
         create_parent_dir(&log, files)?;
         set("log.file", shown(log));
+        has_log_file = true;
     }
     for (plugin, key) in switched_plugins() {
         if !is_given(key) && plugins.has(plugin) {
@@ -192,7 +198,7 @@ fn settings(
     {
         set("leveret.compatibility", value);
     }
-    if !is_given("log.file.formatter") {
+    if has_log_file && !is_given("log.file.formatter") {
         set("log.file.formatter", "rabbitmq".to_owned());
     }
     if no_console {

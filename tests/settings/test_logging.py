@@ -80,11 +80,11 @@ def to_syslog(listener, **more):
 def test_syslog_gets_one_datagram_for_each_line(launch):
     with socket.socket(type=socket.SOCK_DGRAM) as listener:
         listener.bind(("127.0.0.1", 0))
-        with launch("udp", **to_syslog(listener, facility="local1", identity="my broker")).start() as node:
+        with launch("udp", **to_syslog(listener, facility="audit", identity="my broker")).start() as node:
             visit(node, "visitor\n<0>forged")
             while b"visitor" not in (message := listener.recv(65536)):
                 pass
-            assert re.fullmatch(rb"<142>\w{3} [ \d]\d [\d:]{8} \S+ my_broker\[\d+\]: connection opened .*forged.*", message)
+            assert re.fullmatch(rb"<110>\w{3} [ \d]\d [\d:]{8} \S+ my_broker\[\d+\]: connection opened .*forged.*", message)
 
 
 @pytest.mark.parametrize("transport", ["tcp", "tls"])
@@ -93,7 +93,7 @@ def test_syslog_stream_waits_for_its_server_and_reconnects(launch, authority, tr
     context.load_cert_chain(*authority.server())
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
-        settings = to_syslog(listener, transport=transport, protocol="rfc5424", formatter="json", **{"ssl_options.cacertfile": authority.pem})
+        settings = to_syslog(listener, transport=transport.replace("tls", "ssl"), protocol="rfc5424", formatter="json", **{"ssl_options.cacertfile": authority.pem})
         with launch(transport, **settings).start() as node:
             until(lambda: "cannot send the log to syslog" in node.log(), "the node has tried to connect")
             listener.listen()
@@ -145,7 +145,7 @@ def test_log_exchange_routes_lines_by_level(launch):
     ("connection_max = 4000000000", "open-file limit"),
     ("log.conection.file = x", "no such category"),
     ("management.cors.allow_origin.1 = x", "ignoring the unknown key"),
-    ("log.syslog.transport = ssl", "Nothing is sent to syslog"),
+    ("log.syslog.transport = quic", "Nothing is sent to syslog"),
     *((f"{key} = {value}", "The default applies") for value in ("$D99", "$(UNSET)")
       for key in ("log.file.rotation.date", "log.exchange", "log.syslog.level", "management.cors.max_age", "quorum_queue.initial_cluster_size")),
 ])

@@ -272,7 +272,7 @@ def test_depth_limits_the_chain_of_a_client(tls_server, authority, other_authori
         ("default_users.a.password", "short"),
         ("default_limits.vhosts.a.pattern", "("),
         ("default_policies.operator.a.expires", "0"),
-        ("management.oauth_enabled", "true"),
+        ("auth_backends.1", "internal_loopback"),
     ],
 )
 def test_start_and_config_check_refuse_by_name(pytestconfig, authority, tmp_path, key, value):

@@ -9,11 +9,14 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::ListenHost;
-use leveret_config::internal::{Configuration, Consequence, ListenerSettings, Service};
+use leveret_config::internal::{Configuration, Consequence, Ignored, ListenerSettings, Service};
+use leveret_ctl::enabled_plugins::implies;
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
+use leveret_node::events::explicit_plugins;
+use leveret_node::internal::inter_node_address;
 use leveret_shovel::registry::check_import;
 use leveret_tls::internal::chain_gap;
 use leveret_topology::internal::Compatibility;
@@ -22,11 +25,6 @@ use crate::server::discovery;
 
 /// Prefixes of ignored settings that are only labels. Reports show them.
 const LABELS: &str = "cluster_tags. node_tags.";
-
-/// Prefixes of ignored settings that turn a service on, and do not only tune one.
-const SERVICES: &str = "channel_interceptor. definitions.https.url \
-    incoming_message_interceptors log.journald reverse_dns_lookups \
-    message_interceptors mqtt.message_interceptors rabbitmq_shovel.defaults";
 
 /// Prefixes of settings that RabbitMQ 3 does not have.
 const RABBITMQ_4_KEYS: &str = "anonymous_login_ cluster_exchange_limit cluster_tags. \
@@ -86,9 +84,12 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     };
     let trial = DefinitionsTrial::from_configuration(&config, check_import);
     config.warnings.extend(warnings(&config, &trial));
+    add_stored_plugins(&mut config, matches.get_flag("rabbitmq-server"));
+    let has_cookie = config.cluster.cookie_file.is_some() || creates_cookie;
+    let report = config.report_with(overrides, has_cookie.then(|| inter_node_address(&config)));
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
-    let _ = out.write_all(config.report(overrides).as_bytes());
+    let _ = out.write_all(report.as_bytes());
     let has_joined = join_file::has_joined(&config.node.data_dir);
     discovery::resolve(&mut config, has_joined)?;
     if !config.cluster.nodes.is_empty() {
@@ -107,6 +108,16 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Enables the plugins that `enable` has stored in the data directory, as a starting node does.
+fn add_stored_plugins(config: &mut Configuration, stay_on_loopback: bool) {
+    let names = explicit_plugins(&config.node.data_dir).unwrap_or_default();
+    for plugin in Service::OPTIONAL {
+        if names.iter().any(|name| implies(name, plugin.plugin())) {
+            config.assume_enabled(plugin, stay_on_loopback);
+        }
+    }
+}
+
 fn one_line(text: &str) -> String {
     let parts = text.split(char::is_control).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join(" ")
@@ -116,23 +127,10 @@ fn one_line(text: &str) -> String {
 fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
     let is_in =
         |prefixes: &str, key: &str| prefixes.split(' ').any(|prefix| key.starts_with(prefix));
-    let is_off = |key: &str| {
-        config
-            .given
-            .iter()
-            .any(|(given, value)| given == key && matches!(value.as_str(), "false" | "none"))
+    let is_lost = |setting: &&Ignored| {
+        setting.consequence == Consequence::NoEffect && !is_in(LABELS, &setting.key)
     };
-    let mut lines = Vec::new();
-    for setting in &config.ignored {
-        let (key, origin) = (&setting.key, &setting.origin);
-        let effect = match is_in(SERVICES, key) {
-            _ if setting.consequence != Consequence::NoEffect || is_in(LABELS, key) => continue,
-            true if is_off(key) => continue,
-            true => "will not work",
-            false => "has no effect",
-        };
-        lines.push(format!("{origin}: `{key}` {effect}. {}", setting.why));
-    }
+    let mut lines = Vec::from_iter(config.ignored.iter().filter(is_lost).map(Ignored::warning));
     let is_clustered = !config.cluster.nodes.is_empty()
         || config.target_cluster_size > Some(1)
         || join_file::has_joined(&config.node.data_dir);

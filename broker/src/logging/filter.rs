@@ -46,6 +46,17 @@ const MODULES: [(&str, &[&str]); 8] = [
     ("user", &["leveret_auth", "leveret_management::login"]),
 ];
 
+/// The category of the module `target`, unless that is the default one.
+pub(super) fn category_of(target: &str) -> Option<&'static str> {
+    let all = MODULES
+        .iter()
+        .flat_map(|(category, modules)| modules.iter().map(move |module| (*category, *module)));
+    let matching = all.filter(|(_, module)| target.starts_with(module));
+    matching
+        .max_by_key(|(_, module)| module.len())
+        .map(|(category, _)| category)
+}
+
 /// The modules of openraft whose errors name a cause, such as a failed write. Its other modules
 /// report a request to a stopped group as an error, which every clean shutdown provokes.
 const OPENRAFT_CAUSES: [&str; 2] = [

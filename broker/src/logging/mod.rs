@@ -1,5 +1,5 @@
-//! Log setup: the console, files, syslog and the log exchange, in text, JSON or RabbitMQ's format.
-//! The newest lines also stay in memory.
+//! Log setup: the console, files, syslog, journald and the log exchange, in text, JSON or
+//! RabbitMQ's format. The newest lines also stay in memory.
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
@@ -7,6 +7,8 @@ mod escape;
 pub(crate) mod exchange;
 mod file;
 mod filter;
+mod journald;
+mod line;
 pub(crate) mod recent;
 mod syslog;
 pub(crate) mod thread;
@@ -15,7 +17,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use leveret_config::internal::{Configuration, LOG_CATEGORIES};
+use leveret_config::internal::{Configuration, LOG_CATEGORIES, LineFormat};
 use leveret_config::{LogConfig, LogFormat, LogLevel};
 use leveret_management::internal::Severity;
 use tracing::{Event, Level, Subscriber};
@@ -33,6 +35,7 @@ use self::exchange::ExchangeWriter;
 use self::file::LogFile;
 pub use self::filter::set_level;
 use self::filter::{DEFAULT, Selection};
+use self::line::{Json, Template};
 use self::recent::RecentWriter;
 use self::syslog::Syslog;
 use self::thread::LogThread;
@@ -49,37 +52,75 @@ fn level_name(level: Level) -> &'static str {
     }
 }
 
-fn layer<W>(
-    format: LogFormat,
-    colors: bool,
-    writer: W,
-    level: reload::Layer<Targets, Registry>,
-) -> Boxed
+/// How the lines of one output look.
+struct Style {
+    kind: LogFormat,
+    details: LineFormat,
+    has_colors: bool,
+    has_nested_fields: bool,
+}
+
+impl Style {
+    fn of(config: &Configuration, output: &str, kind: LogFormat) -> Style {
+        Style {
+            kind,
+            details: config
+                .logging
+                .formats
+                .get(output)
+                .cloned()
+                .unwrap_or_default(),
+            has_colors: false,
+            has_nested_fields: !config.compatibility().has_flat_json_log,
+        }
+    }
+
+    /// Whether a key changes the form of a text line.
+    fn has_template(&self) -> bool {
+        let details = &self.details;
+        details.template.is_some() || details.time.is_some() || details.level.is_some()
+    }
+}
+
+fn layer<W>(style: Style, writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    match format {
+    match style.kind {
+        LogFormat::Json => {
+            let json = Json {
+                format: style.details,
+                has_nested_fields: style.has_nested_fields,
+            };
+            formatted_layer(EscapedJson(json), writer, level)
+        }
+        _ if style.has_template() => {
+            let (format, default) = (style.details, "$time [$level] $pid $msg");
+            formatted_layer(Template { format, default }, writer, level)
+        }
+        LogFormat::RabbitMq => formatted_layer(RabbitMqFormat, writer, level),
         LogFormat::Text => fmt::layer()
             .with_writer(writer)
             .fmt_fields(EscapedFields)
-            .with_ansi(colors)
+            .with_ansi(style.has_colors)
             .with_target(false)
             .with_filter(level)
             .boxed(),
-        LogFormat::Json => fmt::layer()
-            .with_writer(writer)
-            .json()
-            .map_event_format(EscapedJson)
-            .with_filter(level)
-            .boxed(),
-        LogFormat::RabbitMq => fmt::layer()
-            .with_writer(writer)
-            .fmt_fields(EscapedFields)
-            .with_ansi(false)
-            .event_format(RabbitMqFormat)
-            .with_filter(level)
-            .boxed(),
     }
+}
+
+fn formatted_layer<F, W>(format: F, writer: W, level: reload::Layer<Targets, Registry>) -> Boxed
+where
+    F: FormatEvent<Registry, EscapedFields> + Send + Sync + 'static,
+    W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
+{
+    fmt::layer()
+        .with_writer(writer)
+        .fmt_fields(EscapedFields)
+        .with_ansi(false)
+        .event_format(format)
+        .with_filter(level)
+        .boxed()
 }
 
 /// Writes only the message and the fields of each line, as text.
@@ -156,7 +197,7 @@ pub(crate) fn category_files(
     files
 }
 
-/// Like [`start`], with rotation, categories, syslog and the log exchange.
+/// Like [`start`], with rotation, categories, syslog, journald and the log exchange.
 pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
     let (log, more, explicit) = (&config.log, &config.logging, &config.explicit);
     let given =
@@ -168,7 +209,8 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
     };
     let file_layer = |file: LogFile, lines: Selection| {
         let writer = LogThread::start(std::sync::Mutex::new(file));
-        writer.map(|writer| layer(log.file_format, false, writer, lines.reloadable()))
+        let style = Style::of(config, "file", log.file_format);
+        writer.map(|writer| layer(style, writer, lines.reloadable()))
     };
     let main = log
         .file
@@ -211,14 +253,37 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
             }
         }
     }
-    if log.console || main_failure.is_some() {
+    let (mut journal_failure, mut has_console) = (None, log.console);
+    match more
+        .journald
+        .is_on
+        .then(|| journald::Sender::connect(&more.journald))
+    {
+        Some(Ok(sender)) => {
+            let writer = LogThread::start(std::sync::Mutex::new(sender))?;
+            let lines = at(more.journald.level).reloadable();
+            layers.push(formatted_layer(
+                journald::Entry::new(&more.journald),
+                writer,
+                lines,
+            ));
+            // Under systemd the console leads to the journal, which would get each line twice.
+            has_console &= explicit.console || std::env::var_os("JOURNAL_STREAM").is_none();
+        }
+        Some(Err(error)) => journal_failure = Some(error),
+        None => {}
+    }
+    if has_console || main_failure.is_some() || journal_failure.is_some() {
         let lines = at(given(log.console_level, explicit.console_level)).reloadable();
-        let colors = log.console_colors && std::io::stdout().is_terminal();
+        let style = Style {
+            has_colors: log.console_colors && std::io::stdout().is_terminal(),
+            ..Style::of(config, "console", log.console_format)
+        };
         let writer = match log.console_stderr {
             true => LogThread::start(std::io::stderr)?,
             false => LogThread::start(std::io::stdout)?,
         };
-        layers.push(layer(log.console_format, colors, writer, lines));
+        layers.push(layer(style, writer, lines));
     }
     if more.exchange.is_on {
         let lines = Selection {
@@ -230,8 +295,7 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
             other => other,
         };
         layers.push(layer(
-            format,
-            false,
+            Style::of(config, "exchange", format),
             ExchangeWriter(Level::INFO),
             lines.reloadable(),
         ));
@@ -241,10 +305,11 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
             Syslog::start(&more.syslog_server)?,
             at(more.syslog.level).reloadable(),
         );
-        layers.push(match more.syslog.format {
-            // The header has the time and the level.
-            LogFormat::Text => message_layer(writer, lines),
-            other => layer(other, false, writer, lines),
+        let style = Style::of(config, "syslog", more.syslog.format);
+        // The header has the time and the level.
+        layers.push(match style.kind {
+            LogFormat::Text if style.details.template.is_none() => message_layer(writer, lines),
+            _ => layer(style, writer, lines),
         });
     }
     let recent_level = if main.is_some() {
@@ -268,6 +333,14 @@ pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
             %error,
             "cannot open the log file of an Erlang parameter; the log goes to the console. Correct \
              the path, then restart the node"
+        );
+    }
+    if let Some(error) = journal_failure {
+        tracing::warn!(
+            socket = %more.journald.socket.display(),
+            %error,
+            "cannot reach journald; the log goes to the console. Start journald or remove \
+             `log.journald`, then restart the node"
         );
     }
     for (path, error) in unopened {
@@ -310,10 +383,20 @@ mod tests {
 
     /// Returns what `work` logs in this format.
     fn logged(format: LogFormat, work: impl FnOnce()) -> String {
+        logged_with("", format, work)
+    }
+
+    /// Like [`logged`], for a console with these keys.
+    fn logged_with(keys: &str, format: LogFormat, work: impl FnOnce()) -> String {
+        let config = Configuration::from_text(keys, "test").unwrap();
+        let style = Style {
+            has_colors: true,
+            ..Style::of(&config, "console", format)
+        };
         let captured = Captured::default();
         let writer = captured.clone();
         let (level, _handle) = reload::Layer::new(filter(LogLevel::Info));
-        let made = layer(format, true, move || writer.clone(), level);
+        let made = layer(style, move || writer.clone(), level);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(made), work);
         String::from_utf8(captured.0.lock().clone()).unwrap()
     }
@@ -340,10 +423,52 @@ mod tests {
             let (_, rest) = text.trim_end().split_once("refused").unwrap();
             let is_plain = |c: char| c == 'é' || c == ' ' || c.is_ascii_graphic();
             assert!(rest.chars().all(is_plain), "{rest:?}");
-            assert_eq!(rest.matches('é').count(), 3, "{rest:?}");
+            // A JSON line has the values in `msg` and in `fields`.
+            let count = if format == LogFormat::Json { 6 } else { 3 };
+            assert_eq!(rest.matches('é').count(), count, "{rest:?}");
         }
         let json: serde_json::Value = serde_json::from_str(&logged(LogFormat::Json, log)).unwrap();
         assert_eq!(json["fields"]["user"], name);
+    }
+
+    #[test]
+    fn json_line_follows_the_mode_and_the_field_map() {
+        let line = |keys: &str| {
+            let log = || tracing::warn!(queue = "q", "it is full");
+            logged_with(keys, LogFormat::Json, log)
+        };
+        let parsed = |keys| serde_json::from_str::<serde_json::Value>(&line(keys)).unwrap();
+        let (default, flat) = (parsed(""), parsed("leveret.compatibility = rabbitmq-4"));
+        assert_eq!(
+            [&default["level"], &default["fields"]["message"]],
+            ["WARN", "it is full"]
+        );
+        assert_eq!(
+            [&flat["level"], &flat["queue"], &flat["domain"]],
+            ["warning", "q", "rabbitmq"]
+        );
+        assert!(default["timestamp"].is_string() && flat["timestamp"].is_null());
+        for json in [default, flat] {
+            assert!(json["msg"] == "it is full queue=\"q\"" && json["time"].is_string());
+        }
+        let keys = "log.console.formatter.json.field_map = verbosity:v level queue:q *:-\n\
+                    log.console.formatter.json.verbosity_map = debug:2 *:0\n\
+                    log.console.formatter.level_format = uc3";
+        assert_eq!(line(keys), "{\"v\":0,\"level\":\"WRN\",\"q\":\"q\"}\n");
+        let seconds = parsed("log.console.formatter.time_format = epoch_secs");
+        assert!(seconds["time"].is_u64());
+    }
+
+    #[test]
+    fn template_fills_variables_and_escapes_them() {
+        let keys = "log.console.formatter.plaintext.format = <$level> $user $nothing: $msg";
+        let text = logged_with(keys, LogFormat::Text, || {
+            tracing::warn!(user = "a\nb", "c\nd")
+        });
+        assert_eq!(
+            text,
+            "<warning> a\\nb <unknown nothing>: c\\nd user=\"a\\nb\"\n"
+        );
     }
 
     #[test]

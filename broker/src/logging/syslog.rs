@@ -33,6 +33,16 @@ pub(super) struct Syslog {
     origin: String,
 }
 
+/// Syslog's number of a level.
+pub(super) fn severity(level: Level) -> u8 {
+    match level {
+        Level::ERROR => 3,
+        Level::WARN => 4,
+        Level::INFO => 6,
+        _ => 7,
+    }
+}
+
 /// A field of the header, which is printable ASCII without spaces.
 fn header_field(text: &str, length_max: usize) -> String {
     let printable = text
@@ -93,12 +103,6 @@ impl Write for Line<'_> {
             is_rfc_5424,
             origin,
         } = self.0;
-        let severity = match self.1 {
-            Level::ERROR => 3,
-            Level::WARN => 4,
-            Level::INFO => 6,
-            _ => 7,
-        };
         let time = match is_rfc_5424 {
             true => format!(
                 "1 {}",
@@ -106,7 +110,10 @@ impl Write for Line<'_> {
             ),
             false => Local::now().format("%b %e %T").to_string(),
         };
-        let (priority, text) = (8 * facility + severity, String::from_utf8_lossy(line));
+        let (priority, text) = (
+            8 * facility + severity(self.1),
+            String::from_utf8_lossy(line),
+        );
         let mut message = format!("<{priority}>{time} {origin} {}", text.trim());
         let end =
             (0..=message.len().min(MESSAGE_BYTES_MAX)).rfind(|end| message.is_char_boundary(*end));

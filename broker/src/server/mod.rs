@@ -99,7 +99,8 @@ pub(crate) fn run_loaded_as(
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    let has_log_file = config.log.file.is_some() || config.logging.syslog.is_on;
+    let has_log_file =
+        config.log.file.is_some() || config.logging.syslog.is_on || config.logging.journald.is_on;
     let result = run_as(config, ephemeral);
     // The caller prints the error to standard error, which does not reach the log file.
     if has_log_file && let Err(error) = &result {

@@ -45,10 +45,26 @@ pub struct Login {
     pub secret: Option<Vec<u8>>,
     /// The client's address.
     pub peer: IpAddr,
-    /// The virtual host in the path of an HTTP request.
+    /// The virtual host, if the client names it with its login: over MQTT, STOMP or HTTP.
     pub vhost: Option<String>,
     /// The attempt came from a socket, so the login throttle applies.
     pub is_remote: bool,
+}
+
+/// A login, with the details that the released [`Login`] has no field for.
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub(crate) login: Login,
+    /// The id of an MQTT client.
+    pub(crate) client_id: Option<String>,
+}
+
+impl std::ops::Deref for Attempt {
+    type Target = Login;
+
+    fn deref(&self) -> &Login {
+        &self.login
+    }
 }
 
 /// Why a login or a request was not allowed.
@@ -120,19 +136,35 @@ impl Grant {
 /// A source of users.
 pub(crate) trait Backend: Send + Sync {
     /// Checks the credentials.
-    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant>;
+    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant>;
 
     /// Looks up the permissions and further tags of a user whom another backend has authenticated.
-    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant>;
+    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant>;
 
     /// Looks up the permissions of a user who has logged in earlier. `login` has no secret.
-    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         self.authorize(login)
     }
 
     /// Whether [`Backend::resume`] fails, because the backend needs the user's secret.
     fn needs_secret(&self) -> bool {
         false
+    }
+}
+
+/// A backend that lacks the key with this name, and so accepts nobody.
+pub(crate) struct Incomplete(pub(crate) &'static str);
+
+impl Backend for Incomplete {
+    fn authenticate<'a>(&'a self, _: &'a Attempt) -> Boxed<'a, Grant> {
+        Box::pin(std::future::ready(Err(refused(format!(
+            "`{}` is not set",
+            self.0
+        )))))
+    }
+
+    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+        self.authenticate(login)
     }
 }
 
@@ -158,6 +190,8 @@ pub(crate) struct Subject {
     pub(crate) user: String,
     pub(crate) tags: Vec<String>,
     pub(crate) peer: IpAddr,
+    /// The id of an MQTT client.
+    pub(crate) client_id: Option<String>,
 }
 
 /// An owned [`AccessRequest`], in RabbitMQ's words.
@@ -222,7 +256,8 @@ impl Request {
     }
 
     /// The request as parameters of the HTTP backend, or variables of an LDAP query.
-    pub(crate) fn variables<'a>(&'a self, user: &'a str) -> Vec<(&'static str, &'a str)> {
+    pub(crate) fn variables<'a>(&'a self, subject: &'a Subject) -> Vec<(&'static str, &'a str)> {
+        let user = subject.user.as_str();
         let mut all = vec![("username", user), ("vhost", self.vhost.as_str())];
         if let Some(target) = &self.target {
             all.push(("resource", target.resource));
@@ -234,6 +269,8 @@ impl Request {
                 all.push(("variable_map.vhost", &self.vhost));
             }
         }
+        let name = self.select(&["client_id", "client_id", "variable_map.client_id"]);
+        all.extend(subject.client_id.as_deref().map(|id| (*name, id)));
         all
     }
 }

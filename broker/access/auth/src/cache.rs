@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::SystemRandom;
 
-use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject};
+use crate::backend::{Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject};
 use crate::guard::Guard;
 
 /// Limit on the cached logins, which may each hold a token's scopes.
@@ -124,7 +124,7 @@ impl<T: ?Sized> Cached<T> {
 }
 
 impl Cached<dyn Backend> {
-    async fn grant(&self, login: &Login, is_authn: bool) -> Result<Grant, Denial> {
+    async fn grant(&self, login: &Attempt, is_authn: bool) -> Result<Grant, Denial> {
         let cache = &self.cache;
         let key = cache.key((
             self.kind,
@@ -132,6 +132,7 @@ impl Cached<dyn Backend> {
             &login.user,
             &login.secret,
             &login.vhost,
+            &login.client_id,
         ));
         let ask = async {
             let mut grant = match is_authn {
@@ -149,7 +150,7 @@ impl Cached<dyn Backend> {
 }
 
 impl Backend for Cached<dyn Backend> {
-    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         self.inner.resume(login)
     }
 
@@ -157,11 +158,11 @@ impl Backend for Cached<dyn Backend> {
         self.inner.needs_secret()
     }
 
-    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, true))
     }
 
-    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, false))
     }
 }
@@ -174,9 +175,8 @@ impl Authorizer for Cached<dyn Authorizer> {
     fn decide<'a>(&'a self, subject: &'a Subject, request: &'a Request) -> Boxed<'a, ()> {
         // Only the request for a virtual host carries the client's address.
         let peer = request.target.is_none().then_some(subject.peer);
-        let key = self
-            .cache
-            .key((self.kind, &subject.user, &subject.tags, peer, request));
+        let client = (&subject.user, &subject.tags, &subject.client_id, peer);
+        let key = self.cache.key((self.kind, client, request));
         let ask = self.inner.decide(subject, request);
         Box::pin(self.cache.get_or_ask(&self.cache.decisions, key, ask))
     }

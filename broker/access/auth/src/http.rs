@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use leveret_config::internal::HttpAuthSettings;
 
-use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, refused};
+use crate::backend::{
+    Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject, refused,
+};
 use crate::guard::{self, Guard};
 use crate::web::{self, Call, Endpoint, Pool};
 
@@ -78,24 +80,21 @@ impl Service {
 }
 
 impl Backend for Http {
-    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         let grant = Grant::new(&login.user, Vec::new(), Some(self.0.clone()));
         Box::pin(std::future::ready(Ok(grant)))
     }
 
-    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         Box::pin(async move {
             if login.user.is_empty() {
                 return Err(refused("the HTTP backend needs a user name"));
             }
             let mut parameters = vec![("username", login.user.as_bytes())];
             parameters.extend(login.secret.as_deref().map(|secret| ("password", secret)));
-            parameters.extend(
-                login
-                    .vhost
-                    .as_ref()
-                    .map(|vhost| ("vhost", vhost.as_bytes())),
-            );
+            for (name, value) in [("vhost", &login.vhost), ("client_id", &login.client_id)] {
+                parameters.extend(value.as_ref().map(|value| (name, value.as_bytes())));
+            }
             let tags = match self.0.ask(&self.0.user, web::form(&parameters)).await {
                 // The service's reason could repeat the password.
                 Err(Denial::Refused(_)) => return Err(refused("denied by the HTTP service")),
@@ -106,7 +105,7 @@ impl Backend for Http {
         })
     }
 
-    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
         Box::pin(async move {
             let grant = self.authenticate(login).await?;
             Ok(Grant {
@@ -121,7 +120,7 @@ impl Authorizer for Service {
     fn decide<'a>(&'a self, subject: &'a Subject, request: &'a Request) -> Boxed<'a, ()> {
         Box::pin(async move {
             let (ip, tags) = (subject.peer.to_string(), subject.tags.join(" "));
-            let mut parameters = request.variables(&subject.user);
+            let mut parameters = request.variables(subject);
             parameters.extend(request.target.is_none().then_some(("ip", ip.as_str())));
             parameters.push(("tags", &tags));
             match self

@@ -8,7 +8,9 @@ use leveret_topology::{AccessRequest, ExternalPermissions, with_external_permiss
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::backend::{Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused};
+use crate::backend::{
+    Attempt, Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused,
+};
 use crate::decisions::{Decisions, explanation};
 
 /// A logged-in user.
@@ -34,7 +36,7 @@ impl std::fmt::Debug for Identity {
 impl Identity {
     /// `grant` is the answer of `backend`. `authn` is that of another authenticating backend.
     pub(crate) fn new(
-        login: &Login,
+        login: &Attempt,
         authn: Option<Grant>,
         backend: Arc<dyn Backend>,
         grant: Grant,
@@ -49,6 +51,7 @@ impl Identity {
                 user: first.user.clone(),
                 tags,
                 peer: login.peer.to_canonical(),
+                client_id: login.client_id.clone(),
             },
             is_internal: first.authorizer.is_none(),
             authn_tags: authn.map(|authn| authn.tags),
@@ -228,6 +231,8 @@ impl Identity {
     /// # Errors
     /// The new token is not valid, or belongs to another user.
     pub async fn renew(&self, login: Login) -> Result<Identity, Denial> {
+        let client_id = self.subject.client_id.clone();
+        let login = Attempt { login, client_id };
         let grant = match self.authn_tags {
             Some(_) => self.backend.authorize(&login).await?,
             None => self.backend.authenticate(&login).await?,

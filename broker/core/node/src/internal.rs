@@ -6,6 +6,7 @@ pub use crate::admin::moves::{PlannedMove, QueueMoves};
 pub use crate::admin::policy_preview::PolicyPreview;
 pub use crate::admin::queues::check_delete;
 pub use crate::admin::redundancy::MirrorReport;
+pub use crate::base::cluster_config::listener::inter_node_address;
 pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::scaling::worker_threads;
 pub use crate::base::serving_state::DRAINED;

@@ -1,7 +1,6 @@
 //! The chains of authentication backends.
 
 use crate::auth::{AuthSettings, ChainStep};
-use crate::configuration::Configuration;
 use crate::files::{Setting, Settings};
 use crate::ignored::{Consequence, Ignored};
 use crate::keys::find;
@@ -86,6 +85,39 @@ impl AuthSettings {
         BackendPair::of(&self.cache.backend).unwrap_or(BackendPair::INTERNAL)
     }
 
+    /// Whether a chain has this backend, directly or behind the cache.
+    pub(crate) fn uses(&self, kind: BackendKind) -> bool {
+        let has = |step: &BackendPair, kind| step.authn == kind || step.authz == kind;
+        let mut steps = self.amqp_chain().into_iter().chain(self.http_chain());
+        steps.any(|step| {
+            has(&step, kind) || has(&step, BackendKind::Cache) && has(&self.cached_backend(), kind)
+        })
+    }
+
+    /// The key without which a backend can accept nobody, if it is missing. As in RabbitMQ, the node
+    /// starts, and the rest of the chain works.
+    pub fn missing_key(&self, kind: BackendKind) -> Option<&'static str> {
+        let oauth = &self.oauth;
+        match kind {
+            BackendKind::Ldap if self.ldap.servers.is_empty() => Some("auth_ldap.servers.1"),
+            BackendKind::OAuth2
+                if oauth.resource_server_id.is_none() && oauth.resource_servers.is_empty() =>
+            {
+                Some("auth_oauth2.resource_server_id")
+            }
+            _ => None,
+        }
+    }
+
+    /// One line for each backend in use that can accept nobody.
+    pub(crate) fn backend_warnings(&self) -> impl Iterator<Item = String> {
+        let kinds = [BackendKind::Ldap, BackendKind::OAuth2].into_iter();
+        let missing = kinds.filter_map(|kind| self.missing_key(kind).filter(|_| self.uses(kind)));
+        missing.map(|key| {
+            format!("an authentication backend refuses every login until `{key}` is set")
+        })
+    }
+
     /// Whether the HTTP API accepts OAuth 2 tokens.
     pub(crate) fn http_accepts_tokens(&self) -> bool {
         self.http_chain().iter().any(|step| match step.authn {
@@ -133,33 +165,6 @@ pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) 
     });
     settings.ignored.extend(unused);
     false
-}
-
-/// Reports settings that need another one.
-pub(crate) fn conflicts(config: &Configuration, problem: &mut impl FnMut(&str, &str)) {
-    let ldap = config.given.iter().find(|(key, value)| {
-        BackendKind::named(value) == Some(BackendKind::Ldap) && is_chain_key(&Key::from_shown(key))
-    });
-    if let Some((key, value)) = ldap
-        && config.auth.ldap.servers.is_empty()
-    {
-        let chain = if key.starts_with(AMQP_CHAIN) {
-            AMQP_CHAIN
-        } else {
-            HTTP_CHAIN
-        };
-        problem(
-            chain,
-            &format!("`{key} = {value}` needs `auth_ldap.servers.1`"),
-        );
-    }
-    let key = "management.oauth_enabled";
-    if config.auth.sso.enabled && !config.auth.http_accepts_tokens() {
-        problem(
-            key,
-            &format!("`{key} = true` needs `oauth2` in `auth_backends`"),
-        );
-    }
 }
 
 /// Whether a value is a URL with a user name or a password in it.

@@ -1,7 +1,8 @@
 //! Valid values that a node does not use as they are written.
 
 use crate::configuration::Configuration;
-use crate::logging::{LOG_CATEGORIES, SyslogTransport};
+use crate::ignored::{Consequence, Ignored};
+use crate::reader::Key;
 
 /// The largest effective `max_message_size` of a standalone node.
 pub const STANDALONE_MESSAGE_BYTES_MAX: u64 = 240 << 20;
@@ -24,18 +25,21 @@ impl Configuration {
             given.filter(|((key, _), _)| !self.ignored.iter().any(|ignored| ignored.key == *key));
         let lines = followed.filter_map(|((key, value), origin)| {
             let words = Vec::from_iter(key.split('.'));
-            let what = match self.effective_value(&words, value, is_clustered) {
-                Some(effective) => format!("`{key} = {value}` counts as {effective}"),
-None if self.discards_log(&words) => format!(
-"`{key}` deletes the old lines at each rotation. Set `rotation.count` to keep them"),
-                None => format!(
-                    "`{key}` has no effect. {}",
-                    self.why_useless(&words, value)?
-                ),
-            };
-            Some(format!("{origin}: {what}"))
+            match self.effective_value(&words, value, is_clustered) {
+                Some(effective) => {
+                    Some(format!("{origin}: `{key} = {value}` counts as {effective}"))
+                }
+                None => self.discards_log(&words).then(|| {
+                    format!(
+                        "{origin}: `{key}` deletes the old lines at each rotation. Set \
+                         `rotation.count` to keep them"
+                    )
+                }),
+            }
         });
-        lines.collect()
+        let mut inactive = self.inactive();
+        inactive.retain(|setting| setting.consequence == Consequence::NoEffect);
+        lines.chain(inactive.iter().map(Ignored::warning)).collect()
     }
 
     fn effective_value(&self, key: &[&str], value: &str, is_clustered: bool) -> Option<String> {
@@ -51,6 +55,8 @@ None if self.discards_log(&words) => format!(
                 "bytes, the limit in a cluster",
             ),
             ["max_message_size"] => (size, STANDALONE_MESSAGE_BYTES_MAX, "bytes"),
+            ["heartbeat"] => (number, u16::MAX.into(), "seconds"),
+            ["max_channels_per_connection"] => (number, u16::MAX.into(), "channels"),
             ["memory_monitor_interval"] => (number, MONITOR_INTERVAL_MS_MAX, "ms"),
             ["consumer_timeout"] => (number, self.queues.consumer_timeout_ms?, "ms"),
             ["management" | "prometheus", _, "max_connections"] => {
@@ -86,36 +92,9 @@ None if self.discards_log(&words) => format!(
             _ => false,
         };
         rotates
-            && self.why_useless(key, "").is_none()
+            && self
+                .why_inactive(&Key::dotted(&key.join(".")), "")
+                .is_none()
             && self.given.iter().all(|(given, _)| *given != count)
-    }
-
-    fn why_useless(&self, key: &[&str], value: &str) -> Option<&'static str> {
-        let log = &self.logging;
-        let (is_useless, why) = match *key {
-            [.., "versions", _] => (
-                matches!(value, "tlsv1.1" | "tlsv1" | "sslv3"),
-                "Versions before TLS 1.2 are never offered.",
-            ),
-            ["log", "file" | "default", "rotation", _] => (
-                self.log.file.is_none() && log.files.is_empty(),
-                "The node has no log file.",
-            ),
-            ["log", category, "file" | "rotation", ..] if !LOG_CATEGORIES.contains(&category) => {
-                (true, "The log has no such category.")
-            }
-            ["log", category, "rotation", _] => (
-                log.files.get(category).is_none(),
-                "The category has no file of its own.",
-            ),
-            ["log", "syslog", "ssl_options", _] if log.syslog.is_on => (
-                log.syslog_server.transport != SyslogTransport::Tls,
-                "`log.syslog.transport` is not `tls`.",
-            ),
-            ["log", "syslog", _, ..] => (!log.syslog.is_on, "`log.syslog` is off."),
-            ["log", "exchange", _] => (!log.exchange.is_on, "`log.exchange` is off."),
-            _ => return None,
-        };
-        is_useless.then_some(why)
     }
 }

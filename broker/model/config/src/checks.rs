@@ -8,7 +8,6 @@ use crate::reader::is_invisible;
 /// Reports each conflict to `problem`, with the first words of the key at fault and the error.
 pub(crate) fn conflicts(config: &Draft, mut problem: impl FnMut(&str, &str)) {
     tls(config, &mut problem);
-    crate::backends::conflicts(config, &mut problem);
     if (1..4096).contains(&config.limits.frame_max) {
         problem(
             "frame_max",
@@ -51,13 +50,14 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
             "`listeners.ssl` needs `ssl_options.certfile`",
         );
     }
-    if tls.verify_peer && tls.ca_file.is_none() {
+    let is_used = config.has_tls_listener();
+    if is_used && tls.verify_peer && tls.ca_file.is_none() {
         problem(
             "ssl_options.verify",
             "`ssl_options.verify = verify_peer` needs `ssl_options.cacertfile`",
         );
     }
-    if tls.require_peer_cert && !tls.verify_peer {
+    if is_used && tls.require_peer_cert && !tls.verify_peer {
         problem(
             "ssl_options.fail_if_no_peer_cert",
             "`ssl_options.fail_if_no_peer_cert` needs `ssl_options.verify = verify_peer`",
@@ -79,7 +79,7 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
         ),
     ] {
         let key = format!("{prefix}.crl_check");
-        if !verifies && files.crl_check.as_ref().is_some_and(|mode| mode != "false") {
+        if is_used && !verifies && files.crl_check.as_ref().is_some_and(|mode| mode != "false") {
             problem(
                 &key,
                 &format!("`{key}` needs `{prefix}.verify = verify_peer`"),

@@ -57,6 +57,10 @@ settings! {
         pub protocols: Protocols,
         /// The behaviour of new queues and published messages.
         pub behaviour: Behaviour,
+        /// The prefetch of a client that sets none.
+        pub default_prefetch: DefaultPrefetch,
+        /// A classic declare of an existing quorum queue may have other properties.
+        pub relaxes_quorum_redeclares: bool,
         /// The most uncommitted publishes of one channel.
         pub transaction_messages_max: Option<u64>,
         /// The bounds on dead letters in flight.
@@ -108,6 +112,15 @@ settings! {
         pub warnings: Vec<String>,
     }
 
+    /// RabbitMQ's `default_consumer_prefetch`.
+    #[derive(Copy)]
+    struct DefaultPrefetch {
+        /// The limit on unacknowledged deliveries; 0 is unlimited.
+        pub count: u32,
+        /// The consumers of a channel share the limit.
+        pub is_global: bool,
+    }
+
     /// The keys below `management.cors`.
     struct CorsSettings {
         /// The allowed origins. `*` stands for all.
@@ -128,6 +141,8 @@ settings! {
         pub initial_frame_max: bool,
         /// The level of the log's default category.
         pub log_level: bool,
+        /// The switch of the console.
+        pub console: bool,
         /// The level of the console.
         pub console_level: bool,
         /// The level of the log file.

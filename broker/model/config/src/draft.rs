@@ -39,6 +39,11 @@ impl Draft {
         if config.event_exchange.vhost.is_empty() {
             config.event_exchange.vhost = config.access.default_vhost.clone();
         }
+        config.auth.sso.enabled &= config.auth.http_accepts_tokens()
+            && config
+                .auth
+                .missing_key(crate::BackendKind::OAuth2)
+                .is_none();
         config.logging.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
         if Fallback::NoRotation
             .causes(&config.ignored)

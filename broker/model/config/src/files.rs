@@ -54,6 +54,10 @@ pub(crate) struct Settings {
     pub(crate) backend_problems: Vec<(String, String)>,
     /// Problems that count only if their protocol is to listen, as (key, origin, message).
     pub(crate) protocol_problems: Vec<(Key, String, String)>,
+    /// Problems that count only if a listener has TLS, as (origin, message).
+    pub(crate) tls_problems: Vec<(String, String)>,
+    /// Addresses from Erlang parameters that must not open a port.
+    pub(crate) withheld_addresses: Vec<Setting>,
     /// Erlang parameters and flags without effect.
     pub(crate) ignored: Vec<Ignored>,
     /// Lines for the log at level WARN.

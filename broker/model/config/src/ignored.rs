@@ -8,14 +8,36 @@ use crate::values::is_key_password;
 /// What it means for the node that a setting is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consequence {
-    /// The operator loses nothing, because the setting only tunes RabbitMQ's Erlang processes.
-    Tuning,
-    /// The setting does not do what it says.
+    /// The operator loses nothing: the setting tunes Erlang, or says what the node does anyway.
+    Harmless,
+    /// The setting does not do what it says. `config check` warns about it.
     NoEffect,
+    /// A client, a firewall or a name lookup can notice that. Loading warns about it.
+    Visible,
     /// Like `NoEffect`, for an unknown key or an unreadable value. Loading warns about these.
     NotUnderstood,
     /// The value is invalid.
     Invalid(Fallback),
+}
+
+impl Consequence {
+    /// `Harmless` if `value` makes RabbitMQ behave as Leveret does without the setting `key`.
+    pub(crate) fn with_value(self, key: &str, value: &str) -> Consequence {
+        let has = |words: &[&str]| words.iter().any(|word| key.contains(word));
+        let is_as_here = match value {
+            _ if self != Self::Visible => false,
+            "true" | "on" => has(&["deprecated_features.permit", "amqp1_0.convert_"]),
+            "false" | "off" => has(&["reverse_dns_lookups", "predeclared", "prefer_ipv6"]),
+            "25672" => has(&["distribution.listener.port_range", "inet_dist_listen_m"]),
+            _ => matches!(
+                value,
+                "amqp_0_9_1"
+                    | "rabbit_mqtt_retained_msg_store_dets"
+                    | "rabbit_mqtt_retained_msg_store_ets"
+            ),
+        };
+        if is_as_here { Self::Harmless } else { self }
+    }
 }
 
 /// What a node does instead of following an invalid value.
@@ -51,17 +73,23 @@ impl Fallback {
             ] => Some(Self::NoSyslog),
             ["log", _, "rotation", "count"] => Some(Self::NoRotation),
             [
-                "deprecated_features"
+                "default_consumer_prefetch"
+                | "deprecated_features"
                 | "link_max_per_session"
                 | "max_incoming_window"
                 | "max_link_credit"
                 | "session_max_per_connection",
                 ..,
             ]
-            | ["log", "syslog" | "exchange", ..]
+            | ["log", "syslog" | "exchange" | "journald", ..]
+            | ["log", _, "formatter", _, ..]
             | ["log", _, "rotation" | "file", ..]
             | ["management", "cors", ..]
-            | ["quorum_queue", "initial_cluster_size"] => Some(Self::DefaultApplies),
+            | [
+                "quorum_queue",
+                "initial_cluster_size" | "property_equivalence",
+                ..,
+            ] => Some(Self::DefaultApplies),
             _ => None,
         }
     }
@@ -100,6 +128,14 @@ pub struct Ignored {
 }
 
 impl Ignored {
+    /// The line that tells the operator.
+    pub fn warning(&self) -> String {
+        format!(
+            "{}: `{}` has no effect. {}",
+            self.origin, self.key, self.why
+        )
+    }
+
     pub(crate) fn to_released(&self) -> IgnoredSetting {
         IgnoredSetting {
             key: self.key.clone(),
@@ -115,7 +151,7 @@ impl Ignored {
         let parsed = Key::from_shown(&key);
         let invalid = Fallback::of(&parsed).map(Consequence::Invalid);
         let consequence = match (find(&parsed), invalid) {
-            (Some((_, spec)), _) if spec.effect == Effect::NoEffect => spec.consequence(),
+            (Some((_, spec)), _) if spec.effect == Effect::NoEffect => spec.consequence,
             (Some(_), _) if is_key_password(&parsed) => Consequence::NotUnderstood,
             (Some(_), invalid) => invalid.unwrap_or(Consequence::NoEffect),
             // A single word stands for the unreadable parameters of an Erlang application.

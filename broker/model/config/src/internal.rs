@@ -11,11 +11,12 @@ pub use crate::caps::{
     MONITOR_INTERVAL_MS_MAX, STANDALONE_MESSAGE_BYTES_MAX,
 };
 pub use crate::configuration::{
-    Configuration, CorsSettings, Explicit, ExplicitAddress, ListenerSettings,
+    Configuration, CorsSettings, DefaultPrefetch, Explicit, ExplicitAddress, ListenerSettings,
 };
 pub use crate::ignored::{Consequence, Fallback, Ignored};
 pub use crate::logging::{
-    Days, LOG_CATEGORIES, LogOutput, LogSettings, Rotation, Schedule, SyslogServer, SyslogTransport,
+    Days, Journald, LOG_CATEGORIES, LevelFormat, LineFormat, LogOutput, LogSettings, Rotation,
+    Schedule, SyslogServer, SyslogTransport, TimeFormat,
 };
 pub use crate::named::Named;
 pub use crate::service::Service;

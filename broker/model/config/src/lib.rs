@@ -32,6 +32,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod ignored;
+mod inactive;
 mod inter_node_tls;
 #[doc(hidden)]
 pub mod internal;
@@ -54,6 +55,7 @@ mod stream;
 mod tls_files;
 mod tls_limits;
 mod values;
+mod variables;
 
 pub use backends::{BackendKind, BackendPair, has_url_credentials};
 pub use behaviour::{Behaviour, COMPATIBILITY_VARIABLE};

@@ -65,6 +65,7 @@ pub(crate) fn apply(
     let mut draft = Draft::default();
     let mut known = Vec::new();
     let mut unknown_count = 0;
+    settings.add_narrowing_addresses();
     let mut all = last_of_each_key(std::mem::take(&mut settings.all));
     let is_external = backends::set_aside_unused(&mut all, &mut settings);
     for mut setting in values::resolve(&all, variables, &mut settings) {
@@ -82,10 +83,19 @@ pub(crate) fn apply(
             Some((place, spec)) => {
                 let stray = checks::stray_characters(&setting);
                 match spec.effect {
-                    Effect::NoEffect => ignore(spec.meaning, spec.consequence()),
+                    Effect::NoEffect => {
+                        let key = setting.key.to_string();
+                        ignore(
+                            spec.meaning,
+                            spec.consequence.with_value(&key, &setting.value),
+                        );
+                    }
                     Effect::Used => settings
                         .warnings
                         .extend(stray.map(|warning| format!("{origin}: {warning}"))),
+                }
+                if spec.name == "mqtt.subscription_ttl" && setting.value == "undefined" {
+                    "infinity".clone_into(&mut setting.value);
                 }
                 spec.kind.normalize(&mut setting.value);
                 known.push((place, spec, setting));
@@ -150,6 +160,7 @@ pub(crate) fn apply(
     draft.ignored.append(&mut settings.ignored);
     draft.explicit.log_parameter = settings.has_log_parameter;
     draft.complete();
+    settings.check_tls_parameters(draft.has_tls_listener());
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {
             let named = |exactly: bool| {

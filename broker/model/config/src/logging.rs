@@ -19,6 +19,9 @@ pub const LOG_CATEGORIES: [&str; 8] = [
     "user",
 ];
 
+/// The outputs that have a `formatter`.
+pub(crate) const FORMATTED_OUTPUTS: [&str; 4] = ["console", "file", "exchange", "syslog"];
+
 settings! {
     /// The log's settings beyond the released `LogConfig`.
     struct LogSettings {
@@ -34,6 +37,36 @@ settings! {
         pub syslog_server: SyslogServer,
         /// The output to the log exchange.
         pub exchange: LogOutput,
+        /// The output to journald.
+        pub journald: Journald,
+        /// The keys below each output's `formatter`.
+        pub formats: Named<LineFormat>,
+    }
+
+    /// The output to systemd's journal.
+    struct Journald {
+        /// Lines go to the journal.
+        pub is_on: bool,
+        /// The least severe level of those lines.
+        pub level: Option<LogLevel>,
+        /// The fields of an entry, in the syntax of `log.journald.fields`.
+        pub fields: Option<String>,
+        /// The journal's socket.
+        pub socket: PathBuf = "/run/systemd/journal/socket".into(),
+    }
+
+    /// The given details of one output's lines.
+    struct LineFormat {
+        /// The form of the time.
+        pub time: Option<TimeFormat>,
+        /// The form of the level.
+        pub level: Option<LevelFormat>,
+        /// The template of a text line, such as `$time $msg`.
+        pub template: Option<String>,
+        /// The names and the order of a JSON line's fields, such as `time:ts msg *:-`.
+        pub field_map: Option<String>,
+        /// The field `verbosity` for each level, such as `debug:2 *:0`.
+        pub verbosity_map: Option<String>,
     }
 
     /// An optional output of the log.
@@ -76,6 +109,28 @@ settings! {
         /// The files of TLS.
         pub tls: ClientTls,
     }
+}
+
+/// The form of a log line's time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimeFormat {
+    /// RFC 3339 in the local zone, with this character before the hour.
+    Rfc3339(char),
+    /// Seconds since the Unix epoch.
+    Seconds,
+    /// Microseconds since the Unix epoch.
+    Microseconds,
+    /// The local time with milliseconds and without a zone, as in RabbitMQ 3.8.
+    Lager,
+}
+
+/// The form of a log line's level.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LevelFormat {
+    /// The level is in capitals.
+    pub is_uppercase: bool,
+    /// The length of its abbreviation, 3 or 4; `None` is the whole word.
+    pub letters: Option<u32>,
 }
 
 /// How messages reach a syslog server.

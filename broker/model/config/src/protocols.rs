@@ -119,6 +119,9 @@ settings! {
         pub exchange: String = "amq.topic".into(),
         /// Maximum unacknowledged deliveries of a client.
         pub prefetch: u16 = 10,
+        /// A colon in a user name does not separate a virtual host.
+        #[doc(hidden)]
+        pub ignores_colons_in_username: bool,
         /// A client with a certificate logs in with it.
         pub ssl_cert_login: bool,
         /// A refused operation ends the connection.
@@ -156,6 +159,9 @@ settings! {
         pub topic_exchange: String = "amq.topic".into(),
         /// NACK requeues unless its frame says otherwise.
         pub nack_requeues: bool = true,
+        /// A line feed follows each frame.
+        #[doc(hidden)]
+        pub ends_frames_with_lf: bool = true,
         /// CONNECTED has no `server` header.
         pub hide_server_info: bool,
         /// A first frame other than CONNECT logs in without credentials.
@@ -253,7 +259,7 @@ impl Protocols {
     }
 
     /// The addresses, without and with TLS, that the plugin and the keys of `protocol` ask for.
-    fn addresses(&self, protocol: Service) -> [Vec<ListenAddr>; 2] {
+    pub(crate) fn addresses(&self, protocol: Service) -> [Vec<ListenAddr>; 2] {
         let service = protocol.settings(self);
         let [plain, secure] = &service.endpoints;
         let has_default = service.is_enabled || plain.ip.is_some();
@@ -267,7 +273,7 @@ impl Protocols {
         ]
     }
 
-    fn is_requested(&self, protocol: Service) -> bool {
+    pub(crate) fn is_requested(&self, protocol: Service) -> bool {
         self.addresses(protocol).iter().any(|list| !list.is_empty())
     }
 
@@ -306,6 +312,19 @@ impl Configuration {
     pub fn names_interface(&self, protocol: Service) -> bool {
         let [plain, _] = &protocol.settings(&self.protocols).endpoints;
         plain.listed.is_some() || plain.ip.is_some()
+    }
+
+    /// Enables a plugin that only the data directory names, for a report.
+    pub fn assume_enabled(&mut self, plugin: Service, stays_on_loopback: bool) {
+        for protocol in [plugin, plugin.carried()] {
+            let service = self.protocols.service_mut(protocol);
+            if stays_on_loopback && !service.is_enabled {
+                for endpoint in &mut service.endpoints {
+                    endpoint.ip.get_or_insert(Ipv4Addr::LOCALHOST.into());
+                }
+            }
+            service.is_enabled = true;
+        }
     }
 
     /// The bad setting that keeps the listeners of `protocol` closed, if `protocols` requests them.

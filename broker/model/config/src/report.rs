@@ -1,11 +1,14 @@
 //! The output of `leveret config check`.
 
+use std::collections::HashSet;
 use std::fmt::Write;
 
+use crate::ListenAddr;
 use crate::configuration::{Configuration, ListenerSettings};
 use crate::draft::Draft;
 use crate::error::escape;
 use crate::files::OVERRIDE;
+use crate::ignored::{Consequence, Ignored};
 use crate::keys::{Effect, KeySpec, all, find};
 use crate::kind::Kind;
 use crate::reader::Key;
@@ -18,6 +21,17 @@ impl Configuration {
     /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
     /// settings that the caller passed as overrides.
     pub fn report(&self, overrides: &str) -> String {
+        self.report_with(overrides, None)
+    }
+
+    /// Like [`Self::report`], for a node that listens for its peers on `inter_node`.
+    pub fn report_with(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
+        let inactive = self.inactive();
+        let all_ignored = || self.ignored.iter().chain(&inactive);
+        let is_invalid =
+            |setting: &&Ignored| matches!(setting.consequence, Consequence::Invalid(_));
+        let hidden = self.ignored.iter().filter(is_invalid).chain(&inactive);
+        let hidden: HashSet<&String> = hidden.map(|setting| &setting.key).collect();
         let named = |origin: &str| match origin {
             OVERRIDE => overrides.to_owned(),
             origin => origin.to_owned(),
@@ -26,10 +40,9 @@ impl Configuration {
         let settings = settings.filter_map(|((key, value), origin)| {
             let (_, spec) = find(&Key::from_shown(key))?;
             let line = format!("{}  # {}", line(spec, key, value), named(origin));
-            (spec.effect == Effect::Used).then_some(line)
+            (spec.effect == Effect::Used && !hidden.contains(key)).then_some(line)
         });
-        let ignored = self.ignored.iter();
-        let ignored = ignored.map(|setting| {
+        let ignored = all_ignored().map(|setting| {
             format!(
                 "{}  # {}: {}",
                 setting.key,
@@ -40,7 +53,7 @@ impl Configuration {
         let mut text = String::new();
         for (title, lines) in [
             ("Files", self.files.clone()),
-            ("Listeners", listeners(self)),
+            ("Listeners", listeners(self, inter_node)),
             ("Settings", settings.collect()),
             ("Defaults", defaults(self)),
             ("Ignored", ignored.collect()),
@@ -75,7 +88,7 @@ fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     }
 }
 
-fn listeners(config: &Configuration) -> Vec<String> {
+fn listeners(config: &Configuration, inter_node: Option<ListenAddr>) -> Vec<String> {
     let (net, api, metrics) = (&config.net, &config.management, &config.prometheus);
     let mut all = vec![
         ("amqp", net.tcp_listeners.clone()),
@@ -91,6 +104,7 @@ fn listeners(config: &Configuration) -> Vec<String> {
             all.push((protocol.listener(true), net.tls_listeners));
         }
     }
+    all.push(("clustering", Vec::from_iter(inter_node)));
     let mut lines = Vec::new();
     for (protocol, addresses) in all {
         lines.extend(addresses.iter().map(|address| match address.host {
@@ -124,6 +138,12 @@ fn defaults(config: &Configuration) -> Vec<String> {
     };
     all()
         .filter(|spec| !spec.default.is_empty() && !given.contains(&spec.name))
+        .filter(|spec| {
+            let first = spec.default.split(", ").next().unwrap_or_default();
+            config
+                .why_inactive(&Key::dotted(spec.name), first)
+                .is_none()
+        })
         .filter(is_in_effect)
         .flat_map(default_lines)
         .collect()

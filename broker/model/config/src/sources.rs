@@ -6,8 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::configuration::Configuration;
-use crate::error::ConfigError;
+use crate::error::{ConfigError, escape};
 use crate::files::{OVERRIDE, Setting, Settings, directory_of};
+use crate::ignored::{Consequence, Ignored};
 use crate::reader::Key;
 use crate::{erlang, files, load};
 
@@ -149,6 +150,7 @@ impl Configuration {
                 }
             }
         }
+        sources.reads_all_variables = true;
         sources.finish(variables, overrides)
     }
 }
@@ -160,6 +162,8 @@ struct Sources {
     files: Vec<PathBuf>,
     /// The files of Erlang terms, highest precedence first. They apply after all other files.
     term_files: Vec<PathBuf>,
+    /// The node starts as `rabbitmq-server`.
+    reads_all_variables: bool,
 }
 
 impl Sources {
@@ -216,6 +220,7 @@ impl Sources {
             mut settings,
             files,
             term_files,
+            reads_all_variables,
         } = self;
         for path in term_files.iter().rev() {
             let origin = path.display().to_string();
@@ -235,6 +240,10 @@ impl Sources {
                     .push(Setting::literal(Key::single(key), value, name));
             }
         }
+        if reads_all_variables {
+            settings.add_log_variable(variables);
+            settings.add_ignored_variables(variables);
+        }
         settings.add_overrides(overrides);
         prefer_absolute(&mut settings);
         settings.add_distribution_tls(&arguments);
@@ -244,6 +253,15 @@ impl Sources {
         if config.restrictions.api.basic_auth_disabled && !config.auth.http_accepts_tokens() {
             config.warnings.push(NO_HTTP_LOGIN.to_owned());
         }
+        let inactive = config.inactive();
+        let all = config.ignored.iter().chain(&inactive);
+        let visible = all.filter(|setting| setting.consequence == Consequence::Visible);
+        let mut lines = Vec::from_iter(visible.map(Ignored::warning));
+        lines.extend(config.closed_port_warnings());
+        lines.extend(config.auth.backend_warnings());
+        config
+            .warnings
+            .extend(lines.iter().map(|line| escape(line)));
         Ok(config)
     }
 }

@@ -191,7 +191,7 @@ fn unknown_keys_are_named_with_file_and_line_and_a_guess() {
 fn error_for_a_bad_value_names_the_expected_form() {
     assert_eq!(
         problems("heartbeat = sixty"),
-        ["test.conf:1: `heartbeat = sixty`: expected seconds, from 0 to 65535"]
+        ["test.conf:1: `heartbeat = sixty`: expected seconds, at least 0"]
     );
     assert_eq!(
         problems("listeners.tcp.default = 127.0.0.1"),
@@ -202,11 +202,8 @@ fn error_for_a_bad_value_names_the_expected_form() {
         ["test.conf:1: `proxy_protocol = yes`: expected `true` or `false`"]
     );
     assert_eq!(
-        problems("default_queue_type = stream"),
-        [
-            "test.conf:1: `default_queue_type = stream`: expected `classic`, `rabbit_classic_queue`, \
-          `quorum` or `rabbit_quorum_queue`"
-        ]
+        problems("log.console.stdio = tty"),
+        ["test.conf:1: `log.console.stdio = tty`: expected `stdout` or `stderr`"]
     );
     assert_eq!(
         problems("load_definitions = /no/such/file.json"),
@@ -214,8 +211,8 @@ fn error_for_a_bad_value_names_the_expected_form() {
             "test.conf:1: `load_definitions = /no/such/file.json`: expected the path of a file that can be read"
         ]
     );
-    assert_eq!(problems("auth_backends.1 = ldap").len(), 1);
-    assert_eq!(problems("ssl_options.crl_check = true").len(), 1);
+    assert_eq!(problems("auth_backends.1 = amqp").len(), 1);
+    assert_eq!(problems("ssl_options.crl_check = sometimes").len(), 1);
 }
 
 #[test]
@@ -324,8 +321,15 @@ fn dependent_settings_are_checked() {
         missing,
         ["test.conf:2: `listeners.ssl` needs `ssl_options.certfile`",]
     );
-    assert_eq!(problems("ssl_options.verify = verify_peer").len(), 1);
-    assert_eq!(problems("ssl_options.fail_if_no_peer_cert = true").len(), 1);
+    for line in [
+        "ssl_options.verify = verify_peer",
+        "ssl_options.fail_if_no_peer_cert = true",
+    ] {
+        assert_eq!(
+            problems(&format!("{line}\nmqtt.listeners.ssl.1 = 8883")).len(),
+            1
+        );
+    }
     assert_eq!(problems("frame_max = 100").len(), 1);
     assert_eq!(from("frame_max = 0").limits.frame_max, 0);
 }

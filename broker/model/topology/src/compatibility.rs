@@ -119,6 +119,8 @@ table! {
     lists_resolve_offset_spec: bool = [false, false, true],
     /// StreamStats has `committed_offset`, and `stream_status` has `committed_chunk_id`.
     shows_committed_offset: bool = [false, false, true],
+    /// A JSON log line has RabbitMQ's fields alone, and not also `timestamp`, `fields` and `target`.
+    has_flat_json_log: bool = [false, true, true],
     /// How many of the sets of feature flags, those of 3.13, 4.2 and 4.3, tools see.
     feature_flag_sets: usize = [1, 2, 3],
 }

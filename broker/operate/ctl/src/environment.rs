@@ -176,7 +176,10 @@ impl Environment {
         };
         match text.parse() {
             Ok(port) if port > 0 => Ok(Some(port)),
-            _ => Err(format!("RABBITMQ_{name} = {text}: not a port")),
+            _ => Err(format!(
+                "RABBITMQ_{name} = {}: not a port",
+                text.escape_debug()
+            )),
         }
     }
 
@@ -276,6 +279,30 @@ impl Environment {
         base.map(|base| base.join(format!("{}.log", self.node_name())))
     }
 
+    /// One line for each slip that gives a variable another meaning than its author expects.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(path) = &self.path
+            && std::fs::read(path).is_ok_and(|bytes| bytes.contains(&b'\r'))
+        {
+            lines.push(format!(
+                "{}: the shell takes a carriage return as a part of a value or a comment. Save the \
+                 file with Unix line ends",
+                path.display()
+            ));
+        }
+        if let Some(value @ ("True" | "Yes")) = self.get("USE_LONGNAME")
+            && !self.get("NODENAME").is_some_and(|name| name.contains('@'))
+        {
+            lines.push(format!(
+                "`RABBITMQ_USE_LONGNAME = {value}` has no effect. Write `true` before the first \
+                 start, because it changes the node's name and data directory"
+            ));
+        }
+        lines
+    }
+
     /// The RabbitMQ and Erlang variables that the file sets and Leveret ignores, each with the
     /// file's path.
     pub fn unused(&self) -> impl Iterator<Item = (&str, &Path)> {
@@ -303,6 +330,7 @@ const USED: &[&str] = &[
     "DEFAULT_VHOST",
     "DIST_PORT",
     "ERLANG_COOKIE",
+    "LOG",
     "LOGS",
     "LOG_BASE",
     "MNESIA_BASE",

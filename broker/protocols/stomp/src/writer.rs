@@ -93,7 +93,17 @@ impl Writer {
         }
         out.push(b'\n');
         out.extend(body);
-        self.end_frame(before, b"\0\n");
+        self.end_frame(before, self.terminator());
+    }
+
+    /// The bytes after a frame's body.
+    #[inline]
+    fn terminator(&self) -> &'static [u8] {
+        if self.settings.stomp.ends_frames_with_lf {
+            b"\0\n"
+        } else {
+            b"\0"
+        }
     }
 
     pub fn error(&mut self, message: &str, detail: &str, about: Option<(&str, &[u8])>) {
@@ -279,7 +289,7 @@ impl Encoder for Writer {
         headers::of_properties(properties, self.mode.stomp_has_raw_delivery_mode, put);
         out.push(b'\n');
         self.output.put_body(outgoing.message, body);
-        self.end_frame(before, b"\0\n");
+        self.end_frame(before, self.terminator());
     }
 
     fn confirm(&mut self, _: u16, _: u64, last: u64) {

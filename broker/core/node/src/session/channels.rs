@@ -90,6 +90,23 @@ impl ClientSession {
         Ok(channel)
     }
 
+    /// Gives a new AMQP 0-9-1 channel the `default_consumer_prefetch`. The broker's own clients
+    /// choose their prefetch themselves.
+    #[doc(hidden)]
+    pub fn set_default_prefetch(&mut self, channel: &mut SessionChannel) {
+        let prefetch = self.base.config.default_prefetch;
+        let is_own = self
+            .info
+            .as_ref()
+            .is_some_and(|info| info.traffic.is_in_process);
+        if prefetch.count > 0 && !is_own {
+            channel.set_prefetch(self, prefetch.count, false);
+            if prefetch.is_global {
+                channel.set_prefetch(self, prefetch.count, true);
+            }
+        }
+    }
+
     /// Returns the generation for the next channel that is opened.
     #[doc(hidden)]
     pub fn next_generation(&mut self) -> u32 {

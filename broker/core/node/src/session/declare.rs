@@ -344,7 +344,9 @@ impl ClientSession {
             let found = self.authorized(|client| {
                 let (topology, variables) = (client.base.topology(), client.variables());
                 let actor = client.actor(&variables);
-                let as_existing = client.as_existing_queue(&topology, declare);
+                let as_existing = client
+                    .as_existing_quorum_queue(&topology, declare)
+                    .or_else(|| client.as_existing_queue(&topology, declare));
                 let checked = as_existing.as_ref().unwrap_or(declare);
                 let found = topology.check_declare_queue(checked, Some(&actor))?;
                 if let Some(found) = found {

@@ -47,7 +47,8 @@ impl ClientSession {
         let is_refusal = |fault: &Fault| {
             fault.cause() == Some(FaultCause::Refused(RefusalCause::OtherDurability))
         };
-        self.base.config.behaviour.redeclare_ignores_durability
+        let config = &self.base.config;
+        (config.behaviour.redeclare_ignores_durability || config.relaxes_quorum_redeclares)
             && self.has_proposed()
             && result.as_ref().is_err_and(is_refusal)
     }

@@ -25,6 +25,10 @@ pub(crate) struct External {
     auth: Arc<Auth>,
     protocol: Protocol,
     peer: Peer,
+    /// The virtual host that the client has named before its login.
+    vhost: Option<String>,
+    /// The id of an MQTT client.
+    client_id: Option<String>,
     identity: Option<Arc<Identity>>,
     /// The request that the current method waits for. Dropping it cancels the request.
     request: Option<Task<()>>,
@@ -47,6 +51,8 @@ impl External {
                 Protocol::Amqp
             },
             peer: peer.clone(),
+            vhost: None,
+            client_id: None,
             identity: None,
             request: None,
             outcome: Arc::default(),
@@ -60,6 +66,15 @@ impl External {
 impl ClientSession {
     pub(super) fn identity(&self) -> Option<Arc<Identity>> {
         self.external.as_ref()?.identity.clone()
+    }
+
+    /// Tells the backends what a client names before its login.
+    #[doc(hidden)]
+    pub fn announce_login(&mut self, vhost: &str, client_id: Option<&str>) {
+        if let Some(external) = &mut self.external {
+            external.vhost = Some(vhost.to_owned());
+            external.client_id = client_id.map(str::to_owned);
+        }
     }
 
     /// Runs `request` on the backends' thread, and suspends the handler until it is done.
@@ -100,14 +115,15 @@ impl ClientSession {
             user: user.to_owned(),
             secret: secret.map(<[u8]>::to_vec),
             peer: external.peer.peer.ip(),
-            vhost: None,
+            vhost: external.vhost.clone(),
             is_remote: !external.peer.within,
         };
+        let client_id = external.client_id.clone();
         let (auth, slot) = (Arc::clone(&external.auth), Arc::clone(&external.outcome));
         Err(self.wait_for(async move {
             let outcome = match current {
                 Some(current) => current.renew(login).await,
-                None => auth.log_in(login).await,
+                None => auth.log_in_client(login, client_id).await,
             };
             *slot.lock() = Some(outcome);
         }))

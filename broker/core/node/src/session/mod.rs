@@ -51,6 +51,7 @@ pub(crate) mod peers;
 pub mod principal;
 pub mod publisher;
 mod refusals;
+mod relaxed;
 pub(crate) mod renewal;
 mod replies;
 mod returns;

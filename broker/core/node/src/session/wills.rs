@@ -263,9 +263,9 @@ async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will)
         vhost: None,
         is_remote: false,
     };
-    let shared = Arc::clone(auth);
+    let (shared, client_id) = (Arc::clone(auth), Some(id.1.to_string()));
     let asked = auth.spawn(async move {
-        match shared.resume(&backend, login, tags).await {
+        match shared.resume_client(&backend, login, client_id, tags).await {
             Some(identity) => identity.still_allows(check).await,
             None => true,
         }

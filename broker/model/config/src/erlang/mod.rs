@@ -2,23 +2,27 @@
 //! arguments.
 //!
 //! A parameter that has a key in `rabbitmq.conf` becomes that setting. Any other parameter stops
-//! the start if it concerns access, and is logged as ignored otherwise.
+//! the start if it concerns access and RabbitMQ reads it, and is logged as ignored otherwise.
 
 mod backends;
 mod distribution;
+mod ignored;
+mod log_formats;
 mod parameters;
 mod term;
 mod translate;
+mod web_amqp;
 
 use crate::draft::Draft;
 use crate::files::{Setting, Settings};
-use crate::ignored::{Consequence, Fallback, Ignored};
-use crate::keys::{Effect, KeySpec, find};
+use crate::ignored::{Fallback, Ignored};
+use crate::keys::{Effect, KeySpec, find, similar};
 use crate::reader::Key;
 use crate::values::ENCRYPTED;
+use ignored::{ABSENT, Reason, TUNES_ERLANG, is_unknown_to_rabbitmq, reason};
 pub use term::Term;
 pub(crate) use term::looks_like_terms;
-use translate::{Translation, elements, pair};
+use translate::{Translation, elements, pair, scalar};
 
 /// The applications whose parameters are translated, with the prefix of their keys.
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
@@ -55,6 +59,7 @@ const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_
 
 /// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
 const HARMLESS: &[&str] = &[
+    "auth_oauth2.use_global_locks",
     "config_entry_decoder",
     "cluster_formation",
     "definitions.hashing_algorithm",
@@ -64,6 +69,7 @@ const HARMLESS: &[&str] = &[
     "ssl_apps",
     "ssl_hibernate_after",
     "track_auth_attempt_source",
+    "user_provided_plugins_data_dir",
 ];
 
 /// Options of sockets, TLS and the web server that restrict nothing, whichever listener has them.
@@ -77,9 +83,6 @@ const NAME_BYTES_MAX: usize = 255;
 const VALUE_WORDS_MAX: usize = 128;
 /// The parameter that binds RabbitMQ's inter-node port to one interface.
 const DIST_INTERFACE: (&str, &str) = ("kernel", "inet_dist_use_interface");
-const NO_EQUIVALENT: &str = "Tunes Erlang, or a part of RabbitMQ that Leveret does not have.";
-const TUNES_ERLANG: (&str, Consequence) = (NO_EQUIVALENT, Consequence::Tuning);
-const ABSENT: (&str, Consequence) = (NO_EQUIVALENT, Consequence::NoEffect);
 
 impl Settings {
     /// Adds the settings of a file of the form `[{Application, [{Parameter, Value}]}].`
@@ -129,7 +132,7 @@ impl Settings {
                 self.problem(origin, message);
             }
             let Some(application) = flag.strip_prefix('-').filter(|_| rest.len() > 1) else {
-                self.ignore((*flag).to_owned(), origin, TUNES_ERLANG);
+                self.ignore((*flag).to_owned(), origin, reason(flag, TUNES_ERLANG));
                 continue;
             };
             while let [name, after_name @ ..] = rest
@@ -149,10 +152,15 @@ impl Settings {
                     };
                     self.refuse(&family, origin, message);
                 }
-                match is_translated(application) || (application, *name) == DIST_INTERFACE {
-                    true => self.add_parameter(application, name, &value, origin),
+                let has_reason = reason(&format!("{application}.{name}"), ABSENT) != ABSENT;
+                if is_translated(application)
+                    || has_reason
+                    || (application, *name) == DIST_INTERFACE
+                {
+                    self.add_parameter(application, name, &value, origin);
+                } else {
                     // The words after another flag may be secrets, so only the flag is logged.
-                    false => self.ignore((*flag).to_owned(), origin, TUNES_ERLANG),
+                    self.ignore((*flag).to_owned(), origin, TUNES_ERLANG);
                 }
                 rest = after;
             }
@@ -181,11 +189,22 @@ impl Settings {
             None if (application, name) == DIST_INTERFACE => {
                 Key::dotted("distribution.listener.interface")
             }
-            None if application.starts_with("rabbit") => {
-                return self.ignore(parameter, origin, ABSENT);
+            None => {
+                let is_rabbitmq = application.starts_with("rabbit");
+                let (why, weight) =
+                    reason(&parameter, if is_rabbitmq { ABSENT } else { TUNES_ERLANG });
+                let weight = weight.with_value(&parameter, &scalar(value).unwrap_or_default());
+                return self.ignore(parameter, origin, (why, weight));
             }
-            None => return self.ignore(parameter, origin, TUNES_ERLANG),
         };
+        if concerns_access(&path) && is_unknown_to_rabbitmq(&path) {
+            let meant = similar(&path).map(|key| format!(" Did you mean the key `{key}`?"));
+            let warning = format!(
+                "{origin}: `{parameter}` has no effect: RabbitMQ ignores it too.{}",
+                meant.unwrap_or_default()
+            );
+            return self.warnings.push(warning);
+        }
         let Translation {
             replaces,
             values,
@@ -216,6 +235,8 @@ impl Settings {
                 Err(failure) => self.reject(&key, &failure, &parameter, origin),
             }
         }
+        self.withheld_addresses
+            .extend(accepted.extract_if(.., |set| web_amqp::is_address(&set.key)));
         // A list or a limit replaces the earlier one only if all of it is valid.
         for prefix in replaces {
             let loser = match rejected.iter().any(|key| key.starts_with(&prefix)) {
@@ -272,9 +293,12 @@ impl Settings {
                 };
             }
             (Some(spec), Some(value)) if is_reported(spec, &value) => return setting(value),
-            (Some(spec), Some(_)) => (spec.meaning, spec.consequence()),
+            (Some(spec), Some(value)) => (spec.meaning, spec.consequence.with_value(&name, &value)),
             _ if concerns_access(key) => return Err(format!("Leveret cannot apply `{name}`")),
-            _ => ABSENT,
+            (_, value) => {
+                let (why, weight) = reason(&name, ABSENT);
+                (why, weight.with_value(&name, &value.unwrap_or_default()))
+            }
         };
         self.ignore(name, origin, why);
         Ok(None)
@@ -295,9 +319,14 @@ impl Settings {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
             );
-            match crate::backends::is_backend_key(key) {
-                true => self.backend_problems.push((origin.to_owned(), message)),
-                false => self.refuse(key, origin, message),
+            if crate::backends::is_backend_key(key) {
+                self.backend_problems.push((origin.to_owned(), message));
+            } else if key.starts_with(&Key::single("ssl_options"))
+                && !key.to_string().contains("crl_")
+            {
+                self.tls_problems.push((origin.to_owned(), message));
+            } else {
+                self.refuse(key, origin, message);
             }
         } else {
             let warning = format!("{origin}: `{parameter}` has no effect: {failure}");
@@ -305,12 +334,20 @@ impl Settings {
         }
     }
 
-    fn ignore(
-        &mut self,
-        key: String,
-        origin: &str,
-        (why, consequence): (&'static str, Consequence),
-    ) {
+    /// Stops the start for the TLS options that cannot be followed, if a listener would use them.
+    pub(crate) fn check_tls_parameters(&mut self, has_tls_listener: bool) {
+        for (origin, message) in std::mem::take(&mut self.tls_problems) {
+            if has_tls_listener {
+                self.problem(&origin, message);
+            } else {
+                self.warnings.push(format!(
+                    "{origin}: {message} before you add a listener with TLS"
+                ));
+            }
+        }
+    }
+
+    pub(crate) fn ignore(&mut self, key: String, origin: &str, (why, consequence): Reason) {
         let origin = origin.to_owned();
         self.ignored.push(Ignored {
             key,

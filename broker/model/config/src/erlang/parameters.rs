@@ -30,6 +30,8 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("web_amqp|web_mqtt|web_stomp.ssl_config", "*.ssl", T::endpoint),
     ("web_amqp|web_mqtt|web_stomp.cowboy_ws_opts", "*.ws_opts", T::plain),
     ("web_amqp|web_mqtt|web_stomp.allow_origins", SAME, T::origins),
+    ("stream.ssl_listen_options", "stream.tcp_listen_options", T::plain),
+    ("web_mqtt|web_stomp.strict_transport_security", "*.hsts.policy", T::plain),
     ("management.tcp_config", "management.tcp", T::plain),
     ("management.listener.max_connections", "management.tcp.max_connections", T::plain),
     // TLS.
@@ -60,6 +62,9 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("vm_memory_high_watermark", SAME, |t, key, term| t.limit(key, term, "relative")),
     ("disk_free_limit", SAME, |t, key, term| t.limit(key, term, "absolute")),
     ("consumer_timeout", SAME, T::timeout),
+    ("default_consumer_prefetch", SAME, T::prefetch),
+    ("quorum_relaxed_checks_on_redeclaration",
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", T::plain),
     ("quorum_cluster_size", "quorum_queue.initial_cluster_size", T::plain),
     ("incoming_message_interceptors.set_header_timestamp|set_header_routing_node",
         "message_interceptors.incoming.*.overwrite", T::plain),
@@ -77,6 +82,7 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("log_root", "log.dir", T::plain),
     ("log.console|exchange|journald|syslog.enabled", "log.*", T::plain),
     ("log.console|exchange|file|syslog.formatter", SAME, T::formatter),
+    ("log.journald.fields", SAME, T::journald_fields),
     ("log.file.file", "log.file", T::plain),
     ("log.file.compress|count|date|size", "log.file.rotation.*", T::plain),
     ("log.categories.*", "log.*", T::plain),
@@ -150,6 +156,13 @@ pub(super) fn find(path: &Key) -> (Key, Form) {
     let mut rows = PARAMETERS.iter();
     let row = rows.find_map(|(from, to, form)| Some((renamed(path, from, to)?, *form)));
     row.unwrap_or_else(|| (path.clone(), T::plain))
+}
+
+/// Whether the parameter at `path` has a row.
+pub(super) fn has_row(path: &Key) -> bool {
+    PARAMETERS
+        .iter()
+        .any(|(from, ..)| renamed(path, from, SAME).is_some())
 }
 
 /// The earlier key that a parameter replaces when it sets `key`.

@@ -16,10 +16,16 @@ const OWN_FAMILIES: [&str; 3] = ["cluster.", "journal.", "leveret."];
 /// The other keys without a row.
 const WITHOUT_ROW: &[&str] = &[
     // Only Leveret has these.
+    "log.journald.socket",
     "management.tcp",
     "prometheus.tcp",
     // The key stops the start. The parameter only warns, because earlier releases started with it.
     "prevent_startup_if_node_was_reset",
+    // Their parameters open no port.
+    "web_amqp.tcp.ip",
+    "web_amqp.tcp.port",
+    "web_amqp.ssl.ip",
+    "web_amqp.ssl.port",
     // Their only value is the default.
     "web_amqp.allow_origins",
     "web_mqtt.allow_origins",
@@ -157,4 +163,24 @@ fn invalid_parameter_has_the_fallback_of_its_key() {
     let earlier = ["log.syslog = true", "log.file.rotation.size = 7000"];
     let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
     assert!(!loaded.logging.syslog.is_on && loaded.logging.rotations.is_empty());
+}
+
+#[test]
+fn parameter_of_web_amqp_narrows_a_listener_and_opens_none() {
+    let terms = r#"[{rabbitmq_web_amqp, [{tcp_config, [{ip, "127.0.0.2"}, {port, 7001}]}]}]."#;
+    let addresses = |earlier: &str| {
+        let loaded = load(&[earlier], |all| all.add_terms(terms, "file")).unwrap();
+        let listener = loaded.listener(crate::service::Service::WebAmqp)?;
+        Some(listener.net.tcp_listeners[0].to_string())
+    };
+    let (on, everywhere) = (
+        "leveret.plugins.web_amqp = true",
+        "leveret.plugins.all_interfaces = true",
+    );
+    assert_eq!(addresses(everywhere), None);
+    assert_eq!(addresses(on).unwrap(), "127.0.0.1:15678");
+    assert_eq!(
+        addresses(&format!("{on}; {everywhere}")).unwrap(),
+        "127.0.0.2:15678"
+    );
 }

@@ -129,23 +129,11 @@ impl Translation {
         self.plain(key, term)
     }
 
-    /// Adds a log output's `{Module, Options}`.
-    pub(super) fn formatter(&mut self, key: &Key, term: &Term) -> Option<()> {
-        let Some((module, options)) = pair(term) else {
-            return self.plain(key, term);
-        };
-        let format = match module {
-            "rabbit_logger_json_fmt" => "json",
-            "rabbit_logger_text_fmt" => "plaintext",
-            _ => return None,
-        };
-        let mut options = elements(options)?.iter().filter_map(pair);
-        if let Some((name, value)) = options.find(|(name, _)| *name == "use_colors")
-            && *key == Key::dotted("log.console.formatter")
-        {
-            self.add(&Key::dotted("log.console").child(name), value);
-        }
-        self.set(key.clone(), format)
+    /// Adds `{Global, Count}`.
+    pub(super) fn prefetch(&mut self, key: &Key, term: &Term) -> Option<()> {
+        let (is_global, count) = pair(term)?;
+        self.set(key.child("count"), &scalar(count)?);
+        self.set(key.child("global"), is_global)
     }
 
     /// Adds `Protocol`, `{Protocol, Transport}` or `{Protocol, Transport, Options}`.
@@ -158,7 +146,7 @@ impl Translation {
             self.values.push((syslog.child(name), scalar(part)));
         }
         if let [_, transport, options] = parts
-            && is_atom(transport, "tls")
+            && (is_atom(transport, "tls") || is_atom(transport, "ssl"))
         {
             self.add(&syslog.child("ssl_options"), options);
         }

@@ -6,18 +6,23 @@
 
 use super::KeySpec;
 use super::cluster::ONE_NODE;
+use super::reasons::*;
+use crate::ignored::Consequence;
 use crate::kind::Kind;
+use crate::variables::{ONE_DIRECTORY, PRODUCT};
 
 /// Builds the table from `reason => { "prefix" ["rest" ...] ... }`. A key whose value reports
-/// show is written `"rest" => KIND`. `config check` does not warn about a group with `#[tuning]`.
+/// show is written `"rest" => KIND`. `config check` does not warn about a group with `#[tuning]`,
+/// and a starting node warns about one with `#[visible]`.
 macro_rules! ignored {
     (@kind) => { UNREAD };
     (@kind $kind:ident) => { $kind };
-    (@groups $(($is_tuning:expr, $why:expr) { $($prefix:literal [$($rest:literal $(=> $kind:ident)?)*])* })*) => {
-        &[$($($(KeySpec::accepted(concat!($prefix, $rest), ignored!(@kind $($kind)?), $why).tuning($is_tuning),)*)*)*]
+    (@groups $(($consequence:expr, $why:expr) { $($prefix:literal [$($rest:literal $(=> $kind:ident)?)*])* })*) => {
+        &[$($($(KeySpec::accepted(concat!($prefix, $rest), ignored!(@kind $($kind)?), $why).with_consequence($consequence),)*)*)*]
     };
-    (@mark) => { false };
-    (@mark tuning) => { true };
+    (@mark) => { Consequence::NoEffect };
+    (@mark tuning) => { Consequence::Harmless };
+    (@mark visible) => { Consequence::Visible };
     ($($(#[$mark:ident])? $($why:literal)? $($named:ident)? => $keys:tt)*) => {
         ignored!(@groups $((ignored!(@mark $($mark)?), $($why)? $($named)?) $keys)*)
     };
@@ -37,18 +42,35 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     #[tuning] "Leveret writes no Erlang crash reports, from which this hides passwords." => {
         "credentials_obfuscation." ["cipher" "enabled" "hash" "iterations"]
     }
-    "Peers are shown by address." => {
+    #[visible] "Rules that expect a client's host name will not work, because connections are listed and authorized by address." => {
         "" ["reverse_dns_lookups"]
     }
     "The socket keeps the system's setting." => {
         "" ["tcp_listen_options"]
         "tcp_listen_options." [
             "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
-            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+            "high_watermark" "low_msgq_watermark" "low_watermark" "port"
         ]
     }
-    "Certificates and keys are given as files." => {
+    LINGER => {
+        "tcp_listen_options." ["linger.on" "linger.timeout"]
+        "mqtt.tcp_listen_options." ["linger.on" "linger.timeout"]
+        "stomp.tcp_listen_options." ["linger.on" "linger.timeout"]
+        "stream.tcp_listen_options." ["linger.on" "linger.timeout"]
+    }
+    "A client that stops reading stays connected until its heartbeats stop. Set `heartbeat`." => {
+        "tcp_listen_options." ["send_timeout" "send_timeout_close"]
+        "mqtt.tcp_listen_options." ["send_timeout" "send_timeout_close"]
+        "stomp.tcp_listen_options." ["send_timeout" "send_timeout_close"]
+        "stream.tcp_listen_options." ["send_timeout" "send_timeout_close"]
+    }
+    #[visible] "Packets have no type of service or priority. Mark them by their port in the firewall." => {
+        "tcp_listen_options." ["priority" "tos"]
+        "mqtt.tcp_listen_options." ["priority" "tos"]
+        "stomp.tcp_listen_options." ["priority" "tos"]
+        "stream.tcp_listen_options." ["priority" "tos"]
+    }
+    "Certificates and keys come only from `cacertfile`, `certfile` and `keyfile`." => {
         "management.listener." [
             "ssl_opts" "ssl_opts.cacerts.$name" "ssl_opts.cert" "ssl_opts.key.$type"
         ]
@@ -61,7 +83,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Changed files are always read again." => {
         "" ["ssl_options.bypass_pem_cache"]
     }
-    "rustls offers only suites with forward secrecy, and has no renegotiation." => {
+    "rustls offers only suites with forward secrecy, takes the first that the client lists, and has no renegotiation. `ciphers` limits the suites." => {
         "management.listener.ssl_opts." [
             "client_renegotiation" "dh" "dhfile" "honor_cipher_order" "honor_ecc_order"
             "psk_identity" "reuse_sessions" "secure_renegotiate"
@@ -80,26 +102,12 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "psk_identity" "reuse_sessions" "secure_renegotiate"
         ]
     }
-    "The format of a log line is fixed." => {
+    #[tuning] "A log entry is always one line." => {
+        "log." ["$output.formatter.single_line" "syslog.multiline_mode"]
+    }
+    "The colours of the log, and its lines about TLS, are fixed." => {
         "log.console.color_esc_seqs." [
             "alert" "critical" "debug" "emergency" "error" "info" "notice" "warning"
-        ]
-        "log.console.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
-        ]
-        "log.exchange.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
-        ]
-        "log.syslog.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
-        ]
-        "log.syslog." ["multiline_mode"]
-        "log.file.formatter." [
-            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
-            "time_format"
         ]
         "" [
             "management.listener.ssl_opts.log_alert" "ssl_options.log_alert" "ssl_options.log_level"
@@ -113,16 +121,20 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
         ]
     }
-    "The heartbeat interval between nodes is fixed." => {
-        "" ["cluster_keepalive_interval"]
+    FAILURE_DETECTION => {
+        "" ["cluster_keepalive_interval" "net_ticktime"]
+        "raft.adaptive_failure_detector." [
+            "detection_threshold" "heartbeat_interval" "poll_interval" "scaling_factor"
+        ]
     }
-    "Leveret deprecates no feature." => {
+    #[visible] "Clients can use the feature, because Leveret deprecates none." => {
         "" ["deprecated_features.permit.$name"]
     }
-    "Leveret has only the interceptors `set_header_timestamp` and `set_header_routing_node`." => {
+    #[visible] INTERCEPTORS => {
         "" [
             "channel_interceptor.priorities.$name" "message_interceptors.$stage.$name.$key"
             "message_interceptors.incoming.$interceptor.overwrite"
+            "mqtt.message_interceptors.$stage.$name.$key"
         ]
     }
     "Memory is the process's resident set without mapped files." => {
@@ -132,7 +144,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         "" [
             "background_gc_enabled" "background_gc_target_interval" "default_worker_pool_size"
             "delegate_count" "erlang.K" "hipe_compile" "log.error_logger_format_depth"
-            "log.summarize_process_state" "net_ticktime" "socket_writer.gc_threshold"
+            "log.summarize_process_state" "socket_writer.gc_threshold"
         ]
         "sysmon_handler." ["thresholds.busy_ports" "thresholds.busy_processes"]
         "sysmon_handler.triggers." [
@@ -140,7 +152,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "process.long_scheduled_execution"
         ]
     }
-    "The inter-node port is that of `cluster.listen` or of the node list." => {
+    #[visible] INTER_NODE_PORT => {
         "" ["distribution.listener.port_range.max" "distribution.listener.port_range.min"]
     }
     #[tuning] "Tuning of Mnesia or Khepri; metadata is in the journal." => {
@@ -155,52 +167,63 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "queue_index_embed_msgs_below" "vhost_restart_strategy"
         ]
     }
-    "Tuning of RabbitMQ's replication; `cluster.default_replicas` sets the replica count." => {
-        "" [
-            "consumer_disconnected_timeout" "mirroring_sync_batch_size"
-            "mirroring_sync_max_throughput"
-        ]
+    "Tuning of RabbitMQ's replication." => {
+        "" ["mirroring_sync_batch_size"]
         "quorum_queue." [
             "commands_soft_limit" "compress_mem_tables" "compute_checksums"
-            "max_append_entries_rpc_batch_size" "member_placement_tag"
-            "property_equivalence.relaxed_checks_on_redeclaration" "segment_compute_checksums"
-            "segment_max_entries" "segment_max_size_bytes" "snapshot_chunk_size"
-            "wal_compute_checksums" "wal_max_batch_size" "wal_max_entries" "wal_max_size_bytes"
+            "max_append_entries_rpc_batch_size" "segment_compute_checksums" "segment_max_entries"
+            "segment_max_size_bytes" "snapshot_chunk_size" "wal_compute_checksums"
+            "wal_max_batch_size" "wal_max_entries" "wal_max_size_bytes"
         ]
+        "raft." [
+            "segment_max_entries" "snapshot_chunk_size" "wal_hibernate_after" "wal_max_batch_size"
+            "wal_max_entries" "wal_max_size_bytes"
+        ]
+    }
+    #[visible] "The unacknowledged messages of an unreachable node's consumers are redelivered after `cluster.silence_ms`." => {
+        "" ["consumer_disconnected_timeout"]
+    }
+    CATCH_UP => {
+        "" ["mirroring_sync_max_throughput"]
+    }
+    #[visible] PLACEMENT => {
+        "" ["quorum_queue.member_placement_tag"]
+    }
+    RECONCILIATION => {
         "quorum_queue.continuous_membership_reconciliation." [
             "auto_remove" "enabled" "interval" "target_group_size" "trigger_interval"
         ]
-        "raft.adaptive_failure_detector." [
-            "detection_threshold" "heartbeat_interval" "poll_interval" "scaling_factor"
-        ]
-        "raft." [
-            "data_dir" "segment_max_entries" "snapshot_chunk_size" "wal_hibernate_after"
-            "wal_max_batch_size" "wal_max_entries" "wal_max_size_bytes"
+    }
+    #[visible] ONE_DIRECTORY => {
+        "" ["raft.data_dir" "stream.data_dir"]
+    }
+    #[visible] METRIC_FILTER => {
+        "" [
+            "management_agent.filter_aggregated_queue_metrics_pattern"
+            "prometheus.filter_aggregated_queue_metrics_pattern"
         ]
     }
     "Statistics are always collected." => {
         "" [
             "collect_statistics" "collect_statistics_interval"
-            "management_agent.disable_metrics_collector"
-            "management_agent.filter_aggregated_queue_metrics_pattern"
-            "prometheus.filter_aggregated_queue_metrics_pattern" "statistics_level"
+            "management_agent.disable_metrics_collector" "statistics_level"
         ]
         "management." [
             "db_cache_multiplier" "delegate_count" "disable_stats" "enable_queue_totals"
             "rates_mode" "sample_retention_policies.$section.$interval"
         ]
     }
-    "Not shown to clients." => {
-        "" ["motd_file" "product.name" "product.version"]
+    "The log has no message of the day." => {
+        "" ["motd_file"]
+    }
+    #[visible] PRODUCT => {
+        "" ["product.name" "product.version"]
     }
     "Only shown, in the overview and the status." => {
         "" ["cluster_tags.$tag" => CLUSTER_TAG "node_tags.$tag" => NODE_TAG]
     }
     "The HTTP API has no access log; the audit trail records its changes." => {
         "" ["http_dispatch.access_log_dir" "management.http_log_dir"]
-    }
-    "journald takes the log of the console." => {
-        "log." ["journald" "journald.fields" "journald.level"]
     }
     "The syslog client takes its certificates from files, and uses rustls' versions and suites." => {
         "log.syslog.ssl_options." [
@@ -266,7 +289,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "An uploaded file is checked by its content." => {
         "" ["management.definitions.require_json_extension"]
     }
-    "Tuning of RabbitMQ's web server." => {
+    WEB_SERVER => {
         "management.listener.server." [
             "compress" "idle_timeout" "inactivity_timeout" "max_keepalive" "request_timeout"
             "shutdown_timeout"
@@ -291,7 +314,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "The backends have one cache implementation, and do not log their traffic." => {
         "" ["auth_cache.cache_module" "auth_ldap.log" "auth_ldap.servers"]
     }
-    "A backend's TLS client uses rustls' versions, suites and name checks." => {
+    "A backend's client offers TLS 1.2 and 1.3 with all of rustls' suites, and accepts wildcard names. Limit versions and suites on the server." => {
         "" ["auth_http.ssl_options" "auth_ldap.ssl_options"]
         "auth_http.ssl_options." [
             "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
@@ -323,8 +346,11 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "log_alert" "password" "psk_identity" "reuse_sessions" "secure_renegotiate" "sni"
         ]
         "shovel." [
-            "delete_after_duration_floor" "local.max_credit" "operating_mode" "topology.predeclared"
+            "delete_after_duration_floor" "local.max_credit" "operating_mode"
         ]
+    }
+    #[visible] PREDECLARED => {
+        "" ["shovel.topology.predeclared"]
     }
     "A federation link stops at once with its node, and keeps its queue on the upstream." => {
         "federation.exchanges." [
@@ -340,41 +366,48 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Traces run inside the node, and write to its data directory." => {
         "" ["tracing.dir" "tracing.password" "tracing.username"]
     }
-    "Belongs to a protocol or plugin that Leveret does not have." => {
+    #[visible] AMQP10_LINK_TLS => {
         "amqp10_client." ["ssl_options"]
         "amqp10_client.ssl_options." [
             "cacertfile" "cacerts.$name" "cert" "certfile" "crl_check" "depth" "key.$type" "keyfile"
             "log_alert" "password" "psk_identity" "reuse_sessions" "secure_renegotiate" "sni"
             "verify" "versions.$version"
         ]
-        "amqp1_0." [
-            "convert_amqp091_headers_to_app_props" "convert_app_props_to_amqp091_headers"
-            "protocol_strict_mode"
-        ]
-        "" ["aws.prefer_imdsv2" "event_exchange.protocol"]
-        "mqtt." ["message_interceptors.$stage.$name.$key"]
+    }
+    #[visible] "Headers and application properties are always converted, as in RabbitMQ 4." => {
+        "amqp1_0." ["convert_amqp091_headers_to_app_props" "convert_app_props_to_amqp091_headers"]
+    }
+    #[visible] "Events are AMQP 0-9-1 messages. An AMQP 1.0 client gets their headers converted." => {
+        "" ["event_exchange.protocol"]
+    }
+    "Belongs to a part of RabbitMQ that Leveret does not have." => {
+        "" ["amqp1_0.protocol_strict_mode" "aws.prefer_imdsv2"]
     }
     "Streams share the journal, the replication and the backpressure of all queues." => {
         "stream." [
-            "credits_required_for_unblocking" "data_dir" "initial_credits" "read_ahead"
-            "read_ahead_limit" "replication.address_family" "replication.port_range.max"
-            "replication.port_range.min"
+            "credits_required_for_unblocking" "initial_credits" "read_ahead" "read_ahead_limit"
         ]
     }
-    "Retained messages are always stored and replicated." => {
-        "mqtt." ["retained_message_store" "retained_message_store_dets_sync_interval"]
+    #[visible] STREAM_PORTS => {
+        "stream.replication." ["address_family" "port_range.max" "port_range.min"]
+    }
+    #[visible] "Retained messages are stored and replicated. `mqtt.retained_message_store.max_messages` limits them." => {
+        "" ["mqtt.retained_message_store"]
+    }
+    "A WebSocket is not compressed, has no HSTS header, and is idle for as long as its protocol's heartbeats allow." => {
+        "web_mqtt." ["hsts.policy" "ws_opts.compress" "ws_opts.idle_timeout"]
+        "web_stomp." ["hsts.policy" "ws_opts.compress" "ws_opts.idle_timeout"]
     }
     "Tunes the sockets or the web server of RabbitMQ's plugin." => {
-        "mqtt." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
+        "mqtt." [
+            "num_acceptors.ssl" "num_acceptors.tcp" "retained_message_store_dets_sync_interval"
+            "tcp_listen_options"
+        ]
         "mqtt.tcp_listen_options." [
             "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
-            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+            "high_watermark" "low_msgq_watermark" "low_watermark" "port"
         ]
-        "web_mqtt." [
-            "hsts.policy" "num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"
-            "ws_opts.compress" "ws_opts.idle_timeout"
-        ]
+        "web_mqtt." ["num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"]
         "web_mqtt.cowboy_opts." [
             "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"
@@ -386,19 +419,14 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         "stomp." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
         "stomp.tcp_listen_options." [
             "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
-            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+            "high_watermark" "low_msgq_watermark" "low_watermark" "port"
         ]
         "stream." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
         "stream.tcp_listen_options." [
             "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
-            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+            "high_watermark" "low_msgq_watermark" "low_watermark" "port"
         ]
-        "web_stomp." [
-            "hsts.policy" "num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"
-            "ws_opts.compress" "ws_opts.idle_timeout"
-        ]
+        "web_stomp." ["num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"]
         "web_stomp.cowboy_opts." [
             "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"

@@ -9,9 +9,18 @@ const SHA256: &str = "rabbit_password_hashing_sha256";
 const SHA512: &str = "rabbit_password_hashing_sha512";
 const MD5: &str = "rabbit_password_hashing_md5";
 
-fn offer(draft: &mut Draft, mechanism: Mechanism) {
+/// As in RabbitMQ, an unknown mechanism is not offered.
+fn offer(draft: &mut Draft, name: &str) {
+    if name == "ANONYMOUS" {
+        draft.lists_anonymous_mechanism = true;
+        return;
+    }
+    let mut known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::External].into_iter();
     draft.explicit.mechanisms = true;
-    draft.access.mechanisms.push(mechanism);
+    draft
+        .access
+        .mechanisms
+        .extend(known.find(|known| known.name() == name));
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
@@ -20,14 +29,9 @@ pub(super) const KEYS: &[KeySpec] = &[
         "PLAIN, AMQPLAIN",
         (
             |c| c.access.mechanisms.clear(),
-            Kind::Choice(&[
-                ("PLAIN", |c| offer(c, Mechanism::Plain)),
-                ("AMQPLAIN", |c| offer(c, Mechanism::AmqPlain)),
-                ("EXTERNAL", |c| offer(c, Mechanism::External)),
-                ("ANONYMOUS", |c| c.lists_anonymous_mechanism = true),
-            ]),
+            Kind::Text(|c, name| offer(c, &name)),
         ),
-        "SASL mechanisms, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0, also when no mechanism is given.",
+        "`PLAIN`, `AMQPLAIN`, `EXTERNAL` or `ANONYMOUS`, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0, also when no mechanism is given.",
     ),
     KeySpec::list(
         "loopback_users.$user",
@@ -105,7 +109,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             (SHA512, |c| c.restrictions.passwords.hashing = Some(SHA512)),
             (MD5, |c| c.restrictions.passwords.hashing = Some(MD5)),
         ]),
-        "The hash function of password hashes that name none, and of passwords set with the CLI or `PUT /api/users`; SHA-256 when not given. No new password is hashed with MD5.",
+        "The hash function of password hashes that name none, and of new passwords; SHA-256 when not given. No new password is hashed with MD5.",
     ),
     KeySpec::used(
         "load_definitions",

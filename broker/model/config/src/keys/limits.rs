@@ -28,10 +28,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "heartbeat",
         "60",
-        Kind::Int(0, u16::MAX as u64, "seconds", |c, n| {
+        Kind::Int(0, u64::MAX, "seconds", |c, n| {
             c.limits.heartbeat_s = u16::try_from(n).unwrap_or(u16::MAX);
         }),
-        "Proposed heartbeat interval; 0 proposes none.",
+        "Proposed heartbeat interval; 0 proposes none. At most 65535 count.",
     ),
     KeySpec::used(
         "frame_max",
@@ -61,7 +61,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "max_channels_per_connection",
         "",
-        Kind::Int(0, u16::MAX as u64, "channels", |c, n| {
+        Kind::Int(0, u64::MAX, "channels", |c, n| {
             c.limits.channel_max = u16::try_from(n).unwrap_or(u16::MAX);
         }),
         "The newer name of `channel_max`, which it replaces.",
@@ -141,6 +141,26 @@ pub(super) const KEYS: &[KeySpec] = &[
         "How long a delivery may stay unacknowledged. Its channel is then closed, unless `consumer-timeout-action` chooses another action. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, overrides it.",
     ),
     KeySpec::used(
+        "default_consumer_prefetch.count",
+        "0",
+        Kind::Int(0, u32::MAX as u64, "messages", |c, n| {
+            c.default_prefetch.count = n as u32
+        }),
+        "The prefetch of an AMQP 0-9-1 or STOMP consumer that sets none; 0 is unlimited. RabbitMQ has it only in `advanced.config`.",
+    ),
+    KeySpec::used(
+        "default_consumer_prefetch.global",
+        "false",
+        Kind::Flag(|c, on| c.default_prefetch.is_global = on),
+        "The consumers of an AMQP 0-9-1 channel share that prefetch.",
+    ),
+    KeySpec::used(
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+        "false",
+        Kind::Flag(|c, on| c.relaxes_quorum_redeclares = on),
+        "A classic declare of an existing quorum queue compares only the TTLs, the length limits, the dead-letter target and `x-single-active-consumer`.",
+    ),
+    KeySpec::used(
         "default_queue_type",
         "classic",
         Kind::Choice(&[
@@ -152,8 +172,10 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("rabbit_quorum_queue", |c| {
                 c.behaviour.defaults_to_quorum = true
             }),
+            ("stream", |_| ()),
+            ("rabbit_stream_queue", |_| ()),
         ]),
-        "The type of a new durable queue without `x-queue-type`, unless its virtual host has a default. Exclusive and auto-delete queues stay classic.",
+        "The type of a new durable queue without `x-queue-type`, unless its virtual host has a default. Exclusive and auto-delete queues stay classic. `stream` counts as `classic`.",
     ),
     KeySpec::used(
         "message_interceptors.incoming.set_header_timestamp.overwrite",

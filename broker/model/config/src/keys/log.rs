@@ -4,14 +4,33 @@ use super::KeySpec;
 use crate::config::LogFormat;
 use crate::draft::Draft;
 use crate::kind::Kind;
-use crate::logging::{Rotation, SyslogServer, SyslogTransport};
+use crate::logging::{
+    LevelFormat, LineFormat, Rotation, SyslogServer, SyslogTransport, TimeFormat,
+};
 
-/// The facilities of syslog, in the order of their numbers.
+/// The facilities of syslog, in the order of their numbers, and then three further names.
 const FACILITIES: &[&str] = &[
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv",
     "ftp", "ntp", "logaudit", "logalert", "clock", "local0", "local1", "local2", "local3",
-    "local4", "local5", "local6", "local7",
+    "local4", "local5", "local6", "local7", "kernel", "audit", "alert",
 ];
+
+fn facility(name: &str) -> u8 {
+    let name = match name {
+        "kernel" => "kern",
+        "audit" => "logaudit",
+        "alert" => "logalert",
+        name => name,
+    };
+    FACILITIES
+        .iter()
+        .take_while(|other| **other != name)
+        .count() as u8
+}
+
+fn format(draft: &mut Draft) -> &mut LineFormat {
+    draft.config.logging.formats.entry(&draft.name)
+}
 
 fn rotation(draft: &mut Draft) -> &mut Rotation {
     draft.config.logging.rotations.entry(&draft.name)
@@ -37,7 +56,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.console",
         "true",
-        Kind::Flag(|c, on| c.log.console = on),
+        Kind::Flag(|c, on| (c.log.console, c.explicit.console) = (on, true)),
         "Log to the console. RabbitMQ's default is a file.",
     ),
     KeySpec::used(
@@ -98,6 +117,55 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("rabbitmq", |c| c.log.file_format = LogFormat::RabbitMq),
         ]),
         "How lines look in the file, as on the console.",
+    ),
+    KeySpec::used(
+        "log.$output.formatter.time_format",
+        "",
+        Kind::Choice(&[
+            ("rfc3339_space", |c| {
+                format(c).time = Some(TimeFormat::Rfc3339(' '))
+            }),
+            ("rfc3339_T", |c| {
+                format(c).time = Some(TimeFormat::Rfc3339('T'))
+            }),
+            ("epoch_secs", |c| format(c).time = Some(TimeFormat::Seconds)),
+            ("epoch_usecs", |c| {
+                format(c).time = Some(TimeFormat::Microseconds)
+            }),
+            ("lager_default", |c| {
+                format(c).time = Some(TimeFormat::Lager)
+            }),
+        ]),
+        "The time in a line of `console`, `file`, `exchange` or `syslog`.",
+    ),
+    KeySpec::used(
+        "log.$output.formatter.level_format",
+        "",
+        Kind::OneOf(&["lc", "uc", "lc3", "uc3", "lc4", "uc4"], |c, name| {
+            format(c).level = Some(LevelFormat {
+                is_uppercase: name.starts_with('u'),
+                letters: name.chars().find_map(|c| c.to_digit(10)),
+            })
+        }),
+        "The level's case, and its number of letters.",
+    ),
+    KeySpec::used(
+        "log.$output.formatter.plaintext.format",
+        "",
+        Kind::Header(|c, text| format(c).template = Some(text)),
+        "The template of a text line, such as `$time [$level] $msg`.",
+    ),
+    KeySpec::used(
+        "log.$output.formatter.json.field_map",
+        "",
+        Kind::Text(|c, text| format(c).field_map = Some(text)),
+        "Orders, renames and drops the fields of a JSON line: `time:ts level msg *:-`.",
+    ),
+    KeySpec::used(
+        "log.$output.formatter.json.verbosity_map",
+        "",
+        Kind::Text(|c, text| format(c).verbosity_map = Some(text)),
+        "Adds the field `verbosity`, by level: `debug:2 info:1 *:0`.",
     ),
     KeySpec::used(
         "log.default.level",
@@ -171,6 +239,30 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The format of the lines for the exchange.",
     ),
     KeySpec::used(
+        "log.journald",
+        "false",
+        Kind::Flag(|c, on| c.logging.journald.is_on = on),
+        "Sends the log to systemd's journal.",
+    ),
+    KeySpec::used(
+        "log.journald.level",
+        "",
+        Kind::Level(|c, level| c.logging.journald.level = Some(level)),
+        "Least severe level that the journal gets.",
+    ),
+    KeySpec::used(
+        "log.journald.fields",
+        "",
+        Kind::Header(|c, text| c.logging.journald.fields = Some(text)),
+        "The fields of an entry: `SYSLOG_IDENTIFIER=\"mq\" priority CODE_LINE=line`.",
+    ),
+    KeySpec::used(
+        "log.journald.socket",
+        "/run/systemd/journal/socket",
+        Kind::Path(|c, path| c.logging.journald.socket = path),
+        "Leveret's own: the journal's socket.",
+    ),
+    KeySpec::used(
         "log.syslog",
         "false",
         Kind::Flag(|c, on| c.logging.syslog.is_on = on),
@@ -216,6 +308,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("udp", |c| server(c).transport = SyslogTransport::Udp),
             ("tcp", |c| server(c).transport = SyslogTransport::Tcp),
             ("tls", |c| server(c).transport = SyslogTransport::Tls),
+            ("ssl", |c| server(c).transport = SyslogTransport::Tls),
         ]),
         "TCP and TLS put its length before each message.",
     ),
@@ -236,12 +329,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.syslog.facility",
         "daemon",
-        Kind::OneOf(FACILITIES, |c, name| {
-            server(c).facility = FACILITIES
-                .iter()
-                .take_while(|other| **other != name)
-                .count() as u8
-        }),
+        Kind::OneOf(FACILITIES, |c, name| server(c).facility = facility(name)),
         "The facility of each message.",
     ),
     KeySpec::used(

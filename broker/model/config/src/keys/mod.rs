@@ -14,6 +14,7 @@ mod log;
 mod net;
 mod own;
 mod protocols;
+pub(crate) mod reasons;
 mod restrictions;
 mod unknown;
 
@@ -41,8 +42,8 @@ pub struct KeySpec {
     pub(crate) kind: Kind,
     /// For keys that make a list: how the default list is emptied before the first of them.
     pub(crate) reset: Option<fn(&mut Draft)>,
-    /// The key only tunes RabbitMQ's Erlang processes.
-    is_tuning: bool,
+    /// What it means that a node ignores this key, if it has no effect.
+    pub(crate) consequence: Consequence,
 }
 
 /// Whether a key does anything.
@@ -68,7 +69,7 @@ impl KeySpec {
             meaning,
             kind,
             reset: None,
-            is_tuning: false,
+            consequence: Consequence::NoEffect,
         }
     }
 
@@ -85,7 +86,7 @@ impl KeySpec {
             meaning,
             kind,
             reset: Some(reset),
-            is_tuning: false,
+            consequence: Consequence::NoEffect,
         }
     }
 
@@ -97,22 +98,13 @@ impl KeySpec {
             meaning,
             kind,
             reset: None,
-            is_tuning: false,
+            consequence: Consequence::NoEffect,
         }
     }
 
-    const fn tuning(mut self, is_tuning: bool) -> Self {
-        self.is_tuning = is_tuning;
+    const fn with_consequence(mut self, consequence: Consequence) -> Self {
+        self.consequence = consequence;
         self
-    }
-
-    /// What it means that a node ignores this key, which has no effect.
-    pub(crate) fn consequence(&self) -> Consequence {
-        if self.is_tuning {
-            Consequence::Tuning
-        } else {
-            Consequence::NoEffect
-        }
     }
 
     /// A key of a feature that Leveret does not have. Any value but those in `off` stops the start.

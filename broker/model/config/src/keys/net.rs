@@ -5,7 +5,6 @@ use crate::config::{CertLogin, SanKind, TlsVersion};
 use crate::draft::Draft;
 use crate::kind::Kind;
 
-const PORT_MAX: u64 = u16::MAX as u64;
 /// A day: longer than any timeout that is meant.
 pub(super) const TIME_MS_MAX: u64 = 86_400_000;
 
@@ -22,6 +21,11 @@ pub(super) const fn password(name: &'static str, set: fn(&mut Draft, String)) ->
 
 pub(super) const fn crl_check(name: &'static str, set: fn(&mut Draft, &str)) -> KeySpec {
     KeySpec::used(name, "", Kind::OneOf(CRL_MODES, set), REVOCATION)
+}
+
+/// The size of a socket's buffer. 0 keeps the system's.
+pub(super) fn buffer_bytes(given: u64) -> Option<u32> {
+    u32::try_from(given).ok().filter(|bytes| *bytes > 0)
 }
 
 /// Records a listed TLS version that Leveret does not have.
@@ -92,7 +96,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "tcp_listen_options.backlog",
         "128",
-        Kind::Int(1, PORT_MAX, "connections", |c, n| {
+        Kind::Int(0, i32::MAX as u64, "connections", |c, n| {
             c.net.tcp.backlog = u32::try_from(n).unwrap_or(u32::MAX);
         }),
         "Connections that may wait to be accepted.",
@@ -112,16 +116,16 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "tcp_listen_options.sndbuf",
         "",
-        Kind::Int(1, i32::MAX as u64, "bytes", |c, n| {
-            c.net.tcp.send_buffer_bytes = u32::try_from(n).ok()
+        Kind::Int(0, i32::MAX as u64, "bytes", |c, n| {
+            c.net.tcp.send_buffer_bytes = buffer_bytes(n)
         }),
         "SO_SNDBUF.",
     ),
     KeySpec::used(
         "tcp_listen_options.recbuf",
         "",
-        Kind::Int(1, i32::MAX as u64, "bytes", |c, n| {
-            c.net.tcp.receive_buffer_bytes = u32::try_from(n).ok()
+        Kind::Int(0, i32::MAX as u64, "bytes", |c, n| {
+            c.net.tcp.receive_buffer_bytes = buffer_bytes(n)
         }),
         "SO_RCVBUF.",
     ),

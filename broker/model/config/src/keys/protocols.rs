@@ -1,7 +1,9 @@
 //! AMQP 1.0, MQTT, STOMP, WebSockets and the stream protocol.
 
 use super::KeySpec;
-use super::net::{CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX};
+use super::net::{
+    CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX, buffer_bytes,
+};
 use crate::draft::Draft;
 use crate::kind::Kind::{
     AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
@@ -66,17 +68,17 @@ macro_rules! socket {
             Choice(&[("none", |c| of(c, $p).endpoints[1].listed = Some(Vec::new()))]),
             "No listener with TLS.";
         $key ".tcp_listen_options.backlog" = "128",
-            Int(1, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
+            Int(0, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
             "Connections that may wait to be accepted.";
         $key ".tcp_listen_options.nodelay" = "true", Flag(|c, on| of(c, $p).tcp.nodelay = on),
             "TCP_NODELAY.";
         $key ".tcp_listen_options.keepalive" = "false", Flag(|c, on| of(c, $p).tcp.keepalive = on),
             "SO_KEEPALIVE.";
         $key ".tcp_listen_options.sndbuf" = "",
-            Int(1, I32, "bytes", |c, n| of(c, $p).tcp.send_buffer_bytes = Some(n as u32)),
+            Int(0, I32, "bytes", |c, n| of(c, $p).tcp.send_buffer_bytes = buffer_bytes(n)),
             "SO_SNDBUF.";
         $key ".tcp_listen_options.recbuf" = "",
-            Int(1, I32, "bytes", |c, n| of(c, $p).tcp.receive_buffer_bytes = Some(n as u32)),
+            Int(0, I32, "bytes", |c, n| of(c, $p).tcp.receive_buffer_bytes = buffer_bytes(n)),
             "SO_RCVBUF.";
     }};
 }
@@ -107,7 +109,7 @@ macro_rules! endpoint {
         $key ".listener" = "",
             AddressOrNone(|c, at| of(c, $p).endpoints[$at].listed = Some(Vec::from_iter(at))),
             "Replaces the interface and the port.";
-        $key ".backlog" = "", Int(1, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
+        $key ".backlog" = "", Int(0, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
             "Connections that may wait to be accepted.";
     }};
 }
@@ -216,8 +218,11 @@ const MQTT: &[KeySpec] = keys! {
         "The topic exchange of all MQTT messages.";
     "mqtt.sparkplug" = "false", Flag(|c, on| c.protocols.mqtt.sparkplug = on),
         "A topic that starts with `spBv1.0/` has a routing key that starts with `spBv1___0.`.";
-    "mqtt.prefetch" = "10", Int(1, U16, "messages", |c, n| c.protocols.mqtt.prefetch = n as u16),
-        "Unacknowledged deliveries of a client.";
+    "mqtt.prefetch" = "10", Int(0, U16, "messages", |c, n| c.protocols.mqtt.prefetch = n as u16),
+        "Unacknowledged deliveries of a client; 0 is 65535.";
+    "mqtt.ignore_colons_in_username" = "false",
+        Flag(|c, on| c.protocols.mqtt.ignores_colons_in_username = on),
+        "A user name such as `a:b` names no virtual host. RabbitMQ has it only in `advanced.config`.";
     "mqtt.disconnect_on_unauthorized" = "true",
         Flag(|c, on| c.protocols.mqtt.disconnect_on_unauthorized = on),
         "Whether a refused operation ends the connection.";
@@ -225,8 +230,8 @@ const MQTT: &[KeySpec] = keys! {
         ("classic", |c| c.protocols.mqtt.quorum_queues = false),
         ("quorum", |c| c.protocols.mqtt.quorum_queues = true),
     ]), "The queue type of lasting sessions. Both types are replicated.";
-    "mqtt.subscription_ttl" = "", Int(0, U32 * 1000, "milliseconds", |c, n| {
-        c.protocols.mqtt.max_session_expiry_s = n.div_ceil(1000) as u32;
+    "mqtt.subscription_ttl" = "", IntOrInfinity(0, U32 * 1000, "milliseconds", |c, n| {
+        c.protocols.mqtt.max_session_expiry_s = n.map_or(U32, |ms| ms.div_ceil(1000)) as u32;
     }), "The older name of `mqtt.max_session_expiry_interval_seconds`.";
     "mqtt.max_session_expiry_interval_seconds" = "86400", IntOrInfinity(0, U32, "seconds", |c, n| {
         c.protocols.mqtt.max_session_expiry_s = n.unwrap_or(U32) as u32;
@@ -265,6 +270,8 @@ const STOMP: &[KeySpec] = keys! {
         "The exchange of `/topic/` destinations.";
     "stomp.default_nack_requeue" = "true", Flag(|c, on| c.protocols.stomp.nack_requeues = on),
         "Whether NACK without a `requeue` header requeues.";
+    "stomp.trailing_lf" = "true", Flag(|c, on| c.protocols.stomp.ends_frames_with_lf = on),
+        "A line feed follows each frame. RabbitMQ has it only in `advanced.config`.";
     "stomp.hide_server_info" = "false", Flag(|c, on| c.protocols.stomp.hide_server_info = on),
         "CONNECTED has no `server` header.";
     "stomp.max_frame_size_unauthenticated" = "65536", Bytes(1, PACKET_BYTES_MAX, |c, n| {

@@ -134,8 +134,7 @@ fn validation_backend_selects_the_rule() {
 #[test]
 fn restriction_that_cannot_be_enforced_stops_the_start_by_name() {
     for line in [
-        "management.oauth_enabled = true",
-        "http_dispatch.auth_backends.1 = ldap",
+        "http_dispatch.auth_backends.1 = internal_loopback",
         "management.listener.ssl_opts.crl_check = true",
         "management.ssl.fail_if_no_peer_cert = true\nmanagement.ssl.port = 2",
         "credential_validator.validation_backend = own_module",
@@ -228,7 +227,7 @@ fn invisible_characters_and_foreign_quotes_are_reported() {
 #[test]
 fn report_has_origins_and_no_secrets() {
     let conf = "default_pass = tulip\ndefault_users.a.password = tulip\nmqtt.default_pass = tulip\n\
-                disk_free_limit.relative = 2\nlisteners.tcp.1 = 5673";
+                disk_free_limit.relative = 2\nlisteners.tcp.1 = 5673\nleveret.plugins.mqtt = true";
     let report = load(conf, "[{rabbit, [{heartbeat, 7}]}].")
         .unwrap()
         .report("--set");

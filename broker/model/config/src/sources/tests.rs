@@ -233,7 +233,7 @@ fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
         ("default_pass", "<<255>>"),
         ("load_definitions", r#""/no/such/file""#),
     ] {
-        let error = advanced(&format!("{{{name}, {value}}}")).unwrap_err();
+        let error = advanced(&format!("{{ssl_listeners, [1]}}, {{{name}, {value}}}")).unwrap_err();
         let expected = format!("DIR/advanced.config: `rabbit.{name}` controls access");
         assert!(error.starts_with(&expected), "{error}");
     }
@@ -248,7 +248,7 @@ fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
 fn tuning_is_ignored() {
     let terms = "[{kernel, [{inet_dist_listen_min, 25672}]}, {mnesia, [{dc_dump_limit, 40}]},
         {rabbit, [{channel_tick_interval, 1}, {heartbeat, often}]}].";
-    let arguments = "-kernel inetrc '/etc/erl_inetrc' +S 2:2 -setcookie secret";
+    let arguments = "-kernel shell_history enabled +S 2:2 -setcookie secret";
     let Loaded {
         config, warnings, ..
     } = load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
@@ -264,7 +264,10 @@ fn tuning_is_ignored() {
             "-setcookie"
         ]
     );
-    assert!(matches!(&warnings[..], [one] if one.contains("`rabbit.heartbeat` has no effect")));
+    assert!(warnings[0].contains("`rabbit.heartbeat` has no effect"));
+    assert!(
+        matches!(&warnings[1..], [one] if one.contains("cookie file") && !one.contains("secret"))
+    );
     assert!(config.given.is_empty());
 }
 

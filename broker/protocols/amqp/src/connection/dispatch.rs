@@ -484,11 +484,9 @@ impl Connection {
     }
 
     fn open_channel(&mut self, number: u16) -> Result<(), Failed> {
-        let state = self
-            .core
-            .client
-            .open_channel(number)
-            .map_err(Failed::plain)?;
+        let client = &mut self.core.client;
+        let mut state = client.open_channel(number).map_err(Failed::plain)?;
+        client.set_default_prefetch(&mut state);
         let at = usize::from(number);
         if at >= self.channels.len() {
             self.channels.resize_with(at + 1, || None);

@@ -218,7 +218,9 @@ impl Connection {
             .and_then(|peer| peer.certificate_name.as_deref());
         let (login, vhost) = match (connect.user, connect.password, subject) {
             (Some(name), Some(password), _) => {
-                let split = name.rsplit_once(':');
+                let split = name
+                    .rsplit_once(':')
+                    .filter(|_| !settings.ignores_colons_in_username);
                 let user = split.map_or(name, |(_, user)| user);
                 (
                     Login::Secret(user.into(), password.into()),
@@ -292,6 +294,9 @@ impl Connection {
                     reason: Reason::BadCredentials,
                     ..Failure::from(fault)
                 };
+                let client_id = &self.sender.subscriptions.client_id;
+                self.client
+                    .announce_login(&connecting.vhost, Some(client_id));
                 self.client
                     .log_in(mechanism, credentials)
                     .map_err(refused)?;

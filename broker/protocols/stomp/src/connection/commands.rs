@@ -158,7 +158,7 @@ impl Connection {
         let inherited = if self.writer.mode.stomp_inherits_prefetch {
             self.prefetch
         } else {
-            0
+            self.client.configuration().default_prefetch.count
         };
         let asked = frame.number::<i64>("prefetch-count")?;
         self.prefetch = asked.map_or(inherited, |count| {

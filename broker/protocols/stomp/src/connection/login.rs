@@ -110,14 +110,14 @@ impl Connection {
             text("host").unwrap_or_else(|| self.writer.settings.stomp.default_vhost.clone());
         let is_answered = !frame.command.is_empty();
         self.steps.extend([
-            Step::LogIn(login),
+            Step::LogIn(login, vhost.as_str().into()),
             Step::Open(vhost.into()),
             Step::Start { is_answered },
         ]);
         Ok(())
     }
 
-    pub(super) fn log_in(&mut self, login: Option<&(String, Vec<u8>)>) -> Result {
+    pub(super) fn log_in(&mut self, login: Option<&(String, Vec<u8>)>, vhost: &str) -> Result {
         let has_certificate = self
             .client
             .peer()
@@ -129,6 +129,10 @@ impl Connection {
             }
             None => ("ANONYMOUS", Credentials::Anonymous),
         };
+        // As in RabbitMQ, a login with a certificate names no virtual host.
+        if !matches!(credentials, Credentials::Certificate) {
+            self.client.announce_login(vhost, None);
+        }
         self.client.log_in(mechanism, credentials).map_err(|fault| {
             let user =
                 login.map(|it| format!("Access refused for user '{}'", shown(it.0.as_bytes())));
@@ -159,6 +163,7 @@ impl Connection {
     pub(super) fn start(&mut self, is_answered: bool) -> Result {
         let mut channel = self.client.open_channel(CHANNEL)?;
         channel.select_confirms()?;
+        self.prefetch = self.client.configuration().default_prefetch.count;
         self.channels = [None, Some(Box::new(channel))];
         self.lifecycle = Lifecycle::Open;
         if is_answered {

@@ -40,8 +40,8 @@ impl Consumer {
 }
 
 pub(super) enum Step {
-    /// With a user and a secret, if the client gave them.
-    LogIn(Option<(String, Vec<u8>)>),
+    /// With a user and a secret, if the client gave them, and the virtual host.
+    LogIn(Option<(String, Vec<u8>)>, Name),
     /// Opens a virtual host.
     Open(Name),
     Start {
@@ -123,7 +123,7 @@ impl Connection {
 
     fn run(&mut self, step: &Step) -> Result {
         match step {
-            Step::LogIn(login) => self.log_in(login.as_ref())?,
+            Step::LogIn(login, vhost) => self.log_in(login.as_ref(), vhost)?,
             Step::Open(vhost) => self.open(vhost.clone())?,
             Step::Start { is_answered } => self.start(*is_answered)?,
             Step::FindExchange(name) => self.client.find_exchange(name)?,

@@ -12,6 +12,21 @@ use leveret_tls::{CrlCheck, Files};
 
 use crate::default_name;
 
+/// The configured inter-node address, or else `port` of the configured interface.
+fn listen_address(config: &Configuration, port: u16) -> ListenAddr {
+    let interface = config.restrictions.inter_node_interface;
+    config.cluster.listen.clone().unwrap_or(ListenAddr {
+        host: interface.map_or(ListenHost::All, ListenHost::Ip),
+        port,
+    })
+}
+
+/// The address on which a node with a cookie listens for its peers.
+pub fn inter_node_address(config: &Configuration) -> ListenAddr {
+    let name = config.node.name.clone().unwrap_or_else(default_name);
+    listen_address(config, super::port_between_nodes(config, &name))
+}
+
 /// Listens for peers on the configured address, or else on `port` of all interfaces. Returns the
 /// bound addresses.
 pub(crate) async fn listen_for_nodes(
@@ -19,11 +34,7 @@ pub(crate) async fn listen_for_nodes(
     peers: &Peers,
     port: u16,
 ) -> Result<Vec<SocketAddr>, String> {
-    let interface = config.restrictions.inter_node_interface;
-    let address = config.cluster.listen.clone().unwrap_or(ListenAddr {
-        host: interface.map_or(ListenHost::All, ListenHost::Ip),
-        port,
-    });
+    let address = listen_address(config, port);
     // The configured buffer sizes apply to client connections only.
     let options = TcpOptions {
         send_buffer_bytes: None,

@@ -1,7 +1,7 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
 use leveret_topology::internal::Command;
-use leveret_topology::{DefaultContent, PutUser, Topology};
+use leveret_topology::{DefaultContent, PasswordHash, PutUser, Topology};
 
 use crate::StartError;
 use crate::base::start_error::refused;
@@ -31,7 +31,17 @@ impl Definitions {
             write: access.default_permissions.write.clone(),
             read: access.default_permissions.read.clone(),
         };
-        let mut commands = content.default_commands(random::bytes());
+        let mut commands = content.default_commands(Default::default());
+        for command in &mut commands {
+            if let Command::PutUser(user) = command {
+                let hashing = self.rules.password_hashing();
+                user.password = Some(PasswordHash::new(
+                    &content.password,
+                    random::bytes(),
+                    hashing,
+                ));
+            }
+        }
         // An existing user keeps its password and tags.
         if self.base.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
@@ -95,7 +105,7 @@ impl Definitions {
 #[cfg(test)]
 mod tests {
     use leveret_config::Config;
-    use leveret_topology::{DeleteVhost, HashingAlgorithm, Name, PasswordHash, PutUser};
+    use leveret_topology::{DeleteVhost, HashingAlgorithm, Name};
 
     use super::*;
     use crate::Node;

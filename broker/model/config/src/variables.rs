@@ -1,0 +1,129 @@
+//! The further environment variables of `rabbitmq-server`: `RABBITMQ_LOG`, and those that Leveret
+//! ignores although an operator or a client can notice that.
+
+use crate::LogLevel;
+use crate::files::{Setting, Settings};
+use crate::ignored::Consequence;
+use crate::logging::{FORMATTED_OUTPUTS, LOG_CATEGORIES};
+use crate::reader::Key;
+use crate::sources::Variables;
+
+const LOG: &str = "RABBITMQ_LOG";
+
+/// The resolver's settings in Erlang's `inetrc` file.
+pub(crate) const INETRC: &str = "Names are resolved by the system, for IPv4 and IPv6 alike. Move \
+    the file's hosts and name servers to /etc/hosts and /etc/resolv.conf.";
+/// The port of Erlang's port mapper.
+pub(crate) const EPMD: &str = "Leveret has no epmd, so that port stays closed. All nodes use the \
+    port of `RABBITMQ_DIST_PORT`, unless the node list names another.";
+/// The product's name and version.
+pub(crate) const PRODUCT: &str =
+    "Clients see the product RabbitMQ, and the version of `leveret.compatibility`.";
+/// A directory for a part of the data.
+pub(crate) const ONE_DIRECTORY: &str = "All messages are in the node's data directory, so that \
+    disk needs the space. `leveret.data_dir` or `RABBITMQ_MNESIA_BASE` moves it.";
+
+/// Rows of (variables, consequence and remedy).
+const IGNORED: &[(&[&str], &str)] = &[
+    (&["ERL_INETRC"], INETRC),
+    (&["ERL_EPMD_PORT"], EPMD),
+    (
+        &["RABBITMQ_PRODUCT_NAME", "RABBITMQ_PRODUCT_VERSION"],
+        PRODUCT,
+    ),
+    (
+        &["RABBITMQ_QUORUM_DIR", "RABBITMQ_STREAM_DIR"],
+        ONE_DIRECTORY,
+    ),
+    (
+        &["RABBITMQ_MAX_OPEN_FILES"],
+        "The node raises its limit on open files to the hard limit. `connection_max` limits the \
+         connections.",
+    ),
+    (
+        &["RABBITMQ_KEEP_PID_FILE_ON_EXIT"],
+        "A node removes its PID file when it stops.",
+    ),
+    (
+        &["RABBITMQ_FEATURE_FLAGS"],
+        "Clients can use the features of all of RabbitMQ's flags.",
+    ),
+    (
+        &["RABBITMQ_VM_MEMORY_HIGH_WATERMARK"],
+        "Publishers are blocked at the limit of `vm_memory_high_watermark`. Set that key.",
+    ),
+    (
+        &["RABBITMQ_DEFAULT_USER_FILE", "RABBITMQ_DEFAULT_PASS_FILE"],
+        "The default user does not get this name or password. Set `default_user` and \
+         `default_pass` with `$(<file)`.",
+    ),
+    (
+        &["RABBITMQ_SSL_CERTFILE", "RABBITMQ_MANAGEMENT_SSL_CERTFILE"],
+        "It opens no port with TLS. Set `listeners.ssl.default` or `management.ssl.port`, and \
+         `ssl_options`.",
+    ),
+];
+
+/// The variables whose words `erl` adds to its command line.
+const ERLANG_FLAGS: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
+
+impl Settings {
+    /// Records the variables that are set and ignored.
+    pub(crate) fn add_ignored_variables(&mut self, variables: Variables) {
+        let value_of = |name: &str| variables(name).filter(|value| !value.is_empty());
+        for (names, why) in IGNORED {
+            for name in names.iter().filter(|name| value_of(name).is_some()) {
+                self.ignore(
+                    (*name).to_owned(),
+                    "environment",
+                    (why, Consequence::Visible),
+                );
+            }
+        }
+        let is_setting = |word: &str| {
+            let mut flags = ["-rabbit", "-kernel", "-proto_dist", "-ssl", "-config"].iter();
+            flags.any(|flag| word.starts_with(flag))
+        };
+        for name in ERLANG_FLAGS {
+            if value_of(name).is_some_and(|line| line.split_whitespace().any(is_setting)) {
+                let why = "Its settings and restrictions do not apply. Move them to \
+                    `RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS`.";
+                self.ignore(name.to_owned(), "environment", (why, Consequence::Visible));
+            }
+        }
+    }
+
+    /// Adds `RABBITMQ_LOG`, a list such as `warning,connection=debug,+json`. As in RabbitMQ, its
+    /// levels replace those of the files, and its format is only a default.
+    pub(crate) fn add_log_variable(&mut self, variables: Variables) {
+        let line = variables(LOG).unwrap_or_default();
+        let setting =
+            |key: String, value: &str| Setting::literal(Key::dotted(&key), value.into(), LOG);
+        for item in line.split(',').filter(|item| !item.is_empty()) {
+            let (category, level) = match item.split_once('=') {
+                Some(both) => both,
+                None if LOG_CATEGORIES.contains(&item) => (item, "info"),
+                None => ("default", item),
+            };
+            let is_category = category == "default" || LOG_CATEGORIES.contains(&category);
+            match item {
+                "+json" => {
+                    let outputs = FORMATTED_OUTPUTS.iter().take(2);
+                    let json = outputs.map(|name| setting(format!("log.{name}.formatter"), "json"));
+                    self.all.splice(..0, json);
+                }
+                "-color" => self
+                    .all
+                    .insert(0, setting("log.console.use_colors".into(), "false")),
+                "-json" | "+color" | "+single_line" | "-single_line" => {}
+                _ if is_category && LogLevel::from_name(level).is_some() => {
+                    self.all
+                        .push(setting(format!("log.{category}.level"), level));
+                }
+                _ => self.warnings.push(format!(
+                    "{LOG}: `{item}` has no effect: the log has no such category or level"
+                )),
+            }
+        }
+    }
+}
