@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -352,8 +353,14 @@ const ERLANG: &[&str] = &["CTL_ERL_ARGS", "ERL_EPMD_PORT", "ERL_INETRC"];
 fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let whole = std::path::absolute(path).map_err(|e| failed(e.to_string()))?;
+    let mut shell = Command::new("/bin/sh");
+    if leveret_host::internal::is_root()
+        && let Some((user, group)) = unprivileged_owner(&whole)
+    {
+        shell.uid(user).gid(group);
+    }
     // The script's output goes to standard error, so that it is not parsed as variables.
-    let done = Command::new("/bin/sh")
+    let done = shell
         .args(["-c", r#"set -a; . "$0" >&2; exec env -0"#])
         .arg(whole)
         .stdin(Stdio::null())
@@ -370,6 +377,17 @@ fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String
         .filter(|(name, _)| !SHELL_VARIABLES.contains(name))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect())
+}
+
+/// The user and group of a script, or of its directory, if that user is not root. Deployment tools
+/// give both to the broker's user, who must not be able to run commands as root.
+fn unprivileged_owner(script: &Path) -> Option<(u32, u32)> {
+    const NO_GROUP: u32 = 65534;
+    let entries = script.ancestors().take(2);
+    let mut entries = entries.filter_map(|path| std::fs::metadata(path).ok());
+    let entry = entries.find(|entry| entry.uid() != 0)?;
+    let group = Some(entry.gid()).filter(|group| *group != 0);
+    Some((entry.uid(), group.unwrap_or(NO_GROUP)))
 }
 
 /// Variables that the shell sets by itself.
@@ -433,6 +451,26 @@ mod tests {
         assert_eq!(set["NODENAME"], "rabbit@h1");
         std::fs::write(&path, "exit 3").unwrap();
         assert!(run(&path, &before).unwrap_err().contains("exit status: 3"));
+    }
+
+    #[test]
+    fn env_file_runs_as_the_user_who_can_change_it() {
+        use std::os::unix::fs::{PermissionsExt, chown};
+        for changed in ["rabbitmq-env.conf", "."] {
+            let dir = tempfile::tempdir_in("/tmp").unwrap();
+            let path = dir.path().join("rabbitmq-env.conf");
+            std::fs::write(&path, "RUNS_AS=$(id -u)").unwrap();
+            for entry in [dir.path(), &path] {
+                std::fs::set_permissions(entry, PermissionsExt::from_mode(0o755)).unwrap();
+            }
+            let changed = dir.path().join(changed);
+            if leveret_host::internal::is_root() {
+                chown(&changed, Some(12345), Some(12345)).unwrap();
+            }
+            let owner = std::fs::metadata(changed).unwrap().uid();
+            let set = run(&path, &BTreeMap::new()).unwrap();
+            assert_eq!(set["RUNS_AS"], owner.to_string());
+        }
     }
 
     #[test]
