@@ -1,4 +1,8 @@
 //! Merges the trace events of all nodes into a timeline of the watched messages.
+//!
+//! An event has the message's ids only where the message is at hand. Other events, such as a
+//! removal, name only a queue and a sequence number. The timeline therefore first learns the
+//! sequence numbers that belong to the ids, and then collects the events for those numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

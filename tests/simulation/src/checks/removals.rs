@@ -3,6 +3,20 @@
 //! It follows the pages on queues, delays, retries and streams in `docs/clients`, and
 //! shares no code with the broker. Its inputs are the clients' history and the
 //! [ledger](super::ledger).
+//!
+//! The model accepts these removals:
+//!
+//! - An expiry, if the message's own TTL has passed, or the one that its queue had at its arrival.
+//!   No consumer may have had a free slot since the publish.
+//! - A drop, if the queue was over a limit, the message was its oldest, and no consumer had a free
+//!   slot.
+//! - A refusal, if the queue would have been over a limit, and no consumer had free slots for all
+//!   waiting messages.
+//! - A removal at the delivery limit, if clients have seen more deliveries than that limit.
+//! - An ack or a reject, if a client sent it, and not in a refused transaction.
+//! - A purge, if a request was in flight and no consumer held the message.
+//! - A queue's deletion, if a request was in flight, or the queue had no consumer for its
+//!   `x-expires` or its auto-delete.
 
 use leveret_queue::account::Reason;
 

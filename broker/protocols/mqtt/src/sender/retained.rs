@@ -2,6 +2,9 @@
 //!
 //! In a queue with a length limit or a TTL, retained copies would displace the backlog, or be
 //! dropped themselves. They wait here instead, and share the client's window with the queue.
+//!
+//! A copy with QoS 2 is stored as a released packet id. A resumed session therefore sends PUBREL
+//! for it, and then sends the retained messages again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

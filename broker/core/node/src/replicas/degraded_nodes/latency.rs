@@ -162,6 +162,9 @@ impl LatencyWatch {
     }
 
     /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.
+    ///
+    /// Idle peers report their last sync time. Later load on shared storage can therefore prolong
+    /// this node's probation until they write again.
     fn measure_disk(&mut self, degraded: &DegradedNodes) -> Option<u64> {
         let measured = degraded
             .rpc

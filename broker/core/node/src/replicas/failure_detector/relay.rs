@@ -3,6 +3,9 @@
 //!
 //! Relaying is transparent to the rest of the node, with one exception: no leadership is
 //! transferred to a node that needs a relay to reach a peer.
+//!
+//! No peer reaches a hung node, so its connections stay as they are. If a relay hangs or exits, the
+//! node tries the direct path and then another relay.
 
 use std::time::{Duration, Instant};
 

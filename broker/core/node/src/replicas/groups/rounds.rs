@@ -7,6 +7,9 @@
 //!
 //! Nothing is held for a single publisher, which needs its pipeline, or while commits are about as
 //! fast as they can be. Their time is then the link's, and entries do not delay each other.
+//!
+//! A leader does not know connections, so it counts *flows*: the publishes of one node to one
+//! queue. Two flows never wait for a round.
 
 use std::sync::Arc;
 use std::time::Duration;
