@@ -42,6 +42,12 @@ impl ClientSession {
             || self.alarm().is_none() && self.base.blocker.is_group_blocked(group)
     }
 
+    /// The group that holds a stream now.
+    #[doc(hidden)]
+    pub fn group_of_stream(&self, stream: &QueueInfo) -> GroupId {
+        self.parts.queues.present_group(stream)
+    }
+
     /// Identifies the batch that has waited longest for its commit.
     #[doc(hidden)]
     pub fn oldest_unconfirmed(&self) -> Option<(GroupId, u64)> {

@@ -127,17 +127,17 @@ impl Connection {
         }
     }
 
-    /// The group that has not committed in time, if its backpressure holds up another stream.
+    /// The group that has not committed in time, if its backpressure holds up a stream of
+    /// another group. Giving up would not help the streams of the same group.
     fn stalled_group(&mut self) -> Option<u32> {
         let batch = self.client.oldest_unconfirmed()?;
         let earlier = self.outages.oldest.filter(|(known, _)| *known == batch);
         let ticks = earlier.map_or(0, |(_, ticks)| ticks.saturating_add(1));
         self.outages.oldest = Some((batch, ticks));
-        let mut streams = self.used_streams().map(|stream| stream.id);
-        let first = streams.next()?;
+        let mut streams = self.used_streams();
         let is_stalled = ticks >= TIMEOUT_TICKS
             && self.client.is_in_flight_full()
-            && streams.any(|other| other != first);
+            && streams.any(|stream| self.client.group_of_stream(stream) != batch.0);
         is_stalled.then_some(batch.0)
     }
 }
