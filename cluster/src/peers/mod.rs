@@ -119,6 +119,8 @@ struct Inner {
     stopping: AtomicBool,
     runtime: Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// Each listener holds a receiver until its socket is closed.
+    listeners: tokio::sync::watch::Sender<()>,
 }
 
 impl Inner {
@@ -225,6 +227,7 @@ impl Peers {
             stopping: AtomicBool::new(false),
             runtime,
             tasks: Mutex::default(),
+            listeners: tokio::sync::watch::Sender::new(()),
         }));
         peers.spawn(heartbeats(Arc::clone(&peers.0)));
         peers.spawn(watch(Arc::clone(&peers.0)));
@@ -240,7 +243,12 @@ impl Peers {
 
     /// Accepts connections from `listener` until stopped.
     pub fn listen(&self, listener: impl Into<TcpListener>) {
-        self.spawn(listen::listen(Arc::clone(&self.0), listener.into()));
+        let open = self.0.listeners.subscribe();
+        let accepting = listen::listen(Arc::clone(&self.0), listener.into());
+        self.spawn(async move {
+            let _open = open;
+            accepting.await;
+        });
     }
 
     /// This node's identity.
@@ -449,6 +457,8 @@ impl Peers {
             // An aborted task ends promptly, because none runs long between awaits.
             let _ = task.await;
         }
+        // A simulated host drops an aborted task only after it has reported the task's end.
+        self.0.listeners.closed().await;
         let entries: Vec<_> = self.0.entries.read().values().cloned().collect();
         let links: Vec<Link> = entries.iter().flat_map(|entry| entry.links()).collect();
         for link in &links {
