@@ -10,14 +10,14 @@ ARG LEVERET_COMMIT
 RUN cargo build --profile packaged --locked -p leveret && broker/packaging/write-notices LICENSE-THIRD-PARTY
 
 FROM debian:bookworm-slim
-# rabbitmqadmin needs Python. Outgoing TLS connections without a CA file trust the system's certificates.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 && rm -rf /var/lib/apt/lists/*
+# rabbitmqadmin needs Python, and the probes of Bitnami's chart need curl. Outgoing TLS connections without a CA file trust the system's certificates.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl python3 && rm -rf /var/lib/apt/lists/*
 # The user has the name and the id that it has in RabbitMQ's image, so that existing volumes belong to it.
 RUN groupadd --system --gid 999 rabbitmq \
     && useradd --system --uid 999 --gid rabbitmq --home-dir /var/lib/rabbitmq --shell /bin/bash rabbitmq \
     && install -d -m 750 -o rabbitmq -g rabbitmq /var/lib/leveret \
     && install -d -m 1777 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq \
-    && install -d /etc/leveret /usr/share/leveret
+    && install -d /etc/leveret /usr/share/leveret /opt/bitnami/rabbitmq/plugins
 COPY --from=build /source/target/packaged/leveret /usr/bin/leveret
 COPY --from=build /source/LICENSE /source/LICENSE-THIRD-PARTY /usr/share/doc/leveret/
 COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin

@@ -34,6 +34,24 @@ if [ "$(id -u)" -eq 0 ]; then
 fi
 [ "$1" = start-node ] || exec "$@"
 
+# Bitnami's chart has paths and variables of its own. A secret is in the variable, or in a file that it names.
+bitnami_etc=${SYS_PREFIX:-}/bitnami/rabbitmq/conf
+if [ -f "$bitnami_etc/rabbitmq.conf" ]; then
+    export HOME="${SYS_PREFIX:-}/opt/bitnami/rabbitmq/.rabbitmq" RABBITMQ_CONFIG_FILE="$bitnami_etc/rabbitmq.conf"
+    export RABBITMQ_MNESIA_BASE="$HOME/mnesia" RABBITMQ_NODENAME="${RABBITMQ_NODE_NAME:-rabbit}"
+    export RABBITMQ_ENABLED_PLUGINS="${RABBITMQ_PLUGINS:-rabbitmq_management}"
+    [ ! -f "$bitnami_etc/advanced.config" ] || export RABBITMQ_ADVANCED_CONFIG_FILE="$bitnami_etc/advanced.config"
+    [ -z "${RABBITMQ_PASSWORD_FILE:-}" ] || RABBITMQ_PASSWORD=$(cat "$RABBITMQ_PASSWORD_FILE")
+    [ -z "${RABBITMQ_ERL_COOKIE_FILE:-}" ] || RABBITMQ_ERL_COOKIE=$(cat "$RABBITMQ_ERL_COOKIE_FILE")
+    [ -z "${RABBITMQ_USERNAME:-}" ] || export RABBITMQ_DEFAULT_USER="$RABBITMQ_USERNAME"
+    [ -z "${RABBITMQ_PASSWORD:-}" ] || export RABBITMQ_DEFAULT_PASS="$RABBITMQ_PASSWORD"
+    if [ -n "${RABBITMQ_ERL_COOKIE:-}" ]; then
+        rm -f "$HOME/.erlang.cookie"
+        (umask 077 && printf %s "$RABBITMQ_ERL_COOKIE" >"$HOME/.erlang.cookie")
+    fi
+    exec rabbitmq-server
+fi
+
 # Whether the user mounted this directory. The container runtime also mounts each VOLUME of the
 # image that the user did not, from a directory with a random name of 64 hexadecimal digits.
 is_mounted_by_user() {
