@@ -132,6 +132,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
     };
     let mut lines = Vec::from_iter(config.ignored.iter().filter(is_lost).map(Ignored::warning));
     let is_clustered = !config.cluster.nodes.is_empty()
+        || config.discovers_peers()
         || config.target_cluster_size > Some(1)
         || join_file::has_joined(&config.node.data_dir);
     lines.extend(config.altered_values(is_clustered));
@@ -209,7 +210,8 @@ fn chain_warnings(config: &Configuration) -> BTreeSet<String> {
 /// Runs the checks of a start that need more than the configuration's own text.
 fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
     let cluster = &config.cluster;
-    if !cluster.nodes.is_empty() && cluster.cookie_file.is_none() && !creates_cookie {
+    let has_peers = !cluster.nodes.is_empty() || config.discovers_peers();
+    if has_peers && cluster.cookie_file.is_none() && !creates_cookie {
         return Err(
             "`cluster.cookie_file` is not set; the nodes of a cluster need a shared secret"
                 .to_owned(),

@@ -1,16 +1,15 @@
-//! Derives the list of initial members for `peer_discovery_backend = k8s` and `dns`.
+//! Derives the list of initial members for `peer_discovery_backend = k8s` and `dns` with a size.
 //!
-//! Kubernetes and DNS report which nodes are up, not which belong to the cluster, so a node with
-//! an empty disk could form a second cluster. Neither is queried. The pods of a StatefulSet have
-//! predictable names instead: this node's name and the target size give the whole list.
+//! Neither Kubernetes nor DNS is queried. The pods of a StatefulSet have predictable names, so this
+//! node's name and the target size give the whole list. The node itself finds its cluster with the
+//! other backends, and with `k8s` without a size.
 
 use leveret_config::PeerDiscovery;
 use leveret_config::internal::Configuration;
 use leveret_node::data_dir::is_member_dir;
-use leveret_node::internal::port_between_nodes;
+use leveret_node::internal::{pod_names, port_between_nodes};
 
 const SIZE_KEY: &str = "cluster_formation.target_cluster_size_hint";
-const FIRST_KEY: &str = "cluster_formation.k8s.ordinal_start";
 /// The largest target size.
 const SIZE_MAX: u64 = 64;
 
@@ -25,14 +24,14 @@ pub(crate) fn resolve(config: &mut Configuration, has_joined: bool) -> Result<()
     }
     let name = config.node.name.clone().unwrap_or_default();
     let members = match members(&name, config) {
+        Ok(_) if config.discovers_peers() => return Ok(()),
         Ok(members) => members,
         Err(_) if has_joined => return Ok(()),
         Err(reason) => {
             return Err(format!(
-                "cluster_formation.peer_discovery_backend: {reason}. Without a fixed list of \
-                 initial members the nodes could form several clusters. Run them as a StatefulSet \
-                 and set {SIZE_KEY}, or list them in cluster_formation.classic_config.nodes.1, \
-                 .2, ..., the same on each node"
+                "cluster_formation.peer_discovery_backend: {reason}. The nodes could form several \
+                 clusters. Run them as a StatefulSet, or list them in \
+                 cluster_formation.classic_config.nodes.1, .2, ..., the same on each node"
             ));
         }
     };
@@ -53,42 +52,24 @@ pub(crate) fn resolve(config: &mut Configuration, has_joined: bool) -> Result<()
 
 /// The names of the first pods of the StatefulSet that the node `name` belongs to.
 fn members(name: &str, config: &Configuration) -> Result<Vec<String>, String> {
-    let size = config
-        .target_cluster_size
+    let size = config.target_cluster_size;
+    let size = size
+        .or(config.discovers_peers().then_some(1))
         .ok_or_else(|| format!("{SIZE_KEY} is not set"))?;
     if !(1..=SIZE_MAX).contains(&size) {
         return Err(format!("{SIZE_KEY} must be from 1 to {SIZE_MAX}"));
     }
-    let first = config.first_pod_ordinal;
-    if u32::try_from(first).is_err() {
-        return Err(format!("{FIRST_KEY} must be at most {}", u32::MAX));
-    }
     if name.is_empty() {
         return Err("leveret.node_name is not set".to_owned());
     }
-    let (before, after) = around_ordinal(name).ok_or_else(|| {
-        format!("the node name {name:?} is not of the form NAME@STATEFULSET-ORDINAL[.DOMAIN]")
-    })?;
-    let ordinals = first..first + size;
-    Ok(ordinals.map(|n| format!("{before}-{n}{after}")).collect())
-}
-
-/// Splits `rabbit@mq-2.mq-nodes` into `rabbit@mq` and `.mq-nodes`.
-fn around_ordinal(name: &str) -> Option<(&str, &str)> {
-    let host = name.find('@')? + 1;
-    let domain = name[host..].find('.').map_or(name.len(), |at| host + at);
-    let (set, ordinal) = name[host..domain].rsplit_once('-')?;
-    let is_ordinal = ordinal
-        .parse::<u32>()
-        .is_ok_and(|n| n.to_string() == ordinal);
-    // A pod's address as a host name, such as 10-1-2-3, is no StatefulSet's name.
-    let is_set = set.contains(|c: char| c.is_ascii_alphabetic());
-    (is_ordinal && is_set).then(|| (&name[..host + set.len()], &name[domain..]))
+    pod_names(config, name, size)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const FIRST_KEY: &str = "cluster_formation.k8s.ordinal_start";
 
     fn resolved(name: &str, settings: &str, has_joined: bool) -> Result<Vec<String>, String> {
         let dir = tempfile::tempdir().unwrap();
@@ -125,8 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn start_is_refused_without_a_size_or_a_pod_name() {
-        let error = resolved("rabbit@mq-0", "", false).unwrap_err();
+    fn pod_without_a_size_has_no_list() {
+        assert!(resolved("rabbit@mq-1", "", false).unwrap().is_empty());
+    }
+
+    #[test]
+    fn start_is_refused_without_a_pod_name_or_with_dns_without_a_size() {
+        let dns = "cluster_formation.peer_discovery_backend = dns";
+        let error = resolved("rabbit@mq-0", dns, false).unwrap_err();
         assert!(error.contains("target_cluster_size_hint is not set"));
         for name in [
             "rabbit@mq",
@@ -138,6 +125,7 @@ mod tests {
         ] {
             let error = resolved(name, &format!("{SIZE_KEY} = 3"), false).unwrap_err();
             assert!(error.contains(name), "{error}");
+            assert!(resolved(name, "", false).is_err());
         }
         assert!(resolved("rabbit@mq", "", true).unwrap().is_empty());
     }

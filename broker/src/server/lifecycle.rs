@@ -8,7 +8,8 @@ use leveret_config::internal::Configuration;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
 use leveret_node::internal::{
-    apply_join_file, finish_conversion, may_be_member, start_standalone, wait_before_first_start,
+    apply_join_file, discovers_as_member, finish_conversion, may_be_member, start_standalone,
+    wait_as_first_pod, wait_before_first_start,
 };
 use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
@@ -97,14 +98,16 @@ pub(super) fn run(
     rejoin::set_aside(&config.node.data_dir)?;
     let mut join_via = apply_join_file(&config)?;
     discovery::resolve(&mut config, !join_via.is_empty())?;
-    let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
+    let is_listed =
+        !config.cluster.nodes.is_empty() || !join_via.is_empty() || discovers_as_member(&config)?;
     if !is_listed && is_member_dir(&config.node.data_dir)? {
         return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
     }
-    if join_via.is_empty() && may_be_member(&config)? {
+    if !is_listed {
         let probed = block_on(runtime, async {
             tokio::select! {
-                probed = wait_before_first_start(&config) => probed.map(|()| true).map_err(String::from),
+                biased;
+                probed = wait_for_earlier_cluster(&config) => probed.map(|()| true),
                 signal = &mut signals => signal.map(|_| false),
             }
         });
@@ -113,7 +116,7 @@ pub(super) fn run(
         }
         join_via = apply_join_file(&config)?;
     }
-    let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
+    let (node, report, ctl, signals) = if !is_listed && join_via.is_empty() {
         let (node, report) = start_standalone(config, memory_bytes, frontend.disk(), check_import)
             .map_err(|e| e.to_string())?;
         crate::admin::register(&node);
@@ -148,6 +151,17 @@ pub(super) fn run(
     let served = block_on(runtime, serve(node, ctl, signals, frontend));
     block_on(runtime, stop.cancel_blocked_threads());
     served.map(|()| Exit::after(&stop))
+}
+
+/// Before a node starts standalone without data, finds out whether it has been a member. If so, the
+/// join file then names its cluster.
+async fn wait_for_earlier_cluster(config: &Configuration) -> Result<(), String> {
+    if config.discovers_peers() {
+        wait_as_first_pod(config).await?;
+    } else if may_be_member(config)? {
+        wait_before_first_start(config).await?;
+    }
+    Ok(())
 }
 
 fn log_recovery(node: &Node, report: &StartReport, took: Duration) {

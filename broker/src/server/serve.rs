@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leveret_net::Listeners;
 use leveret_node::external_commands;
+use leveret_node::internal::Registration;
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -110,6 +111,7 @@ pub(super) async fn serve(
     super::announce::started(&node, accepts_clients);
     frontend.listening(&node);
     frontend.ready();
+    let registration = Registration::start(node.base());
     let mut signalled = false;
     let is_replaced = async {
         match node.cluster() {
@@ -175,6 +177,9 @@ pub(super) async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     jobs.abort();
+    if let Some(registration) = registration {
+        registration.withdraw().await;
+    }
     drop((ctl, shovels));
     optional::close(&node).await;
     if let Some(serving) = serving {

@@ -2,3 +2,4 @@
 //! release.
 
 pub use crate::identity::request_key;
+pub use crate::web::{encode, load_tls};

@@ -17,7 +17,7 @@ pub(crate) type Tls = Result<Connector, String>;
 
 /// Loads the TLS client that `options` describes. It verifies servers unless told otherwise.
 /// An error names `key`.
-pub(crate) fn load_tls(options: &ClientTls, key: &str) -> Tls {
+pub fn load_tls(options: &ClientTls, key: &str) -> Tls {
     let mut tls = TlsOptions {
         ca_file: options.cacertfile.clone(),
         cert_file: options.certfile.clone(),
@@ -36,7 +36,7 @@ pub(crate) fn load_tls(options: &ClientTls, key: &str) -> Tls {
 }
 
 /// Percent-encodes one value.
-pub(crate) fn encode(value: impl AsRef<[u8]>) -> String {
+pub fn encode(value: impl AsRef<[u8]>) -> String {
     percent_encode(value.as_ref(), RESERVED).to_string()
 }
 

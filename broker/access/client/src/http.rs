@@ -109,8 +109,25 @@ impl Server {
         body: Bytes,
         limits: Limits,
     ) -> Result<Response, Error> {
-        let request = Request::builder().method(method).uri(path);
-        let request = request.header(CONTENT_TYPE, "application/json");
+        self.send_with_header(method, path, None, body, limits)
+            .await
+    }
+
+    /// Like [`Server::send`], with a further header's name and value.
+    #[doc(hidden)]
+    pub async fn send_with_header(
+        &self,
+        method: Method,
+        path: &str,
+        header: Option<(&str, &str)>,
+        body: Bytes,
+        limits: Limits,
+    ) -> Result<Response, Error> {
+        let mut request = Request::builder().method(method).uri(path);
+        request = request.header(CONTENT_TYPE, "application/json");
+        if let Some((name, value)) = header {
+            request = request.header(name, value);
+        }
         self.complete(request, body, limits).await
     }
 

@@ -15,6 +15,9 @@ pub use crate::clients::connections::streams::{
     ListedPublisher, ListedSubscription, StreamClients,
 };
 pub use crate::membership::drain::StopClearance;
+pub use crate::membership::formation::discovery::pods::pod_names;
+pub use crate::membership::formation::discovery::registration::Registration;
+pub use crate::membership::formation::discovery::{discovers_as_member, wait_as_first_pod};
 pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;

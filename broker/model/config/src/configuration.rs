@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::auth::AuthSettings;
 use crate::config::*;
+use crate::discovery::DiscoverySettings;
 use crate::ignored::Ignored;
 use crate::logging::LogSettings;
 use crate::macros::settings;
@@ -85,6 +86,8 @@ settings! {
         pub target_cluster_size: Option<u64>,
         /// The ordinal of the StatefulSet's first pod.
         pub first_pod_ordinal: u64,
+        /// Peer discovery without a list of nodes.
+        pub discovery: DiscoverySettings,
         /// How long the host's clock may take to be corrected after a reboot, in milliseconds.
         pub clock_settle_ms: u64 = 60_000,
         /// A worker may busy-poll between closely spaced inputs.

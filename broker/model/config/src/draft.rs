@@ -77,6 +77,8 @@ impl Draft {
             &mut management.files,
             &mut prometheus.files,
             &mut config.inter_node_files,
+            &mut config.discovery.etcd.tls.files,
+            &mut config.discovery.consul.tls.files,
         ];
         let others = config.protocols.tls_files().chain(config.auth.tls_files());
         for files in others.chain(own) {

@@ -1,7 +1,7 @@
 //! Settings that a node does not follow, and with which it still starts.
 
 use crate::config::IgnoredSetting;
-use crate::keys::{Effect, find, may_restrict};
+use crate::keys::{Effect, find, formation, may_restrict};
 use crate::reader::Key;
 use crate::values::is_key_password;
 
@@ -152,6 +152,7 @@ impl Ignored {
         let invalid = Fallback::of(&parsed).map(Consequence::Invalid);
         let consequence = match (find(&parsed), invalid) {
             (Some((_, spec)), _) if spec.effect == Effect::NoEffect => spec.consequence,
+            _ if why == formation::UNUSED => Consequence::NoEffect,
             (Some(_), _) if is_key_password(&parsed) => Consequence::NotUnderstood,
             (Some(_), invalid) => invalid.unwrap_or(Consequence::NoEffect),
             // A single word stands for the unreadable parameters of an Erlang application.

@@ -13,6 +13,7 @@ pub use crate::caps::{
 pub use crate::configuration::{
     Configuration, CorsSettings, DefaultPrefetch, Explicit, ExplicitAddress, ListenerSettings,
 };
+pub use crate::discovery::{ConsulSettings, DiscoverySettings, EtcdSettings, RegistryKind};
 pub use crate::ignored::{Consequence, Fallback, Ignored};
 pub use crate::logging::{
     Days, Journald, LOG_CATEGORIES, LevelFormat, LineFormat, LogOutput, LogSettings, Rotation,

@@ -24,6 +24,7 @@ mod config;
 mod configuration;
 mod dead_letters;
 mod defaults;
+mod discovery;
 mod draft;
 mod erlang;
 mod error;

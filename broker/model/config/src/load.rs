@@ -11,7 +11,7 @@ use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
 use crate::ignored::{Consequence, Ignored};
-use crate::keys::{Effect, KeySpec, find, is_tolerated, may_restrict, similar};
+use crate::keys::{Effect, KeySpec, find, formation, is_tolerated, may_restrict, similar};
 use crate::kind::Kind;
 use crate::sources::Variables;
 use crate::{backends, checks, protocols, values};
@@ -130,6 +130,19 @@ pub(crate) fn apply(
             break;
         }
     }
+    let backend = known
+        .iter()
+        .find(|(_, spec, _)| spec.name == formation::BACKEND);
+    let backend = backend.map_or(String::new(), |(.., setting)| setting.value.clone());
+    let unused = known.extract_if(.., |(_, spec, _)| {
+        spec.effect == Effect::Used && formation::is_unused(spec.name, &backend)
+    });
+    draft.ignored.extend(unused.map(|(.., setting)| Ignored {
+        key: setting.key.to_string(),
+        origin: setting.origin,
+        why: formation::UNUSED,
+        consequence: Consequence::NoEffect,
+    }));
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
     draft.given = given

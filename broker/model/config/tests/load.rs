@@ -455,3 +455,18 @@ fn files_that_cannot_be_read() {
     let error = Config::load(Some(&binary), &[]).unwrap_err().to_string();
     assert!(error.contains("binary.conf: is not UTF-8 text"), "{error}");
 }
+
+#[test]
+fn keys_of_a_registry_are_checked_only_if_it_is_the_backend() {
+    let keys = "cluster_formation.consul.svc_ttl = soon\n\
+                cluster_formation.consul.ssl_options.cacertfile = /missing\n";
+    let with_backend = |name: &str| {
+        let text = format!("{keys}cluster_formation.peer_discovery_backend = {name}");
+        Config::from_text(&text, "test")
+    };
+    for other in ["classic_config", "etcd"] {
+        assert_eq!(with_backend(other).unwrap().ignored.len(), 2);
+    }
+    let error = with_backend("rabbit_peer_discovery_consul").unwrap_err();
+    assert_eq!(error.problems.len(), 2);
+}

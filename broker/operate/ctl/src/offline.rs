@@ -60,6 +60,8 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_message_deduplication",
     "rabbitmq_mqtt",
     "rabbitmq_peer_discovery_common",
+    "rabbitmq_peer_discovery_consul",
+    "rabbitmq_peer_discovery_etcd",
     "rabbitmq_peer_discovery_k8s",
     "rabbitmq_prometheus",
     "rabbitmq_queue_federation",

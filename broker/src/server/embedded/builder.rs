@@ -72,6 +72,7 @@ impl BrokerBuilder {
         let cluster = &own.cluster;
         if !cluster.nodes.is_empty()
             || cluster.discovery != PeerDiscovery::ClassicConfig
+            || own.discovers_peers()
             || cluster.cookie_file.is_some()
         {
             return Err(NO_CLUSTER.to_owned());

@@ -88,7 +88,10 @@ impl Ephemeral {
         configured: &Configuration,
     ) -> Result<Vec<(String, String)>, String> {
         let cluster = &configured.cluster;
-        if !cluster.nodes.is_empty() || cluster.discovery != PeerDiscovery::ClassicConfig {
+        if !cluster.nodes.is_empty()
+            || cluster.discovery != PeerDiscovery::ClassicConfig
+            || configured.discovers_peers()
+        {
             return Err(
                 "--ephemeral runs a standalone node, but `cluster_formation.*` lists or discovers \
                  a cluster's nodes. Remove those settings, or use `leveret local-cluster`"

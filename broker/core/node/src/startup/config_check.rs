@@ -24,7 +24,8 @@ pub fn check_config(config: &Configuration) -> Result<(), String> {
     if let Some(path) = &config.definitions.path {
         check_definitions(path)?;
     }
-    if founders(config)?.is_empty() {
+    crate::membership::formation::discovery::registry::Registry::of(config)?;
+    if founders(config)?.is_empty() && !config.discovers_peers() {
         return Ok(());
     }
     if let Some(name) = &config.node.name {

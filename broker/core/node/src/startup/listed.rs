@@ -9,13 +9,14 @@ use crate::Node;
 use crate::base::data_dir::{is_member_dir, reset};
 use crate::startup::member::is_undecodable;
 
-/// Opens the node as a standalone one if it has a list of nodes and standalone data to keep.
+/// Opens the node as a standalone one if it lists or discovers peers and has data to keep.
 ///
 /// # Errors
 /// Returns an error if the data can be neither opened nor erased.
 pub fn open_listed(config: &Configuration, memory_bytes: u64) -> Result<Option<Node>, String> {
     let dir = &config.node.data_dir;
-    let is_listed = !config.cluster.nodes.is_empty() && config.cluster.cookie_file.is_some();
+    let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
+    let is_listed = has_peers && config.cluster.cookie_file.is_some();
     if !is_listed || is_member_dir(dir)? || !reset::has_store(dir)? {
         return Ok(None);
     }

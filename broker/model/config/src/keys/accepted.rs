@@ -5,7 +5,7 @@
 //! listed with [`KeySpec::absent`].
 
 use super::KeySpec;
-use super::cluster::ONE_NODE;
+use super::cluster::NOT_FOR_DISCOVERY;
 use super::reasons::*;
 use crate::ignored::Consequence;
 use crate::kind::Kind;
@@ -232,43 +232,38 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "psk_identity" "reuse_sessions" "secure_renegotiate" "versions.$version"
         ]
     }
-    ONE_NODE => {
+    NOT_FOR_DISCOVERY => {
         "cluster_formation.aws." [
             "access_key_id" "ec2_instance_states.$state" "hostname_path" "hostname_path.$number"
             "instance_tags" "instance_tags.$name" "region" "secret_key" "use_autoscaling_group"
             "use_private_ip"
         ]
         "cluster_formation.consul." [
-            "acl_token" "cluster_name" "deregister_after" "domain_suffix" "host"
-            "include_nodes_with_warnings" "lock_prefix" "lock_timeout" "lock_wait_time" "port"
-            "scheme" "ssl_options" "svc" "svc_addr" "svc_addr_auto" "svc_addr_nic"
-            "svc_addr_use_nodename" "svc_id" "svc_meta" "svc_meta.$name" "svc_port" "svc_tags"
-            "svc_tags.$name" "svc_ttl" "use_longname"
+            "lock_timeout" "lock_wait_time" "ssl_options" "svc_addr_nic" "svc_meta" "svc_tags"
         ]
         "cluster_formation.consul.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "crl_check" "depth"
-            "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "keyfile" "log_alert" "password"
-            "psk_identity" "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
+            "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
+            "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
+            "versions.$version"
         ]
         "cluster_formation." [
             "discovery_retry_interval" "discovery_retry_limit" "internal_lock_retries"
             "lock_retry_limit" "lock_retry_timeout" "node_cleanup.interval"
             "node_cleanup.only_log_warning" "node_type" "proxy.http_proxy" "proxy.https_proxy"
             "proxy.proxy_exclusions.$name" "randomized_startup_delay_range.max"
-            "randomized_startup_delay_range.min" "registration.enabled"
+            "randomized_startup_delay_range.min"
         ]
         "cluster_formation.etcd." [
-            "cluster_name" "endpoints" "endpoints.$index" "host" "key_prefix" "lock_timeout"
-            "lock_wait_time" "node_ttl" "password" "port" "scheme" "ssl_options" "username"
+            "endpoints" "lock_timeout" "lock_wait_time" "scheme" "ssl_options"
         ]
         "cluster_formation.etcd.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "crl_check" "depth"
-            "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "keyfile" "log_alert" "password"
-            "psk_identity" "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
+            "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"
+            "key.$type" "log_alert" "psk_identity" "reuse_sessions" "secure_renegotiate"
+            "versions.$version"
         ]
         "cluster_formation.k8s." [
             "address_type" "cert_path" "host" "hostname_suffix" "namespace_path" "port" "scheme"
-            "seed_node" "service_name" "token_path"
+            "service_name" "token_path"
         ]
         "cluster_formation.k8s.tls." [
             "cacertfile" "certfile" "fail_if_no_peer_cert" "keyfile" "verify"

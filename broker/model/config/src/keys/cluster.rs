@@ -3,18 +3,26 @@
 use super::KeySpec;
 use super::net::{CIPHERS, DEPTH_MAX};
 use crate::config::{PartitionHandling, PeerDiscovery, TlsVersion};
+use crate::discovery::RegistryKind;
 use crate::draft::Draft;
 use crate::inter_node_tls::VERSIONS;
 use crate::kind::Kind;
 
-pub(super) const ONE_NODE: &str =
-    "Nodes find each other by `cluster_formation.classic_config.nodes.*` only.";
+pub(super) const NOT_FOR_DISCOVERY: &str = "Leveret's peer discovery does not use this.";
 const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
 
 fn allow_between_nodes(draft: &mut Draft, version: Option<TlsVersion>) {
     draft.inter_node_tls.limits.allow_version(VERSIONS, version);
+}
+
+fn use_etcd(draft: &mut Draft) {
+    draft.discovery.registry = Some(RegistryKind::Etcd);
+}
+
+fn use_consul(draft: &mut Draft) {
+    draft.discovery.registry = Some(RegistryKind::Consul);
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
@@ -202,7 +210,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The behaviour of a node in a minority: disconnect its clients after `cluster.minority_grace_ms`, or keep them, blocked (`ignore`). The last two mean `pause_minority`. (RabbitMQ's default: `ignore`.)",
     ),
     KeySpec::used(
-        "cluster_formation.peer_discovery_backend",
+        super::formation::BACKEND,
         "classic_config",
         Kind::Choice(&[
             ("classic_config", |c| {
@@ -222,8 +230,18 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("rabbit_peer_discovery_k8s", |c| {
                 c.cluster.discovery = PeerDiscovery::Kubernetes
             }),
+            ("etcd", use_etcd),
+            ("rabbit_peer_discovery_etcd", use_etcd),
+            ("consul", use_consul),
+            ("rabbit_peer_discovery_consul", use_consul),
         ]),
-        "The nodes are always those of `cluster_formation.classic_config.nodes.*`. With another backend and without that list a node does not start: each would be a broker of its own.",
+        "How a node without `cluster_formation.classic_config.nodes.*` [finds its cluster](../operate/clustering.md#peer-discovery).",
+    ),
+    KeySpec::used(
+        "cluster_formation.registration.enabled",
+        "true",
+        Kind::Flag(|c, on| c.discovery.registers = on),
+        "A member registers itself in etcd or Consul.",
     ),
     KeySpec::list(
         "cluster_formation.classic_config.nodes.$node",
@@ -246,10 +264,16 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(0, u64::MAX, "an ordinal", |c, n| c.first_pod_ordinal = n),
         "The ordinal of the StatefulSet's first pod; 0 when not given.",
     ),
+    KeySpec::used(
+        "cluster_formation.k8s.seed_node",
+        "",
+        Kind::Text(|c, node| c.discovery.seed_node = Some(node)),
+        "Without a size: the node that takes the first pod's part.",
+    ),
     KeySpec::accepted(
         "cluster_formation.dns.hostname",
         Kind::Text(|c, name| c.cluster.dns_hostname = Some(name)),
-        ONE_NODE,
+        NOT_FOR_DISCOVERY,
     ),
     KeySpec::used(
         "management.ssl.port",

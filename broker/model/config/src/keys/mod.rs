@@ -8,6 +8,7 @@ mod accepted;
 mod access;
 mod backends;
 mod cluster;
+pub(crate) mod formation;
 mod http;
 mod limits;
 mod log;
@@ -158,8 +159,15 @@ enum Match {
 pub fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
     static ACCESS: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [access::KEYS, restrictions::KEYS, &backends::TABLES.concat()].concat());
-    static SERVICES: LazyLock<Vec<KeySpec>> =
-        LazyLock::new(|| [cluster::KEYS, http::KEYS].concat());
+    static SERVICES: LazyLock<Vec<KeySpec>> = LazyLock::new(|| {
+        [
+            cluster::KEYS,
+            formation::ETCD,
+            formation::CONSUL,
+            http::KEYS,
+        ]
+        .concat()
+    });
     static LISTENERS: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [net::KEYS, &protocols::TABLES.concat()].concat());
     [

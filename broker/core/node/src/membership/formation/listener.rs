@@ -13,6 +13,7 @@ use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_config::internal::Configuration;
 
+use super::discovery::search::await_other_cluster;
 use super::grow;
 use crate::base::cluster_config::listener::listen_for_nodes;
 use crate::base::cluster_config::{PORT_DEFAULT, SetupError, peers_config};
@@ -23,12 +24,12 @@ use crate::membership::members::roster;
 
 /// How long a node without data waits for a notice. This exceeds the members' probe interval plus
 /// their timeout for an unreachable node.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The inter-node listener of a standalone node. It keeps running when this value is dropped.
 pub(super) struct Listening {
     pub(super) peers: Peers,
-    alone: Arc<Standalone>,
+    pub(super) alone: Arc<Standalone>,
     addresses: Vec<std::net::SocketAddr>,
 }
 
@@ -116,6 +117,12 @@ impl Formation {
         })
     }
 
+    /// Whether only a member with a majority may stop this node from serving. A first pod is meant
+    /// to be in its StatefulSet's cluster, whose other pods may never have a majority without it.
+    fn needs_sure_notice(&self) -> bool {
+        !self.base.config.discovers_peers()
+    }
+
     /// On a standalone node, waits until a member with a majority reports that this node has
     /// replaced a member. Never returns if the node cannot have been one. Meanwhile the listener
     /// accepts commands from remote operators, and nodes that join, if they have the cookie.
@@ -131,7 +138,15 @@ impl Formation {
                 listening
                     .peers
                     .set_data_version(self.base.store().data_version());
-                listening.alone.replaced(true).await
+                tokio::select! {
+                    biased;
+                    notice = listening.alone.replaced(self.needs_sure_notice()) => notice,
+                    members = await_other_cluster(&self.base.config, &listening.peers) => Replaced {
+                        incarnation: listening.peers.me().incarnation,
+                        sure: false,
+                        members,
+                    },
+                }
             }
             None => std::future::pending().await,
         }
@@ -161,7 +176,7 @@ impl Formation {
         let outcome = tokio::select! {
             () = timeout => Ok(()),
             () = self.base.stop().rejoin_requested() => Ok(()),
-            notice = listening.alone.replaced(true) => {
+            notice = listening.alone.replaced(self.needs_sure_notice()) => {
                 self.mark_replaced(&notice).map_err(Into::into)
             }
             reason = self.base.stop().wait() => Err(JoinError::Stopped(reason)),

@@ -2,8 +2,10 @@
 //!
 //! - `join` and `join_target` make an empty node a member of another node's cluster.
 //! - `grow` makes a node with data the first member of a new cluster.
+//! - `discovery` finds the cluster of a node that has no list of nodes.
 //! - `listener` answers other nodes while this one is standalone.
 
+pub(crate) mod discovery;
 mod error;
 pub(crate) mod grow;
 mod join;

@@ -3,14 +3,15 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::bootstrap::driver::{Bootstrap, Bootstrapped};
+use leveret_cluster::bootstrap::{InitialMembers, Waiting};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
 use leveret_queue::SessionId;
+use tokio::sync::Notify;
 
 use super::first_pod::request_conversion;
 use super::host::ClusterHost;
@@ -111,25 +112,30 @@ impl Joining {
         Ok(peers)
     }
 
-    /// Waits until this node belongs to a cluster, and returns its identity there.
+    /// Waits until this node belongs to a cluster, and returns its identity there. If `may_give_up`,
+    /// returns `None` once none of the `seeds` answers as a member and this node is not among them.
     pub(super) async fn find_cluster(
         &self,
         node: &Node,
         peers: &Peers,
         own: &NodeAddress,
         seeds: &[NodeAddress],
-    ) -> Result<Identity, String> {
-        let found = self.founding.found(peers, own, seeds, |why| {
-            crate::membership::formation::report_waiting(node.base().readiness(), why)
+        may_give_up: bool,
+    ) -> Result<Option<Identity>, String> {
+        let no_member = Notify::new();
+        let found = self.founding.found(peers, own, seeds, |why| match why {
+            Waiting::NoCluster(_) if may_give_up => no_member.notify_one(),
+            _ => crate::membership::formation::report_waiting(node.base().readiness(), why),
         });
         let founded = tokio::select! {
             biased;
             founded = found => founded.map_err(|e| e.to_string())?,
+            () = no_member.notified() => return Ok(None),
             never = request_conversion(node.base(), peers, seeds, &self.names) => match never {},
         };
         let (Bootstrapped::TakePart(identity) | Bootstrapped::Initialise(identity, _)) = founded;
         peers.set_me(self.me(&identity));
-        Ok(identity)
+        Ok(Some(identity))
     }
 
     /// Builds the cluster runtime, and hands it to the node and to the connection handlers.

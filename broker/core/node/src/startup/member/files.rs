@@ -97,6 +97,23 @@ impl ClusterFiles {
         Ok(known.unwrap_or_else(|| numbered.collect()))
     }
 
+    /// The list of nodes of a member that has discovered its cluster: its address book. A founder
+    /// has none until its first start is complete.
+    pub(super) fn last_members(
+        &self,
+        identity: &Identity,
+        own: &NodeAddress,
+    ) -> Result<Vec<NodeAddress>, String> {
+        match address_book::read(&*self.disk, &self.dir).map_err(|e| self.error(e))? {
+            Some(known) => Ok(known.into_iter().map(|peer| peer.address).collect()),
+            None if identity.node == 1 => Ok(vec![own.clone()]),
+            None => Err(self.error(
+                "the file `members` is missing. List the cluster's nodes in \
+                 cluster_formation.classic_config.nodes for one start",
+            )),
+        }
+    }
+
     /// Opens the record of how far this node's journal and its peers' have come.
     pub(super) fn open_standing(
         &self,

@@ -29,9 +29,10 @@ pub(super) async fn request_conversion(
     pods: &[NodeAddress],
     names: &InitialMembers,
 ) -> Infallible {
-    let is_discovered = base.config.cluster.discovery != PeerDiscovery::ClassicConfig;
+    let cluster = &base.config.cluster;
+    let is_derived = cluster.discovery != PeerDiscovery::ClassicConfig && !cluster.nodes.is_empty();
     let is_other = |pod: &&NodeAddress| pod.name.as_str() != base.name();
-    let Some(first) = pods.first().filter(is_other).filter(|_| is_discovered) else {
+    let Some(first) = pods.first().filter(is_other).filter(|_| is_derived) else {
         return std::future::pending().await;
     };
     let is_as_expected = |pod| async move {

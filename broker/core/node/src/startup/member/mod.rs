@@ -15,6 +15,7 @@ use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
 use futures_util::future::BoxFuture;
 use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
@@ -23,6 +24,7 @@ use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
 use crate::base::cluster_config::{founders, own_address};
+use crate::membership::formation::discovery::search::Search;
 use crate::membership::members::rejoin;
 use crate::recovery::local_damage::offline::member::withdraw_permit;
 use crate::recovery::peer_repair::{self, Repaired, repair_store};
@@ -168,7 +170,7 @@ impl Member {
             cookie,
             repaired,
         } = self;
-        let seeds = match configured.is_empty() {
+        let mut seeds = match configured.is_empty() {
             true => join_targets,
             false => configured.clone(),
         };
@@ -181,15 +183,35 @@ impl Member {
             .try_for_each(|order| order.adopt(node.base()))?;
         let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
 
-        let bootstrap = Joining::new(&node, &files, &identity, &seeds, &recovered)?;
-        let peers = bootstrap
-            .listen(&node.base, &identity, cookie, own.port)
-            .await?;
-        peers
-            .start_heartbeat_thread(Arc::downgrade(node.store()))
-            .map_err(|e| format!("cannot start the heartbeat thread: {e}"))?;
-        peers.set_data_version(node.store().data_version());
-        let identity = bootstrap.find_cluster(&node, &peers, &own, &seeds).await?;
+        let mut search = None;
+        if seeds.is_empty() && node.base.config.discovers_peers() {
+            if identity.phase == Phase::Candidate {
+                let disk = Some(DiskId(identity.incarnation));
+                search = Some(Search::new(&node.base.config, disk)?);
+            } else {
+                seeds = files.last_members(&identity, &own)?;
+            }
+        }
+        // The nodes that a search has found may be gone before one of them admits this node.
+        let (bootstrap, peers, identity) = loop {
+            if let Some(search) = &mut search {
+                let commands = crate::external_commands(&node);
+                seeds = search.initial_members(node.base(), commands).await?;
+            }
+            let bootstrap = Joining::new(&node, &files, &identity, &seeds, &recovered)?;
+            let peers = bootstrap
+                .listen(&node.base, &identity, cookie.clone(), own.port)
+                .await?;
+            peers
+                .start_heartbeat_thread(Arc::downgrade(node.store()))
+                .map_err(|e| format!("cannot start the heartbeat thread: {e}"))?;
+            peers.set_data_version(node.store().data_version());
+            let found = bootstrap.find_cluster(&node, &peers, &own, &seeds, search.is_some());
+            match found.await? {
+                Some(identity) => break (bootstrap, peers, identity),
+                None => peers.stop().await,
+            }
+        };
         let known = files.known_members(&bootstrap.names, &seeds)?;
         let members = Members {
             nodes: known.iter().map(|peer| peer.node).collect(),

@@ -16,7 +16,8 @@ use leveret_cluster::name::NodeName;
 use leveret_storage::disk::RealDisk;
 
 use crate::Readiness;
-use crate::base::cluster_config::{listed_nodes, own_address};
+use crate::base::cluster_config::{PORT_DEFAULT, SetupError, listed_nodes, own_address};
+use crate::membership::formation::discovery::search::{Found, Search};
 use crate::membership::formation::listener::Listening;
 use crate::membership::formation::{Formation, JoinError};
 
@@ -85,17 +86,21 @@ impl Formation {
         commands: standalone::Commands,
     ) -> Result<(), JoinError> {
         let config = &self.base.config;
+        let handler = |disk_id| {
+            Standalone::new(disk_id, Some(commands))
+                .with_data_for_cluster()
+                .with_rosters(self.roster_handler(Arc::default()))
+        };
+        if config.discovers_peers() {
+            let listening = Listening::listen(config, PORT_DEFAULT, handler).await?;
+            return self.wait_to_found(listening).await;
+        }
         let name = NodeName::parse(self.base.name())?;
         let listed = listed_nodes(config)?;
         let names = InitialMembers::new(listed.iter().map(|address| address.name.clone()));
         if !names.names().contains(&name) {
             return Err(JoinError::NotInOwnList(name.clone()));
         }
-        let handler = |disk_id| {
-            Standalone::new(disk_id, Some(commands))
-                .with_data_for_cluster()
-                .with_rosters(self.roster_handler(Arc::default()))
-        };
         let port = own_address(config, &name, &listed).port;
         let listening = Listening::listen(config, port, handler).await?;
         let mut reported = None;
@@ -118,6 +123,25 @@ impl Formation {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Waits until discovery makes this node the founder. If another node is, the wait has no end.
+    async fn wait_to_found(&self, listening: Listening) -> Result<(), JoinError> {
+        let disk = Some(super::disk_id(&self.base));
+        let mut search = Search::new(&self.base.config, disk).map_err(SetupError::Credentials)?;
+        if search.may_found()
+            && let Found::NoCluster = search.run(&listening, Some(&self.base)).await
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "{} has the data of a standalone node, and another node founds the cluster. Data of two nodes are never merged, and nothing was changed. \
+             Run `leveret ctl reset` and `start_app` here to give the data up, or remove the peer discovery from this node",
+            self.base.name()
+        );
+        tracing::error!("cannot form a cluster: {why}");
+        self.base.readiness.set_not_ready_reason(Some(why));
+        std::future::pending().await
     }
 
     /// Converts the node's data and closes its store. The process must then restart. Blocks.
