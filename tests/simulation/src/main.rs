@@ -6,6 +6,7 @@ mod budgets;
 mod checks;
 mod disk;
 mod faults;
+mod formation;
 mod host;
 mod kernel;
 mod logs;

@@ -13,7 +13,7 @@ use crate::random::Random;
 use crate::runner::Options;
 use crate::workload::Workload;
 use crate::world::{Plan, World};
-use crate::{disk, logs, trace};
+use crate::{disk, formation, logs, trace};
 
 /// Simulated time within which all members must listen, while there are no faults.
 const START_TIMEOUT_MS: u64 = 60_000;
@@ -51,6 +51,10 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     Process::new(0, None).spawn(limit_cpu(options.seed_cpu_seconds));
     let mut order = random.fork();
     Process::new(0, None).spawn(async move {
+        let is_unrestricted = options.faults.is_none() && options.features.is_empty();
+        if options.formation || is_unrestricted && seed.is_multiple_of(formation::SEED_INTERVAL) {
+            return formation::start(random);
+        }
         let mut plan = Plan::draw(&mut random);
         let operator = Operator::draw(&mut random.fork(), &mut plan);
         let workload = Workload::draw(&mut random.fork(), &mut plan, &options.features);

@@ -20,6 +20,12 @@ fn seeds_keep_the_guarantees() {
 }
 
 #[test]
+fn peer_discovery_forms_one_cluster() {
+    let (has_passed, text) = simulate(&["1..4", "--formation"]);
+    assert!(has_passed, "{text}");
+}
+
+#[test]
 fn seed_gives_the_same_trace_twice() {
     let (has_passed, text) = simulate(&["1001..1003", "--twice"]);
     assert!(has_passed, "{text}");

@@ -77,6 +77,11 @@ pub(crate) fn forget(node: NodeId) {
     FACTS.with_borrow_mut(|facts| facts.forget(node));
 }
 
+/// Drops all facts, because no disk belongs to the cluster any more.
+pub(crate) fn forget_all() {
+    FACTS.take();
+}
+
 /// Records that `node` has left the cluster, so that no member can get its entries any more.
 pub(crate) fn note_removal(node: NodeId) {
     FACTS.with_borrow_mut(|facts| facts.note_removal(node));

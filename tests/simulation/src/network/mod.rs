@@ -111,6 +111,9 @@ pub(crate) struct Network {
     ports: BTreeMap<(usize, u16), Port>,
     links: BTreeMap<(usize, usize), Link>,
     unpowered: BTreeSet<usize>,
+    /// The machines whose name `pod-N` has an address.
+    pub(crate) pods: BTreeSet<usize>,
+    pub(crate) is_pod_dns_down: bool,
     /// When each end with segments in flight tries its oldest.
     due: BTreeSet<(u64, usize)>,
     carrier: Option<Waker>,
@@ -128,6 +131,8 @@ pub(crate) fn install(mut random: Random) {
         ports: BTreeMap::new(),
         links: BTreeMap::new(),
         unpowered: BTreeSet::new(),
+        pods: BTreeSet::new(),
+        is_pod_dns_down: false,
         due: BTreeSet::new(),
         carrier: None,
     }));

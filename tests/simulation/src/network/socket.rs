@@ -47,7 +47,12 @@ impl net::Network for Sockets {
     }
 
     fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        let pod = host.strip_prefix("pod-").and_then(|id| id.parse().ok());
+        if pod.is_some() && with(|network| network.is_pod_dns_down) {
+            return Err(ErrorKind::TimedOut.into());
+        }
         let machine = match host {
+            _ if pod.is_some() => pod.filter(|pod| with(|network| network.pods.contains(pod))),
             "localhost" => Some(Process::current().machine),
             _ => host.strip_prefix('n').and_then(|id| id.parse().ok()),
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{checks, faults, operator, workload};
+use crate::{checks, faults, formation, operator, workload};
 
 /// The recovery branches and log events that a long run must reach.
 const BRANCHES: &str = include_str!("../../branches.txt");
@@ -29,6 +29,7 @@ impl Coverage {
         let mut missing = [
             checks::expected(),
             faults::expected(),
+            formation::expected(),
             operator::expected(),
             workload::expected(),
         ]

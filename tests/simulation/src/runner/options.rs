@@ -23,6 +23,8 @@ pub(crate) struct Options {
     pub(crate) faults: Option<Vec<Kind>>,
     /// Each seed uses these often, beside those that it draws.
     pub(crate) features: Vec<Feature>,
+    /// Each seed only forms a cluster by peer discovery.
+    pub(crate) formation: bool,
     pub(crate) trace: bool,
     pub(crate) log: LevelFilter,
     pub(crate) twice: bool,
@@ -48,6 +50,7 @@ impl Options {
             arg!(--faults <LIST> "Inject only these of a seed's faults, or `none`")
                 .value_parser(faults),
             arg!(--features <LIST> "Use these features often in every seed").value_parser(features),
+            arg!(--formation "Make every seed a run of peer discovery"),
             arg!(--trace "Print the faults, operations and actions of clients"),
             arg!(--log <LEVEL> "Print the nodes' logs: error, warn, info, debug or trace")
                 .value_parser(value_parser!(LevelFilter)),
@@ -76,6 +79,7 @@ impl Options {
                 .unwrap_or(SEED_CPU_SECONDS),
             faults: matches.remove_one("faults"),
             features: matches.remove_one("features").unwrap_or_default(),
+            formation: matches.get_flag("formation"),
             trace: matches.get_flag("trace"),
             log: matches.remove_one("log").unwrap_or(LevelFilter::OFF),
             twice: matches.get_flag("twice"),
@@ -106,8 +110,9 @@ impl Options {
             [] => String::new(),
             listed => format!(" --features {}", feature_names(listed)),
         };
+        let formation = if self.formation { " --formation" } else { "" };
         format!(
-            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults}{features} --trace --log info"
+            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults}{features}{formation} --trace --log info"
         )
     }
 }

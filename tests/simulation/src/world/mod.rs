@@ -141,7 +141,7 @@ impl World {
     }
 
     pub(crate) fn name(&self, node: NodeId) -> String {
-        format!("leveret@n{node}")
+        self.plan().node_name(node)
     }
 
     /// All machines, whatever their role.

@@ -14,6 +14,8 @@ pub(crate) struct Plan {
     pub(crate) spares: usize,
     /// The nodes are spread over this many zones; 0 means that they name none.
     pub(crate) zones: usize,
+    /// Whether the nodes are named as the pods of a StatefulSet.
+    pub(crate) has_pod_names: bool,
     /// The cluster version at the start.
     pub(crate) version: Version,
     /// Whether a queue may have one replica, so that a node of a cluster holds the only copy.
@@ -36,6 +38,7 @@ impl Plan {
             version: NEWEST,
             has_single_replicas: false,
             zones: 0,
+            has_pod_names: false,
             fault_ms: 0,
             sync_ms: 0,
             settings: Vec::new(),
@@ -102,6 +105,11 @@ impl Plan {
                 self.set(&format!("leveret.dead_letters.{key}"), value);
             }
         }
+    }
+
+    pub(crate) fn node_name(&self, node: usize) -> String {
+        let host = if self.has_pod_names { "pod-" } else { "n" };
+        format!("leveret@{host}{node}")
     }
 
     /// Whether the cluster has this version from the start.

@@ -102,7 +102,7 @@ impl Machine {
     pub(super) fn new(node: NodeId, plan: &Plan, cookie: &str, random: &mut Random) -> Machine {
         let is_initial = node <= plan.nodes;
         let mut settings = BTreeMap::from(SETTINGS.map(|(k, v)| (k.to_owned(), v.to_owned())));
-        settings.insert("leveret.node_name".into(), format!("leveret@n{node}"));
+        settings.insert("leveret.node_name".into(), plan.node_name(node));
         settings.insert("cluster.cookie_file".into(), cookie.into());
         if let Some(zone) = node.checked_rem(plan.zones) {
             settings.insert("cluster.zone".into(), format!("zone-{zone}"));
