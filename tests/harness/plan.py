@@ -72,7 +72,7 @@ GATE_PROGRAMS = {
 }
 FULL_PROGRAMS = {
     "interop": ["epmd", "chromium"],
-    "cluster": ["ocf-tester", "xmllint"],
+    "cluster": ["ocf-tester", "xmllint", "etcd", "consul"],
     "protocols": ["haproxy"],
     "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],

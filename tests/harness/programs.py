@@ -31,6 +31,7 @@ INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", *
 # Programs and their packages, unpacked with the dependencies that the machine lacks.
 PRIVATE = {
     "epmd": "rabbitmq-server",
+    "etcd": "etcd-server",
     "haproxy": "haproxy",
     "keepalived": "keepalived",
     "mosquitto_pub": "mosquitto-clients",
@@ -42,7 +43,7 @@ PRIVATE = {
     "xmllint": "libxml2-utils",
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
-FROM_CONDA = {"actionlint": "actionlint=1.7.12", "helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
+FROM_CONDA = {"actionlint": "actionlint=1.7.12", "consul": "consul", "helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
 # Programs of npm packages, with their versions.
 FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 # Libraries from npm, with their dependencies.

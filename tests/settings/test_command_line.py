@@ -307,8 +307,7 @@ def test_second_broker_is_told_what_to_change(run, server, tmp_path):
 
 def test_config_check_refuses_the_peer_discovery_that_a_start_refuses(run, tmp_path):
     check = ["config", "check", "--data-dir", tmp_path, "--set", "cluster_formation.peer_discovery_backend=k8s"]
-    assert "target_cluster_size_hint is not set" in run(*check, code=1)
-    check += ["--set", "cluster_formation.target_cluster_size_hint=3"]
+    assert "target_cluster_size_hint is not set" in run(*check[:-1], check[-1].replace("k8s", "dns"), code=1)
     assert "leveret.node_name is not set" in run(*check, code=1)
     check += ["--node-name", "rabbit@mq-1.nodes"]
     assert "cluster.cookie_file" in run(*check, code=1)

@@ -189,6 +189,7 @@ def test_settings_apply_except_for_the_data_directory(start, tmp_path):
         (["--set", "leveret.data_dir=d"], "set TMPDIR"),
         (["--set", "cluster_formation.classic_config.nodes.1=a@127.0.0.1"], "local-cluster"),
         (["--set", "cluster_formation.peer_discovery_backend=k8s"], "local-cluster"),
+        (["--set", "cluster_formation.peer_discovery_backend=etcd"], "local-cluster"),
         (["--set", "no_such_key=1"], "no_such_key"),
         (["--set", "load_definitions=missing.json"], "missing.json"),
     ],

@@ -323,7 +323,9 @@ def test_config_check_derives_the_members_as_a_start_does(pytestconfig, tmp_path
         return checked
 
     refused = check()
-    assert refused.returncode == 1 and "target_cluster_size_hint is not set" in refused.stderr
+    assert refused.returncode == 1 and "cluster.cookie_file" in refused.stderr
+    valid = check(RABBITMQ_ERLANG_COOKIE="tulip")
+    assert valid.returncode == 0 and "Initial members" not in valid.stdout, valid.stderr
     size = "cluster_formation.target_cluster_size_hint = 2"
     refused = check(size)
     assert refused.returncode == 1 and "cluster.cookie_file" in refused.stderr

@@ -1,0 +1,127 @@
+"""Nodes without a list find their cluster in a real etcd or Consul."""
+
+import pytest
+from harness.cluster import Cluster, ctl, name_of, wait_for_voters, wipe
+from harness.registries import SECRET, Consul, Etcd
+from harness.servers import serves
+from test_nodes import until
+from test_reset import fill, keeps
+
+
+@pytest.fixture(params=[Etcd, Consul])
+def registry(request, tmp_path):
+    server = request.param(tmp_path / "registry")
+    yield server
+    server.kill()
+
+
+@pytest.fixture
+def nodes(pytestconfig, tmp_path, registry):
+    """Four nodes with the registry's settings. None is started."""
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", count=0, **{"cluster.queue_groups": 1})
+    for node in [cluster.add(alone=True) for _ in range(4)]:
+        node.settings |= registry.settings(name_of(node))
+    yield cluster.nodes
+    print(cluster.report(30))
+    cluster.close()
+
+
+def start(nodes):
+    for node in [node.start(wait=False) for node in nodes]:
+        node.wait_serving()
+
+
+def waits(node, reason):
+    """Waits until the node gives the reason in its log and to an operator."""
+    until(lambda: reason in node.log() and reason in ctl(node, "cluster_status", code=None), reason, describe=node.log)
+    assert not serves(node.port)
+
+
+def test_nodes_that_start_at_once_form_one_cluster_that_restarts_without_the_registry(registry, nodes):
+    three, names = nodes[:3], {name_of(node) for node in nodes[:3]}
+    for node in three:
+        node.start(wait=False)
+    waits(three[0], "cannot use")
+    registry.start()
+    for node in three:
+        node.wait_serving()
+    wait_for_voters(three[0], 3)
+    fill(three[0], "q")
+    until(lambda: registry.registered() == names, "the members are registered")
+    if isinstance(registry, Consul):
+        service = registry.services()[0]
+        assert (service["Address"], service["Port"], service["Tags"], service["Meta"]["rack"]) == ("127.0.0.1", 5672, ["mq", "amqp"], "7")
+
+    registry.kill()
+    for node in three:
+        node.kill()
+    start(three)
+    assert all(keeps(node, "q") for node in three)
+    until(lambda: "cannot register this node" in three[0].log(), "the member warns")
+
+    # The registry returns without its data, and the members fill it again.
+    registry.start()
+    until(lambda: registry.founder() and registry.registered() == names, "the members are registered again")
+    start(nodes[3:])
+    wait_for_voters(three[0], 4)
+    assert keeps(nodes[3], "q")
+    until(lambda: len(registry.registered()) == 4, "the new member is registered")
+    assert nodes[3].stop() == 0
+    until(lambda: registry.registered() == names, "the stopped member is not registered")
+    assert not any(SECRET in node.log() for node in nodes)
+
+
+def test_founder_without_its_disk_waits_although_all_registrations_have_expired(registry, nodes):
+    founder, second, third, new = nodes
+    registry.start()
+    start([founder])
+    fill(founder, "q")
+    start([second, third])
+    wait_for_voters(founder, 3)
+    for node in nodes[:3]:
+        node.kill()
+    wipe(founder)
+    until(lambda: not registry.registered(), "the registrations expire")
+    founder.start(wait=False)
+    new.start(wait=False)
+    waits(founder, "this node has a new disk")
+    waits(new, f"delete the key {registry.founder_key}")
+
+    start([second, third])
+    waits(founder, "is a member already, with another disk")
+    ctl(second, "await_online_nodes", "2")
+    until(lambda: "Error" not in ctl(second, "forget_cluster_node", name_of(founder), code=None), "the founder is forgotten")
+    wait_for_voters(second, 4)
+    for node in (founder, new):
+        node.wait_serving()
+        assert keeps(node, "q")
+
+
+def test_only_the_founder_brings_standalone_data_and_deleting_its_key_allows_a_new_cluster(registry, nodes):
+    first, second, empty, _ = nodes
+    registry.start()
+    for node in (first, second):
+        settings = node.settings
+        node.settings = {key: value for key, value in settings.items() if not key.startswith("cluster")}
+        fill(node.start(), name_of(node))
+        assert node.stop() == 0
+        node.settings = settings
+    start([first])
+    start([empty])
+    assert keeps(empty, name_of(first))
+    second.start(wait=False)
+    waits(second, "never merged")
+
+    for node in (first, second, empty):
+        node.kill()
+    registry.delete_founder()
+    start([second])
+    assert keeps(second, name_of(second))
+
+
+def test_node_with_a_wrong_secret_founds_nothing(registry, nodes):
+    registry.start()
+    nodes[0].settings[registry.secret_key] = "wrong"
+    nodes[0].start(wait=False)
+    waits(nodes[0], "status 40")
+    assert registry.founder() is None
