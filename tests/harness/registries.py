@@ -99,7 +99,7 @@ class Etcd(Registry):
 class Consul(Registry):
     program = "consul"
     secret_key = "cluster_formation.consul.acl_token"
-    founder_key = "rabbitmq/mq/founder"
+    founder_key = "rabbitmq/mq/rabbitmq/founder"
 
     def start(self) -> None:
         ports = {"https": self.port, "server": free_port(), "serf_lan": free_port()} | dict.fromkeys(("http", "dns", "grpc", "serf_wan"), -1)

@@ -80,14 +80,16 @@ impl Registry {
         let (mut founder, mut instances) = (self.founder.borrow_mut(), self.instances.borrow_mut());
         let (route, last) = line.rsplit_once('/').expect("a path");
         match route {
-            "GET /v1/kv/rabbitmq/default" => {
+            "GET /v1/kv/rabbitmq/default/rabbitmq" => {
                 return founder.clone().map_or((404, String::new()), |v| (200, v));
             }
-            "PUT /v1/kv/rabbitmq/default" if last.ends_with("?cas=0") && founder.is_some() => {
+            "PUT /v1/kv/rabbitmq/default/rabbitmq"
+                if last.ends_with("?cas=0") && founder.is_some() =>
+            {
                 trace::reached(super::LOST_CLAIM);
                 return (200, "false".to_owned());
             }
-            "PUT /v1/kv/rabbitmq/default" => *founder = Some(body),
+            "PUT /v1/kv/rabbitmq/default/rabbitmq" => *founder = Some(body),
             "GET /v1/health/service" => {
                 let listed = instances.values().map(|(service, reported_ms)| {
                     let has_expired = now_ms() > reported_ms + TTL_S * 1000;

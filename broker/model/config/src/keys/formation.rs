@@ -76,7 +76,7 @@ pub(super) const CONSUL: &[KeySpec] = keys! { consul =>
     "port" "8500" set!(Port, consul.port), "Its port.";
     "scheme" "http" Kind::OneOf(&["http", "https"], |c, scheme| c.discovery.consul.is_https = scheme == "https"), "Its protocol.";
     "acl_token" "" set!(Text, consul.acl_token), "It must read nodes, and write the service and the keys below `lock_prefix`.";
-    "lock_prefix" "rabbitmq" set!(Text, consul.lock_prefix), "`PREFIX` in the key `PREFIX/NAME/founder`.";
+    "lock_prefix" "rabbitmq" set!(Text, consul.lock_prefix), "`PREFIX` in the key `PREFIX/NAME/SERVICE/founder`.";
     "cluster_name" "default" set!(Text, consul.cluster_name), "`NAME` in that key, and a tag of the service.";
     "svc" "rabbitmq" set!(Text, consul.svc), "The service's name.";
     "svc_id" "" set!(Text, consul.svc_id), "Its id; the name and the address when not given.";

@@ -58,6 +58,8 @@ pub(crate) struct Search {
     source: Source,
     /// The members of a cluster that has a member of this node's name.
     noticed: Vec<NodeAddress>,
+    /// How long the node waits for such a notice before it founds a cluster.
+    pub(in crate::membership::formation) notice_timeout: Duration,
 }
 
 /// The answers of one round. `None` is a node that did not answer.
@@ -75,6 +77,7 @@ impl Search {
             own: own_address(config, &name, &[]),
             source,
             noticed: Vec::new(),
+            notice_timeout: NOTICE_TIMEOUT,
         })
     }
 
@@ -107,7 +110,7 @@ impl Search {
         listening: &Listening,
         base: Option<&Base>,
     ) -> Found {
-        let listen_until = Instant::now() + NOTICE_TIMEOUT;
+        let listen_until = Instant::now() + self.notice_timeout;
         let mut reported = None;
         loop {
             let has_listened = Instant::now() >= listen_until;

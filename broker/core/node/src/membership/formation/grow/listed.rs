@@ -129,6 +129,10 @@ impl Formation {
     async fn wait_to_found(&self, listening: Listening) -> Result<(), JoinError> {
         let disk = Some(super::disk_id(&self.base));
         let mut search = Search::new(&self.base.config, disk).map_err(SetupError::Credentials)?;
+        // A node with data must claim the founder's key before the empty nodes that start with it.
+        if self.base.config.discovery.registry.is_some() {
+            search.notice_timeout = Duration::ZERO;
+        }
         if search.may_found()
             && let Found::NoCluster = search.run(&listening, Some(&self.base)).await
         {

@@ -86,7 +86,8 @@ impl Consul {
 
     pub(super) fn founder_key(&self) -> String {
         let prefix = self.settings.lock_prefix.trim_matches('/');
-        format!("{prefix}/{}/founder", self.settings.cluster_name)
+        let (cluster, service) = (&self.settings.cluster_name, &self.settings.svc);
+        format!("{prefix}/{cluster}/{service}/founder")
     }
 
     fn founder_path(&self, query: &str) -> String {
