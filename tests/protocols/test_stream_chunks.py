@@ -152,3 +152,15 @@ def test_replay_from_the_disk_needs_no_deliveries_and_sends_no_damaged_bytes(lau
             file.seek(file.read().index(b"<004050>"))
             file.write(b"damage")
         assert read_all(node, "cold", 5900) == [(offset, body) for offset, body in enumerate(messages) if offset // 100 != 40]
+
+
+def test_restore_compares_the_size_limit_with_messages_and_not_chunks(launch, tmp_path):
+    messages = [b"%04d" % number * 25 for number in range(1000)]
+    with (node := start_with_protocols(launch, {"max_message_size": 1000})).server:
+        with stream_client(node.server) as wire:
+            wire.create("small")
+            wire.declare_publisher("small")
+            wire.publish(*messages)
+        run(node, "backup", tmp_path / "backup")
+        run(node, "restore", tmp_path / "backup", "--queue", "small", "--as", "copy")
+        assert read_all(node, "copy", 1000) == list(enumerate(messages))

@@ -97,7 +97,7 @@ where
         }
         self.entry.relocated(references, message);
         self.references.extend_from_slice(references);
-        if self.entry.len() >= self.entry_bytes_max && !self.entry.is_inside_chunk() {
+        if self.entry.weight() >= self.entry_bytes_max && !self.entry.is_inside_chunk() {
             self.write_entry()?;
         }
         Ok(())

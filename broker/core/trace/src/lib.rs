@@ -241,7 +241,12 @@ impl Tracing {
             match op.op {
                 Op::Enqueue => {
                     let message = reader.next_message(&op, &mut last_chunk);
-                    let properties = message.properties();
+                    // The caller may hold a group's lock, so a large chunk shows no ids.
+                    let properties = if message.is_slow_to_unpack() {
+                        &[0, 0]
+                    } else {
+                        message.properties()
+                    };
                     let matches = |w: &Arc<Watch>| {
                         w.matches_ids(properties)
                             && table.iter().any(|(queue, _)| w.may_concern(*queue))

@@ -67,9 +67,9 @@ impl CopyEntry {
         entry.get(1).is_some_and(|flags| flags & COPIES != 0)
     }
 
-    /// The entry's size so far.
+    /// The entry's [weight](EntryBuilder::weight) so far.
     pub fn bytes(&self) -> usize {
-        self.ops.len()
+        self.ops.weight()
     }
 
     /// See [`EntryBuilder::is_inside_chunk`].

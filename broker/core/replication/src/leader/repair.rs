@@ -305,7 +305,7 @@ impl ReplicatedGroup {
                 copies.add_unreadable(next..stored.seq);
                 entry.relocated(&[(queue, stored.seq)], &stored.message);
                 next = stored.seq + 1;
-                let is_full = entry.len() >= ANSWER_BYTES_MAX && !entry.is_inside_chunk();
+                let is_full = entry.weight() >= ANSWER_BYTES_MAX && !entry.is_inside_chunk();
                 if next == run.end() || is_full {
                     return Ok(next);
                 }

@@ -72,7 +72,7 @@ impl Outgoing {
     /// The next entry of relocated messages. It is empty after the last one.
     pub(super) fn next_entry(&mut self, journal: &Journal) -> io::Result<EntryBuilder> {
         let mut entry = EntryBuilder::default();
-        while entry.len() < CHUNK_BYTES_MAX || entry.is_inside_chunk() {
+        while entry.weight() < CHUNK_BYTES_MAX || entry.is_inside_chunk() {
             match self.found.front() {
                 Some((references, _))
                     if !entry.is_empty() && !entry.has_slots(references.len()) =>

@@ -77,6 +77,8 @@ pub struct EntryBuilder {
     /// Where the last Settle op begins, if it is the last op: ranges are added to it.
     open_settle: Option<(usize, u16, u8)>,
     pub(super) open_chunk: Option<OpenChunk>,
+    /// The messages that were added in chunks.
+    pub(super) chunk_messages: usize,
     /// The offset of this node's clock ahead of the one that timestamped the messages, if known.
     ahead_ms: Option<i64>,
     /// The end of the first op, which is not in `buf` and does not count in the op's length yet. See
@@ -126,6 +128,7 @@ impl EntryBuilder {
             last: None,
             open_settle: None,
             open_chunk: None,
+            chunk_messages: 0,
             ahead_ms: None,
             omitted: None,
             reference_at: 0,

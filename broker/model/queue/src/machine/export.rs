@@ -214,7 +214,7 @@ impl Copier<'_> {
                 state.bytes += u64::from(message.body_len());
             }
         }
-        match self.entry.len() >= ENTRY_BYTES && !self.entry.is_inside_chunk() {
+        match self.entry.weight() >= ENTRY_BYTES && !self.entry.is_inside_chunk() {
             true => self.flush(),
             false => Ok(()),
         }

@@ -487,7 +487,7 @@ impl Queue {
         ctx: &Ctx<'_>,
     ) -> Result<Option<Stored>, StoreError> {
         if let Some(stream) = &mut self.stream {
-            stream.take_unpacked(cursor.next);
+            stream.take_unpacked();
         }
         let next = self.find(index, cursor, ctx)?;
         if let (Some(stored), Some(stream)) = (&next, &mut self.stream)

@@ -122,7 +122,7 @@ pub(super) fn entries(
             let add = |entry: &mut EntryBuilder| {
                 if let (Some(chunk), Some(last), &[place]) = (&chunk, last_position, &positions[..])
                 {
-                    let is_added = entry.len() < ENTRY_BYTES
+                    let is_added = entry.weight() < ENTRY_BYTES
                         && entry.restore_chunk(place, chunk, sharing.redelivered);
                     if let Some(Append { task, .. }) = append.filter(|_| is_added) {
                         let position = last + 1;
@@ -130,7 +130,7 @@ pub(super) fn entries(
                     }
                     return is_added;
                 }
-                entry.len() < ENTRY_BYTES
+                entry.weight() < ENTRY_BYTES
                     && sharing.state.restore(
                         entry,
                         &positions,

@@ -143,7 +143,7 @@ impl Input {
                     progress.update("Verifying", done, total);
                     done += message.places.len() as u64;
                     // The reader has checked the numbers of the queues.
-                    let mut unshared_bytes = message.body.len() as u64;
+                    let mut uncounted_chunk = message.chunk();
                     for place in message
                         .places
                         .iter()
@@ -153,12 +153,13 @@ impl Input {
                             (&mut totals[place.queue as usize], message.body.len() as u64);
                         sum.messages += 1;
                         sum.dead_letters += u64::from(place.state.is_dead_letter());
-                        // The messages of a chunk share its body.
-                        sum.body_bytes += match message.chunk_end {
-                            Some(_) => std::mem::take(&mut unshared_bytes),
-                            None => bytes,
-                        };
-                        sum.body_bytes_max = sum.body_bytes_max.max(bytes);
+                        if message.chunk_end.is_none() {
+                            sum.body_bytes += bytes;
+                            sum.body_bytes_max = sum.body_bytes_max.max(bytes);
+                        } else if let Some(chunk) = uncounted_chunk.take() {
+                            sum.body_bytes += bytes;
+                            sum.body_bytes_max = chunk.body_bytes_max(sum.body_bytes_max);
+                        }
                         has_states |= place.has_state();
                     }
                 }

@@ -13,6 +13,8 @@ use crate::protocol::{Done, QueueName};
 
 /// Size at which a batch of messages is sent.
 const BATCH_BYTES: usize = 2 << 20;
+/// The number of messages in chunks at which a batch is sent. Compressed ones take almost no bytes.
+const BATCH_CHUNK_MESSAGES: usize = 1 << 16;
 /// Limit on the data in one request. With base64 and the names of queues, a request stays below the
 /// HTTP API's limit of 20 MB.
 const PART_BYTES: usize = 4 << 20;
@@ -108,7 +110,10 @@ pub(super) fn send_messages(
             done += message.places.len() as u64;
             batch.add(&message);
         }
-        if batch.data.len() >= BATCH_BYTES || batch.queues.len() >= BATCH_QUEUES {
+        if batch.data.len() >= BATCH_BYTES
+            || batch.chunk_messages >= BATCH_CHUNK_MESSAGES
+            || batch.queues.len() >= BATCH_QUEUES
+        {
             std::mem::take(&mut batch).send(target, done)?;
             progress.update("Restoring", done, total);
         }
@@ -127,6 +132,8 @@ struct Batch {
     data: Vec<u8>,
     /// The places of all its messages.
     places: u64,
+    /// Those of them that are in chunks.
+    chunk_messages: usize,
 }
 
 impl Batch {
@@ -156,6 +163,7 @@ impl Batch {
 
     fn add(&mut self, message: &MessageRecord<'_>) {
         self.places += message.places.len() as u64;
+        self.chunk_messages += message.chunk_end.map_or(0, |_| message.places.len());
         let at = self.data.len();
         self.data.extend_from_slice(&[0; 4]);
         message.encode_head(&mut self.data);

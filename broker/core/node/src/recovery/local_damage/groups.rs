@@ -115,7 +115,7 @@ impl Scrubber {
         let mut written = 0;
         while messages.peek().is_some() {
             let (mut entry, mut places) = (EntryBuilder::default(), Vec::new());
-            while (entry.len() < ENTRY_BYTES || entry.is_inside_chunk())
+            while (entry.weight() < ENTRY_BYTES || entry.is_inside_chunk())
                 && let Some((seq, message)) = messages.next()
             {
                 entry.relocated(&[(queue, seq)], &message);

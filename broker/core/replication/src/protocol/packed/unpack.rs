@@ -187,6 +187,9 @@ impl References {
             let chunk = message.chunk_of_view().map(|(op, _)| op);
             let chunk = chunk.filter(|op| op.split_op()[1].len() == reference.length);
             let message = chunk.unwrap_or(message);
+            if message.is_slow_to_unpack() {
+                return;
+            }
             let [_, content, _] = message.split_op();
             run_blocking(content.len(), || {
                 if content.len() == reference.length

@@ -96,6 +96,7 @@ impl EntryBuilder {
             last: None,
             open_settle: None,
             open_chunk: None,
+            chunk_messages: 0,
             ahead_ms: None,
             omitted: None,
             reference_at: 0,

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use leveret_amqp10_codec::internal::store_verbatim;
 use leveret_stream_codec::internal::{NewChunk, StoredChunk};
 
 use super::{set_window, window};
@@ -9,6 +10,7 @@ use crate::entry::{
     BodyBuffer, EntryBuilder, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_CHUNK,
     KIND_RELOCATED_CHUNK, MESSAGE_HEADER, Message, RESTORES, pad8,
 };
+use crate::overhead::FIXED_OVERHEAD_BYTES;
 use crate::{QueueId, Seq};
 
 /// A chunk outside an entry, as a backup has it.
@@ -32,6 +34,21 @@ impl SavedChunk<'_> {
         StoredChunk::parse(self.descriptor, self.data).is_some_and(|chunk| {
             !self.window.is_empty() && self.window.end <= chunk.records && chunk.crc_matches()
         })
+    }
+
+    /// The greater of `known` and the size of the largest body among its records.
+    pub fn body_bytes_max(&self, mut known: u64) -> u64 {
+        let chunk = StoredChunk::parse(self.descriptor, self.data);
+        if let Some(chunk) = chunk.filter(|chunk| u64::from(chunk.unpacked_bytes) > known) {
+            let mut properties = Vec::new();
+            // The records before an invalid entry are the only ones with a body.
+            let _ = chunk.for_each_message(|message, _| {
+                if message.len() as u64 > known {
+                    known = known.max(store_verbatim(message, None, &mut properties).len() as u64);
+                }
+            });
+        }
+        known
     }
 
     /// Its messages.
@@ -93,6 +110,14 @@ impl EntryBuilder {
         true
     }
 
+    /// The size that a caller limits. Compressed messages can be far smaller than the work of
+    /// applying or reading them, so each message of a chunk adds a fixed amount.
+    #[doc(hidden)]
+    #[inline]
+    pub fn weight(&self) -> usize {
+        self.len() + self.chunk_messages * FIXED_OVERHEAD_BYTES as usize
+    }
+
     /// Whether the last relocated message is followed by another of its chunk. A caller must not
     /// finish a full entry then, because the next one would have to repeat the whole chunk.
     #[doc(hidden)]
@@ -122,6 +147,7 @@ impl EntryBuilder {
         let at = if let Some(OpenChunk { at, .. }) = self.open_chunk.filter(|_| continues) {
             let first = window(&self.buf[at..]).start;
             set_window(&mut self.buf[at..], first..index + 1);
+            self.chunk_messages += 1;
             at
         } else {
             let (_, routing_key, descriptor, data) = op.content();
@@ -171,6 +197,7 @@ impl EntryBuilder {
             self.reserve_large(op_bytes, 1);
         }
         self.set_durable();
+        self.chunk_messages += chunk.window.len();
         let slot = self.slot(stream);
         let kind = seq.map_or(KIND_CHUNK, |_| KIND_RELOCATED_CHUNK);
         let at = self.begin(kind, FLAG_PERSISTENT, 1);

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use leveret_amqp10_codec::internal::{store_opaque, store_verbatim};
 
 use super::{parse, share, window};
-use crate::entry::{EntryBuf, EntryBuilder, EntryReader, Message, NewMessage, OpRef};
+use crate::entry::{EntryBuf, EntryBuilder, EntryReader, MemoryGauge, Message, NewMessage, OpRef};
 use crate::overhead::{self, FIXED_OVERHEAD_BYTES};
 
 /// Converted properties can be far larger than their input. Once an unpacked chunk exceeds this
@@ -66,11 +66,11 @@ impl Views {
     /// The entry that has a record as an ordinary op, and the position of that op.
     #[inline(never)]
     pub fn unpacked(&self, index: u16) -> (&Arc<EntryBuf>, u32) {
-        let Unpacked(entry, positions) = self.unpacked.get_or_init(|| self.unpack());
+        let Unpacked(entry, positions) = self.unpacked.get_or_init(|| self.unpack(self.op.gauge()));
         (entry, positions[usize::from(index)])
     }
 
-    fn unpack(&self) -> Unpacked {
+    fn unpack(&self, gauge: Option<Arc<MemoryGauge>>) -> Unpacked {
         let (routing_key, records) = (self.op.routing_key(), usize::from(self.records));
         let fixed_bytes = FIXED_OVERHEAD_BYTES as usize + routing_key.len();
         // The stated size is not trusted with an allocation.
@@ -110,7 +110,7 @@ impl Views {
         if self.op.may_be_again() {
             entry.may_be_again();
         }
-        Unpacked(entry.finish(self.op.gauge()), positions)
+        Unpacked(entry.finish(gauge), positions)
     }
 }
 
@@ -175,13 +175,24 @@ impl Message {
     }
 
     /// Whether it is a view of a large chunk that has not been unpacked yet.
+    #[doc(hidden)]
     #[inline]
-    pub(crate) fn is_slow_to_unpack(&self) -> bool {
+    pub fn is_slow_to_unpack(&self) -> bool {
         self.view().is_some_and(|(views, _)| {
             let record_bytes = u64::from(views.record_bytes) + u64::from(FIXED_OVERHEAD_BYTES);
             record_bytes * u64::from(views.records) > QUICK_BYTES_MAX
                 && views.unpacked.get().is_none()
         })
+    }
+
+    /// Unpacks the chunk of a view now, into memory that `gauge` counts.
+    #[doc(hidden)]
+    pub fn unpack_counted(&self, gauge: &Arc<MemoryGauge>) {
+        if let Some((views, _)) = self.view() {
+            views
+                .unpacked
+                .get_or_init(|| views.unpack(Some(Arc::clone(gauge))));
+        }
     }
 
     /// The message as an ordinary op, which can be sent to another node.

@@ -1,16 +1,19 @@
 //! Unpacks a large chunk on another thread, for a consumer that needs its single messages.
 
 use super::{Stream, end_with_chunk};
-use crate::{Seq, Store, StoreError, Stored};
+use crate::{Store, StoreError, Stored};
 
 impl Stream {
-    /// Caches the chunk that has been unpacked for a consumer at `next`. Its slice may be gone.
-    pub(super) fn take_unpacked(&mut self, next: Seq) {
-        let is_ready = |first: &mut Stored| first.seq == next && !first.message.is_slow_to_unpack();
-        if let Some(first) = self.unpacking.take_if(is_ready) {
-            let mut messages = vec![first];
+    /// Caches a chunk that another thread has finished. Its slice may be gone.
+    #[inline]
+    pub(super) fn take_unpacked(&mut self) {
+        if let Some(first) = self
+            .unpacking
+            .take_if(|first| !first.message.is_slow_to_unpack())
+        {
+            let (from, mut messages) = (first.seq, vec![first]);
             end_with_chunk(&mut messages);
-            self.keep(next, messages);
+            self.keep(from, messages);
         }
     }
 
@@ -20,12 +23,7 @@ impl Stream {
         if !store.defer() {
             return Ok(());
         }
-        // The consumer of an unpacked chunk may have left.
-        let is_awaited = |first: &Stored| {
-            let mut cursors = self.cursors.iter().flatten();
-            first.message.is_slow_to_unpack() || cursors.any(|cursor| cursor.next == first.seq)
-        };
-        if !self.unpacking.as_ref().is_some_and(is_awaited) {
+        if self.unpacking.is_none() {
             let message = stored.message.clone();
             self.unpacking = Some(stored.clone());
             store.spawn(Box::new(move || drop(message.unpacked())));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use leveret_queue::{Message, Seq};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::QueueInfo;
 
 use super::replay::Replay;
@@ -139,6 +140,13 @@ impl StreamReader {
         {
             self.split_first();
         }
+        if let Some((_, first)) = self.unread.front()
+            && first.is_slow_to_unpack()
+        {
+            run_blocking(LONG_BYTES, || {
+                first.unpack_counted(client.base.bodies().gauge())
+            });
+        }
     }
 
     /// Starts a replay if the reader is behind.
@@ -226,7 +234,7 @@ impl StreamReader {
         let readable = self
             .unread
             .iter()
-            .take_while(|(_, message)| !self.needs_split(message));
+            .take_while(|(_, message)| !self.needs_split(message) && !message.is_slow_to_unpack());
         readable.map(move |next @ (_, message)| StreamMessage {
             offset: seqs_of(next).start.saturating_sub(1),
             timestamp_ms: message.time_ms().saturating_add_signed(wall_offset_ms),
@@ -268,11 +276,14 @@ impl StreamReader {
             let is_first = channel.flow.streamed(self.stream(), messages);
             channel.schedule_stats(client, is_first);
         }
+        // The chunk of a view would have to be unpacked again.
+        let is_unpacked = |(_, first): &(Seq, Message)| first.chunk_of_view().is_some();
         if self.unread.is_empty()
-            || self
-                .replay
-                .as_mut()
-                .is_some_and(|replay| replay.gives_up_block(client))
+            || !self.unread.front().is_some_and(is_unpacked)
+                && self
+                    .replay
+                    .as_mut()
+                    .is_some_and(|replay| replay.gives_up_block(client))
         {
             self.unread = VecDeque::new();
         }
