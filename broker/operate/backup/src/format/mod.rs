@@ -14,7 +14,8 @@ pub(crate) use reader::{FormatError, Reader, Record};
 
 const MAGIC: &[u8; 8] = b"LVRTBKUP";
 /// The newest version that this release writes and reads.
-pub(crate) const VERSION: u32 = 3;
+/// There is no version 3: no checksum covers the number, so any two must differ in two bits.
+pub(crate) const VERSION: u32 = 4;
 /// The version without chunks, which is written below cluster version 9 and without streams.
 pub(crate) const VERSION_2: u32 = 2;
 /// The version without states, notes and pauses, which is written below cluster version 8.

@@ -7,6 +7,7 @@ use leveret_topology::internal::Command;
 
 use super::{
     Kind, MAGIC, MessageRecord, Note, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION, VERSION_1,
+    VERSION_2,
 };
 
 /// The reason why a file cannot be read.
@@ -110,7 +111,7 @@ impl<R: Read> Frames<R> {
         read?;
         self.read(4)?;
         match self.pop_u32() {
-            VERSION_1..=VERSION => Ok(()),
+            VERSION_1 | VERSION_2 | VERSION => Ok(()),
             other => Err(FormatError::Version(other)),
         }
     }
