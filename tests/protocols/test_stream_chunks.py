@@ -105,11 +105,14 @@ def test_length_limit_follows_the_compressed_size(node, name):
     assert [offset for offset, _ in read_all(node, name, 4000 - first)] == list(range(first, 4000))
 
 
-def test_duplicates_are_cut_from_a_chunk_whose_ids_have_gaps(node, wire, name):
+def test_duplicates_are_cut_from_a_chunk_whose_ids_have_gaps(node, wire, name, tmp_path):
     send(wire, [sized(b"a"), batch([b"b", b"c"])], ids=[3, 10])
     send(wire, [sized(b"a"), batch([b"b", b"c"]), sized(b"d"), sized(b"a"), batch([b"e", b"f"])], ids=[3, 10, 11, 3, 40])
     assert wire.sequence(name, "writer") == 40
-    assert read_all(node, name, 6) == list(enumerate([b"a", b"b", b"c", b"d", b"e", b"f"]))
+    run(node, "backup", tmp_path / "backup")
+    run(node, "restore", tmp_path / "backup", "--queue", name, "--as", f"{name}-copy")
+    for stream in name, f"{name}-copy":
+        assert read_all(node, stream, 6) == list(enumerate([b"a", b"b", b"c", b"d", b"e", b"f"]))
 
 
 @pytest.mark.parametrize("per_frame", [1, 100])

@@ -228,7 +228,7 @@ impl Messages {
             };
             match message.chunk_of_view().filter(|_| self.with_chunks) {
                 Some((chunk, index)) => {
-                    let end = self.read_chunk(node, index, &mut positions)?;
+                    let end = self.read_chunk(node, (chunk, index), &mut positions)?;
                     self.begin_message(chunk.clone(), Some(end), &positions, &mut data);
                 }
                 None => self.begin_message(message, None, &positions, &mut data),
@@ -268,14 +268,15 @@ impl Messages {
     fn read_chunk(
         &mut self,
         node: &Node,
-        index: u16,
+        (chunk, index): (&Message, u16),
         positions: &mut Vec<Position>,
     ) -> Result<u16, Failure> {
         let (mut end, mut next_positions) = (index + 1, Vec::new());
         while let Some(message) = self.next_message(node, &mut next_positions)? {
+            // A resent frame, whose duplicates are cut off, can begin at the same index.
             let continues = message
                 .chunk_of_view()
-                .is_some_and(|(_, index)| index == end)
+                .is_some_and(|(op, index)| index == end && op.properties() == chunk.properties())
                 && positions
                     .last()
                     .zip(next_positions.first())
