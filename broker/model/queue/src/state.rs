@@ -103,8 +103,8 @@ impl QueueState {
         }
     }
 
-    /// Returns the number of live messages that the range had.
-    fn settle(&mut self, range: SettledRange, keeps_watermark: bool) -> u64 {
+    /// Returns whether the range had a live message.
+    fn settle(&mut self, range: SettledRange, keeps_watermark: bool) -> bool {
         let mut removed = 0;
         // Messages leave from the highest level first, so the lower ones are rarely searched.
         for level in self.levels.iter_mut().rev().filter(|l| !l.is_empty()) {
@@ -118,7 +118,7 @@ impl QueueState {
             self.delivered_end = self.delivered_end.max(end);
         }
         if removed == 0 {
-            return 0;
+            return false;
         }
         self.bytes = self.bytes.saturating_sub(u64::from(range.bytes));
         self.limit_bytes();
@@ -131,7 +131,7 @@ impl QueueState {
                 self.returns.remove(&seq);
             }
         }
-        removed
+        true
     }
 
     /// Updates a relocated message's location, if it is live.
@@ -234,8 +234,9 @@ pub(crate) fn apply(
                     let keeps_watermark = reader.keeps_watermark();
                     let mut removed = 0;
                     for (range, overhead) in op.ranges_with_overhead() {
-                        let live = target.state.settle(range, keeps_watermark);
-                        removed = share(overhead, live, range.count).saturating_add(removed);
+                        if target.state.settle(range, keeps_watermark) {
+                            removed = overhead.saturating_add(removed);
+                        }
                     }
                     if let Some(count) = target.overhead {
                         // The overhead of damaged messages is an estimate, whose error ends here.
@@ -298,19 +299,6 @@ pub(crate) fn apply(
         }
     }
     Ok(())
-}
-
-/// The part of a range's `overhead` that belongs to `live` of its `count` messages. A replica lacks
-/// the others if a repair has given up the entry that held them, so it has never counted them.
-#[inline]
-fn share(overhead: u64, live: u64, count: u32) -> u64 {
-    if live == 0 {
-        0
-    } else if live >= u64::from(count) {
-        overhead
-    } else {
-        overhead.saturating_mul(live) / u64::from(count)
-    }
 }
 
 /// Consumes an entry's sequence numbers without keeping its messages. The numbers must not be
@@ -376,58 +364,6 @@ fn each_number(op: &OpRef<'_>, table: &mut [(QueueId, Seq)], mut f: impl FnMut(Q
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::SETTLED_PURGED;
-    use crate::entry::batch::BatchBuilder;
-    use crate::overhead::FIXED_OVERHEAD_BYTES;
-    use crate::{
-        Effects, EntryBuilder, Machine, NewMessage, NoStore, Replica, SessionId, Settings,
-    };
-
-    #[test]
-    fn settle_removes_no_overhead_of_messages_that_a_repair_has_given_up() {
-        const QUEUE: QueueId = 1;
-        let session = SessionId {
-            node: 1,
-            incarnation: 1,
-        };
-        let mut replica = Replica::new();
-        replica.create(QUEUE, 0);
-        let queues = [(QUEUE, Settings::default())];
-        let mut leader = Machine::lead(256, &replica, queues, Location(0), 0);
-        let mut effects = Effects::default();
-        effects.allow_overhead(|| true);
-        let [first, _given_up, third] = [(); 3].map(|()| {
-            let message = NewMessage {
-                exchange: b"",
-                routing_key: b"",
-                properties: &[0, 0],
-                body: &[],
-                persistent: true,
-                expiration_ms: None,
-                priority: 0,
-                time_ms: 0,
-            };
-            let mut entry = EntryBuilder::default();
-            entry.enqueue(&[QUEUE], &message, true);
-            leader.admit(&mut entry, 0, &NoStore, &mut effects);
-            entry.finish(None)
-        });
-        let overhead = u64::from(FIXED_OVERHEAD_BYTES) + 2;
-        let first_two = SettledRange {
-            first: 1,
-            count: 2,
-            bytes: 0,
-        };
-        let mut settle = EntryBuilder::default();
-        settle.settle_with_overhead(QUEUE, SETTLED_PURGED, first_two, 2 * overhead);
-        for (number, entry) in (1..).zip([first, third, settle.finish(None)]) {
-            let mut batch = BatchBuilder::default();
-            batch.entry(session, number, &entry);
-            let applied = replica.apply(&batch.finish(None), Location(8), Location(0));
-            assert!(!applied.unwrap().has_gap());
-        }
-        assert_eq!(replica.stored_bytes(QUEUE), Some(overhead));
-    }
 
     #[test]
     fn no_message_is_far_from_the_start_of_its_run() {
