@@ -419,16 +419,25 @@ def test_close_of_an_amqp10_connection_waits_for_its_settled_message(full, pool)
     until(lambda: full.api.get(f"/queues/{full.name}/q").json["messages"] == 4, "the message arrives")
 
 
-@pytest.mark.parametrize("is_settled", [False, True])
-def test_large_blocked_message_closes_its_new_amqp10_link_and_not_the_consumers(full, is_settled):
+def test_large_settled_message_of_a_new_amqp10_link_waits_and_is_not_lost(full, pool):
+    sender = full.client(Amqp10)
+    sender.connection.wait(lambda: sender.sender.credit == 1)
+    sender.sender.link.send(proton.Message(bytes(600_000), address="/queues/q", inferred=True)).settle()
+    closing = pool.submit(sender.close)
+    with pytest.raises(TimeoutError):
+        closing.result(0.5)
+    full.limit(-1)
+    closing.result(DEADLINE_S)
+    until(lambda: full.api.get(f"/queues/{full.name}/q").json["messages"] == 4, "the message arrives")
+
+
+def test_large_blocked_message_closes_its_new_amqp10_link_and_not_the_consumers(full):
     worker = full.client(Amqp10)
     worker.connection.wait(lambda: worker.sender.credit == 1)
     delivery = worker.sender.link.send(proton.Message(bytes(600_000), address="/queues/q", inferred=True))
-    if is_settled:
-        delivery.settle()
     with pytest.raises(proton.utils.LinkDetached, match="amqp:resource-limit-exceeded"):
         worker.connection.wait(lambda: False, timeout=10)
-    assert is_settled or delivery.remote_state == proton.Delivery.REJECTED
+    assert delivery.remote_state == proton.Delivery.REJECTED
     drain(worker)
     full.reaches(0, False)
 

@@ -188,8 +188,14 @@ impl Connection {
             }
         }
         if link.is_new_in_block {
-            // Its message is held or refused.
-            return true;
+            // Its message is held or refused. A settled one has no outcome, so it is never refused.
+            let Ok([handle, _, _, _, settled]) = frame.performative.fields() else {
+                return true;
+            };
+            let is_settled = settled.flag().unwrap_or(false)
+                || (link.partial.as_ref()).is_some_and(|partial| partial.unsettled_id.is_none());
+            let exceeds_room = |handle| self.exceeds_room(frame.channel, handle, frame.payload);
+            return !(is_settled && handle.number().is_ok_and(exceeds_room));
         }
         let has_allowance = *allowance > 0;
         *allowance = allowance.saturating_sub(frame.size);
