@@ -150,7 +150,11 @@ impl Invocation {
             .filter(|digits| !digits.is_empty());
         let words = Vec::from_iter(letters.chars().skip(1).map(|letter| format!("-{letter}")));
         let is_known = !words.is_empty() && words.iter().all(|word| self.switch(word).is_some());
-        is_known.then(|| words.into_iter().chain(digits.map(str::to_owned)).collect())
+        // After a switch without a value, the digits would become an argument, such as a password.
+        let last = words.last().and_then(|word| self.switch(word));
+        let has_place = digits.is_none() || last.is_some_and(|last| last.takes != Takes::Nothing);
+        (is_known && has_place)
+            .then(|| words.into_iter().chain(digits.map(str::to_owned)).collect())
     }
 
     fn word(&mut self, tool: Tool, word: String) {
@@ -305,6 +309,13 @@ mod tests {
         ] {
             assert_eq!(format!("{:?}", read(other)), format!("{:?}", read(plain)));
         }
+    }
+
+    #[test]
+    fn digits_after_a_switch_without_a_value_are_no_argument() {
+        let read = read("change_password bob -s123");
+        assert_eq!(read.args, ["bob"]);
+        assert_eq!(read.invalid.len(), 1);
     }
 
     #[test]
