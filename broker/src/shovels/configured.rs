@@ -56,8 +56,14 @@ impl Parts {
     fn add(&mut self, side: &str, list: &Term) -> Parsed<()> {
         let properties = items(list)?.iter().map(property);
         let mut properties = properties.collect::<Parsed<Vec<_>>>()?;
-        if properties.iter().any(|(key, _)| *key == "source") {
-            // Only the older form has the queue beside its source.
+        let names_queue = |source: &Term| {
+            let keys = items(source).unwrap_or_default().iter().map(property);
+            keys.flatten()
+                .any(|(key, _)| matches!(key, "queue" | "source_address"))
+        };
+        let source = properties.iter().find(|(key, _)| *key == "source");
+        if source.and_then(|(_, term)| *term).is_some_and(names_queue) {
+            // The source's own queue overrides the one beside it, which is the older form.
             properties.retain(|(key, _)| *key != "queue");
         }
         for (key, term) in properties {

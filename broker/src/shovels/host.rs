@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
+use leveret_queue::Store;
 use leveret_shovel::shovel::Host;
 use leveret_topology::internal::{Command, ShovelId};
 use leveret_topology::{QueueId, QueueType};
@@ -74,6 +75,10 @@ impl Host for InProcess {
 
     fn stores_originals(&self) -> bool {
         ClusterFeature::Originals.is_on(self.node.base())
+    }
+
+    fn stores_annotations(&self) -> bool {
+        self.node.bodies().keeps_amendments()
     }
 
     fn cluster_name(&self) -> String {

@@ -39,4 +39,8 @@ pub trait Host: Send + Sync + 'static {
     fn stores_originals(&self) -> bool {
         false
     }
+    /// Whether every node can store the annotations that a shovel adds to a message.
+    fn stores_annotations(&self) -> bool {
+        false
+    }
 }

@@ -31,7 +31,8 @@ impl Watch for Watching<'_> {
             dest_uri: self.dest_uri,
             now_ms: self.shovel.host.now_ms(),
         };
-        self.shovel.definition.forward(delivery, &way)
+        let definition = &self.shovel.definition;
+        definition.forward_to_host(delivery, &way, self.shovel.host.stores_annotations())
     }
 
     fn skips(&mut self, delivery: &Delivery) -> bool {
