@@ -413,6 +413,9 @@ def test_message_whose_ack_a_full_disk_has_dropped_returns_with_the_flag(launch,
             consumer.ack(delivery.delivery_tag)
             acked.add(delivery.body)
     consumer.deliveries(1)
+    # A checkpoint would store the dropped acks as soon as the disk has room.
+    checkpoints = server.data_dir / "checkpoints"
+    subprocess.run(["mount", "--bind", "-o", "ro", checkpoints, checkpoints], check=True)
     (small_disk / "filler").unlink()
     wait(lambda: is_confirmed(20_000), "room for a message")
     # A change of the queue makes it review its bounds, and the confirm follows their fsync.
@@ -420,6 +423,7 @@ def test_message_whose_ack_a_full_disk_has_dropped_returns_with_the_flag(launch,
     channel.call("tx.commit")
     assert is_confirmed(1)
     server.kill()
+    subprocess.run(["umount", checkpoints], check=True)
     server.start()
     channel = Wire.opened(address(server)).channel()
     left = channel.declare("q", passive=True).message_count
