@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 SEGMENT_HEADER_BYTES, RECORD_HEADER_BYTES = 4096, 40
 ENTRY_RECORD, METADATA_GROUP = 1, 0
-ENQUEUE, SETTLE = 1, 2
+ENQUEUE, SETTLE, CHUNK = 1, 2, 7
 FIRST_REFUSED_SLOT = 0xFFFE
 # Bit 63 of a queue id is a mark.
 ID_MASK = (1 << 63) - 1
@@ -41,7 +41,9 @@ def live_messages(data_dir: Path) -> dict[int, dict[int, Stored]]:
         at = 16
         for _ in range(ops):
             kind, flags, slots, length = struct.unpack_from("<BBHI", entry, at)
-            if kind == ENQUEUE:
+            if kind == CHUNK:
+                assert struct.unpack_from("<HH", entry, at + 20) == (0, 1), "a chunk must have one message"
+            if kind in (ENQUEUE, CHUNK):
                 body, properties, exchange, key = struct.unpack_from("<IIBB", entry, at + 8)
                 for slot in struct.unpack_from(f"<{slots}H", entry, at + 32):
                     if slot < FIRST_REFUSED_SLOT:
