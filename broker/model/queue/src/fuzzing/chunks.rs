@@ -98,8 +98,22 @@ pub(super) fn check_entry(entry: &Arc<EntryBuf>) {
             .iter()
             .map(|(_, message)| message.message_count())
             .sum();
-        assert_eq!(first + count, wanted.start);
+        assert_eq!(first.saturating_add(count), wanted.start);
     }
+}
+
+#[test]
+fn chunk_with_an_exchange_name_is_malformed() {
+    let mut sample = samples().swap_remove(0);
+    // The lengths of the exchange name and the routing key.
+    sample.swap(crate::entry::HEADER + 16, crate::entry::HEADER + 17);
+    let entry = EntryBuf::owned(sample, None);
+    assert!(
+        EntryReader::new(&entry)
+            .unwrap()
+            .ops()
+            .any(|op| op.is_err())
+    );
 }
 
 #[test]

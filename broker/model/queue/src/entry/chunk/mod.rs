@@ -61,7 +61,10 @@ pub(super) fn share(bytes: u32, index: u16, records: u16) -> u32 {
 
 /// The chunk in an op, if that is a well-formed chunk op.
 pub(super) fn parse(op: &[u8]) -> Option<StoredChunk<'_>> {
-    let (_, _, descriptor, data) = Message::content_of(op).filter(|_| is_chunk(op[0]))?;
+    // A stream client publishes to no exchange, and a relocation would not copy its name.
+    let ([], _, descriptor, data) = Message::content_of(op).filter(|_| is_chunk(op[0]))? else {
+        return None;
+    };
     let (chunk, window) = (StoredChunk::parse(descriptor, data)?, window(op));
     (!window.is_empty() && window.end <= chunk.records).then_some(chunk)
 }
