@@ -211,8 +211,9 @@ pub(crate) fn apply(
                     || target.keeps == Keeps::Persistent && op.is_persistent();
                 if target.state.use_up(seq) && kept {
                     let priority = match with_default.binary_search(&id) {
-                        Ok(_) => reader.message(&op).priority_in(true),
-                        Err(_) => op.priority(),
+                        // A chunk has no priorities, and would be unpacked for each message.
+                        Ok(_) if op.record().is_none() => reader.message(&op).priority_in(true),
+                        _ => op.priority(),
                     };
                     let level = priority.min(target.max_priority);
                     target
