@@ -44,3 +44,17 @@ def test_requests_have_the_parameters_of_their_protocol(node, asked, kind):
             variables = {f"variable_map.{name}": value for name, value in {"username": user, "vhost": "/", **own}.items()}
             assert ("/resource", {**write, "resource": "exchange", **own}) in asked
             assert ("/topic", {**write, "resource": "topic", "routing_key": "a.b", **variables}) in asked
+
+
+@pytest.mark.leveret_only
+def test_in_process_logins_name_their_virtual_host(node, asked):
+    message = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {}}
+    assert node.api.user("web", "tulip").post("/exchanges/%2F/amq.fanout/publish", message).status == 200
+    uri = "amqp://shovel:tulip@"
+    shovel = {"src-uri": uri, "src-queue": "from", "dest-uri": uri, "dest-queue": "to"}
+    assert node.api.put("/parameters/shovel/%2F/s", {"value": shovel}).status == 201
+    node.api.eventually("/shovels", lambda shovels: [shovel["state"] for shovel in shovels] == ["running"])
+    assert b"leveret.vhost" not in node.api.get("/connections").body
+    node.api.delete("/parameters/shovel/%2F/s")
+    logins = {(parameters["username"], parameters.get("vhost")) for route, parameters in asked if route == "/user"}
+    assert {login for login in logins if login[0] in ("web", "shovel")} == {("web", "/"), ("shovel", "/")}

@@ -101,6 +101,6 @@ impl Connector<'_> {
             frame_max,
             channel_max: 1,
         };
-        Client::open(Box::new(self.host.dial(password.is_none())), &login).await
+        Client::open_local(Box::new(self.host.dial(password.is_none())), &login).await
     }
 }

@@ -15,6 +15,9 @@ use super::uri::{Mechanism, Uri};
 use super::{Client, Closed, FRAME_MAX, Wire, short};
 use crate::tls;
 
+/// The client property in which an in-process client names its virtual host before the login.
+const VHOST_PROPERTY: &str = "leveret.vhost";
+
 /// The credentials and the limits for a handshake.
 #[derive(Debug, Clone)]
 pub struct Login<'a> {
@@ -95,9 +98,27 @@ impl Client {
     /// # Errors
     /// The peer refuses the connection or does not speak AMQP.
     pub async fn open(stream: Box<dyn Wire>, login: &Login<'_>) -> Result<Client, Closed> {
+        Client::open_with(stream, login, false).await
+    }
+
+    /// Like [`Client::open`], for the broker in this process. Its authentication backends get the
+    /// virtual host with the login.
+    #[doc(hidden)]
+    pub async fn open_local(stream: Box<dyn Wire>, login: &Login<'_>) -> Result<Client, Closed> {
+        Client::open_with(stream, login, true).await
+    }
+
+    async fn open_with(
+        stream: Box<dyn Wire>,
+        login: &Login<'_>,
+        is_in_process: bool,
+    ) -> Result<Client, Closed> {
         let mut client = Client::over(stream);
         client.asks_for_originals = login.name.starts_with("Federation link ");
-        let properties = properties(login.name, client.asks_for_originals);
+        let mut properties = properties(login.name, client.asks_for_originals);
+        if is_in_process {
+            properties.insert(VHOST_PROPERTY, login.vhost);
+        }
         client.start(login, properties).await?;
         let tune = client.tune().await?;
         let lower = |ours: u32, theirs: u32| match (ours, theirs) {
@@ -119,7 +140,7 @@ impl Client {
     /// Logs in to the broker in this process and opens a channel.
     ///
     /// The peer is trusted, so the client accepts its limits and frames of any size. It sends no
-    /// heartbeats and no client properties.
+    /// heartbeats, and listings show no client properties.
     ///
     /// # Errors
     /// The broker refused the login or the virtual host.
@@ -141,7 +162,9 @@ impl Client {
         };
         let mut client = Client::over(stream);
         client.inbound_frame_max = 0;
-        client.start(&login, FieldTable::new()).await?;
+        let mut properties = FieldTable::new();
+        properties.insert(VHOST_PROPERTY, vhost);
+        client.start(&login, properties).await?;
         let tune = client.tune().await.map_err(|closed| match closed {
             // Without `authentication_failure_close`, the broker refuses a login by disconnecting.
             Closed::Lost(_) => Closed::Refused(

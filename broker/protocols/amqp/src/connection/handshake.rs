@@ -37,6 +37,9 @@ impl Handshake {
     }
 }
 
+/// The client property in which an in-process client names its virtual host before the login.
+const VHOST_PROPERTY: &str = "leveret.vhost";
+
 /// The maximum frame size until connection.tune-ok.
 pub(super) fn initial_frame_max(client: &ClientSession) -> u32 {
     let config = client.configuration();
@@ -158,7 +161,15 @@ impl Connection {
             handshake.capabilities = capabilities.clone();
         }
         handshake.client_name = client_name;
-        let properties = leveret_topology::arguments_to_json(&m.client_properties);
+        let mut properties = leveret_topology::arguments_to_json(&m.client_properties);
+        // As in RabbitMQ, the backends get the virtual host of an in-process client with its login.
+        let is_in_process = self.core.client.peer().is_some_and(|peer| peer.within);
+        if is_in_process && let Some(vhost) = text(VHOST_PROPERTY) {
+            self.core.client.announce_login(&vhost, None);
+            if let Some(shown) = properties.as_object_mut() {
+                shown.remove(VHOST_PROPERTY);
+            }
+        }
         handshake.client_properties = properties.to_string().into();
         let wanted = m.mechanism.to_string_lossy().into_owned();
         let Some(mechanism) = self.mechanisms().find(|known| known.name() == wanted) else {
