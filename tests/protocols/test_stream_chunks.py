@@ -65,6 +65,13 @@ def test_properties_are_stored_once(node, wire, name):
     assert sizes(node, name, 100) < 100 * (len(properties) + 20)
 
 
+def test_head_timestamp_comes_from_a_chunk(node, wire, name):
+    # The tenth of the properties is the creation time.
+    properties = b"\0Ss\xc0\x13\x0a" + b"\x40" * 9 + b"\x83" + (1_000_000).to_bytes(8)
+    wire.publish(*[properties + data_section(b"21.5")] * 100)
+    node.api.eventually(f"/queues/%2F/{name}", lambda queue: queue.get("head_message_timestamp") == 1000)
+
+
 def test_compressed_batch_keeps_its_size_through_a_backup(node, wire, name, tmp_path):
     messages = [b"%04d" % number + b"reading " * 100 for number in range(3000)]
     entries = [batch(messages[start:start + 500], GZIP, gzip.compress) for start in range(0, 3000, 500)]

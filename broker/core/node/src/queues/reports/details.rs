@@ -33,10 +33,11 @@ type ColdHead = (Seq, Head);
 pub(super) struct ColdHeads(Mutex<FxHashMap<(QueueId, usize), ColdHead>>);
 
 fn head_of(message: &Message) -> Head {
-    // A listing does not unpack a stream's chunk.
-    let single = Some(message).filter(|message| message.chunk_of_view().is_none());
+    // A listing does not unpack a large chunk of a stream.
+    let readable = Some(message).filter(|message| !message.is_slow_to_unpack());
+    let properties = readable.map(|message| PropertiesRef::new(message.properties()));
     Head {
-        timestamp: single.and_then(|message| PropertiesRef::new(message.properties()).timestamp()),
+        timestamp: properties.and_then(|properties| properties.timestamp()),
         overhead: message.overhead(),
     }
 }
