@@ -8,6 +8,7 @@ import pytest
 from harness.amqp10 import Client
 from harness.cluster import Cluster, name_of
 from harness.federation import take, until
+from harness.management import start
 from harness.options import address
 from proton import Delivery, Message, symbol, timestamp
 from wire import Wire
@@ -170,6 +171,19 @@ def test_delivery_time_survives_a_restart_and_exceeds_the_longest_retry(launch):
         node.kill()
         with Client(node.start()) as client:
             assert_delayed(client, queue, due)
+
+
+def test_delayed_message_is_counted_after_a_change_of_the_mode(launch):
+    node, api, _ = start(launch, **{"leveret.compatibility": "rabbitmq-4.3"})
+    with node:
+        with Client(node) as client:
+            client.fill(queue := client.queue(queue_type="quorum"), "job")
+            delay(client, queue, 3600)
+        api.eventually("/queues", lambda queues: queues[0].get("messages_delayed") == 1)
+        node.kill()
+        node.settings["leveret.compatibility"] = "rabbitmq-4"
+        node.start()
+        api.eventually("/queues", lambda queues: queues[0].get("messages_delayed") == 1)
 
 
 def test_delivery_time_survives_the_loss_of_the_leader(shared, tmp_path):

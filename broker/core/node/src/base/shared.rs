@@ -1,6 +1,7 @@
 //! The bottom row of a node's parts, which all other parts share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use leveret_bytes::internal::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
@@ -59,6 +60,8 @@ pub struct Base {
     pub(crate) call_views: CallViews,
     pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) long_work: LongWork,
+    /// Whether any queue has had the rules of RabbitMQ 4.3 since the node started.
+    pub(crate) has_seen_rabbitmq_43_queue: AtomicBool,
     /// The bound addresses of the inter-node listener.
     pub(crate) inter_node_addresses: parking_lot::Mutex<Vec<std::net::SocketAddr>>,
     /// Notified when a group's next timer moves earlier.

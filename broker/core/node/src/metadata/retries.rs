@@ -1,7 +1,9 @@
 //! Passes the settings for requeued messages from the metadata to the queue machines.
 
+use std::sync::atomic::Ordering;
+
 use leveret_queue::Retry;
-use leveret_topology::internal::Command;
+use leveret_topology::internal::{Command, QuorumRules};
 use leveret_topology::{Outcome, QueueInfo, Topology};
 
 use crate::MetadataLog;
@@ -22,6 +24,13 @@ fn resends_expired(queue: &QueueInfo) -> bool {
 }
 
 impl MetadataLog {
+    fn note_rules(&self, queue: &QueueInfo) {
+        if QuorumRules::of(queue) == QuorumRules::RabbitMq43 {
+            let has_seen = &self.base.has_seen_rabbitmq_43_queue;
+            has_seen.store(true, Ordering::Release);
+        }
+    }
+
     /// Takes the settings of all queues from a topology that replaces the previous one.
     pub(super) fn load_retries(&self, topology: &Topology) {
         let queues = topology.queues();
@@ -30,12 +39,16 @@ impl MetadataLog {
         let resending = topology.queues().filter(|queue| resends_expired(queue));
         let ids = resending.map(|queue| queue.id.0);
         self.base.bodies.retries().replace_resending(ids.collect());
+        topology.queues().for_each(|queue| self.note_rules(queue));
     }
 
     /// Updates the settings that an applied command may have changed.
     pub(super) fn update_retries(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
         let retries = self.base.bodies.retries();
-        let update = |queue: &QueueInfo| retries.set(queue.id.0, retry_of(topology, queue));
+        let update = |queue: &QueueInfo| {
+            retries.set(queue.id.0, retry_of(topology, queue));
+            self.note_rules(queue);
+        };
         match command {
             Command::DeclareQueue(declare) => {
                 let queue = topology.queue(&declare.vhost, &declare.name);

@@ -168,6 +168,7 @@ pub(super) fn open(
         topology: SharedTopology::new(metadata, topology),
         counters: Default::default(),
         exchange_flows: Default::default(),
+        has_seen_rabbitmq_43_queue: Default::default(),
         logins: Default::default(),
         serving_state: Default::default(),
         scheduler: Arc::default(),

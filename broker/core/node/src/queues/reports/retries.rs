@@ -1,5 +1,7 @@
 //! Counts the messages that wait for a delayed retry.
 
+use std::sync::atomic::Ordering;
+
 use leveret_cluster::GroupId;
 use leveret_queue::internal::Cursor;
 use leveret_queue::{Machine, QueueId, QueueRef};
@@ -53,10 +55,10 @@ impl QueueReports {
         reports
     }
 
-    /// With the rules of RabbitMQ 4.3, a consumer can delay a message in any quorum queue.
+    /// A consumer can delay a message in any queue with the rules of RabbitMQ 4.3, in every mode.
     fn may_have_retries(&self) -> bool {
-        let rules = self.base.compatibility().quorum_rules;
-        self.base.bodies.retries().was_used() || rules.counts_only_failures()
+        self.base.bodies.retries().was_used()
+            || self.base.has_seen_rabbitmq_43_queue.load(Ordering::Acquire)
     }
 
     /// Like [`Self::retry_reports`], for all queues of the cluster. Blocks, so runtime threads must
