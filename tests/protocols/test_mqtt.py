@@ -133,6 +133,13 @@ def test_limits_and_aliases_of_the_client(node, name):
     assert {client.receive()[:2] for _ in range(2)} == {("", b"b"), (f"{name}/s", b"c")}
 
 
+def test_topic_of_one_byte_gets_no_alias(node, name):
+    client = MqttWire(node, name, properties=b"\x22\0\1").subscribe("~").subscribe(name)
+    for topic, properties in ("~", b""), (name, b"\x23\0\1"):
+        client.publish(topic, b"")
+        assert ((got := client.receive()).topic, got.properties) == (topic, properties)
+
+
 def test_shared_subscription_lasts_as_long_as_a_member(node, name):
     shared = f"$share/workers/{name}"
     first, second = (MqttWire(node, name + it, HOUR).subscribe(shared, 2, code=1) for it in "ab")

@@ -389,7 +389,9 @@ impl Sender {
         let is_v5 = self.is_v5();
         let (state, key, body) = (&mut self.deliveries, payload.key, payload.body);
         let known = state.aliases.get(key).copied();
-        let is_new = known.is_none() && state.aliases.len() < usize::from(state.aliases_max);
+        let has_room = state.aliases.len() < usize::from(state.aliases_max);
+        // As in RabbitMQ, a topic of one byte gets no alias, which would only lengthen its packets.
+        let is_new = known.is_none() && has_room && key.len() > 1;
         let new = is_new.then(|| state.aliases.len() as u16 + 1);
         state.topic.clear();
         if known.is_none() {
