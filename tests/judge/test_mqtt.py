@@ -309,6 +309,21 @@ def qos_2_publish(side):
     return summary(client.reply())
 
 
+def has_reason_string(side):
+    client = Client(side).connect("", True, {"authentication": "OTP"})
+    client.socket.close()
+    return client.connack["code"], "reason" in client.connack["properties"]
+
+
+def upgrade_without_write_permission(side):
+    (old := Client(side, 4).connect("c", False)).subscribe([("a", 1)])
+    old.leave()
+    side.api.put(f"/permissions/{q(side.vhost)}/guest", {"configure": ".*", "write": "", "read": ".*"})
+    client = Client(side).connect("c", False)
+    client.socket.close()
+    return client.connack["code"]
+
+
 def effect(key, action, theirs, ours):
     return pytest.param(f"mqtt.{key}", action, theirs, ours, marks=pytest.mark.shows(f"mqtt.{key}"), id=key)
 
@@ -332,6 +347,8 @@ def effect(key, action, theirs, ours):
     effect("alias-of-a-dropped-message", topic_after_a_dropped_message, [["", b"small"]], [["topic", b"small"]]),
     effect("full-queue-code", full_queue, 0x83, 0x97),
     effect("session-queues", session_queues, 3_600_000, 86_400_000),
+    effect("reason-string", has_reason_string, (0x8C, False), (0x8C, True)),
+    effect("session-upgrade", upgrade_without_write_permission, 0x87, 0),
 ])  # fmt: skip
 def test_listed_difference(both, key, action, theirs, ours):
     both.differs(key, action, theirs, ours)
