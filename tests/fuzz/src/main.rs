@@ -51,7 +51,7 @@ const TARGETS: &[(&str, Check, Samples)] = &[
     ("peer-messages", |input| _ = peer::messages(input), FILES),
     ("queue-batch", queue::batch, FILES),
     ("queue-checkpoint", queue::checkpoint, FILES),
-    ("queue-chunks", queue::entry, queue::chunks::samples),
+    ("queue-chunks", queue::entry, leveret_queue::internal::chunk_samples),
     ("queue-entry", queue::entry, FILES),
     ("queue-replica", queue::replica, FILES),
     ("raft-codec", raft::codec, FILES),

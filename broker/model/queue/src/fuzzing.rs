@@ -1,7 +1,7 @@
 //! The functions behind the fuzz targets and the corpus test. They panic when an invariant of the formats does not
 //! hold for the input.
 
-pub mod chunks;
+pub(crate) mod chunks;
 
 use bytes::Bytes;
 use leveret_bytes::ByteReader;

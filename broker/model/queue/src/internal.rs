@@ -6,6 +6,7 @@ pub use crate::dedup::receipt::Receipt;
 pub use crate::entry::chunk::{LastChunk, SavedChunk, read_chunks};
 pub use crate::entry::copies::{find_copies, has_copies};
 pub use crate::entry::tracking::NamedPublish;
+pub use crate::fuzzing::chunks::samples as chunk_samples;
 pub use crate::handover::GroupNotes;
 pub use crate::holds::{Hold, observe_holds};
 pub use crate::machine::bounds::BoundLog;

@@ -9,7 +9,7 @@ use crate::entry::chunk::{LastChunk, read_chunks};
 use crate::entry::{EntryReader, Op};
 use crate::{EntryBuf, EntryBuilder, Message, Seq};
 
-/// Valid inputs of [`super::entry`]: a published and a relocated chunk with each compression.
+/// Valid inputs of the fuzz target for entries: a published and a relocated chunk with each compression.
 pub fn samples() -> Vec<Vec<u8>> {
     let with_properties = b"\0St\xc1\x05\x02\xa1\x01kA\0Su\xa0\x02ab";
     let entries = Compression::ALL.into_iter().flat_map(|compression| {

@@ -15,7 +15,7 @@ fn properties() -> Value {
 #[test]
 fn connection_has_the_bytes_of_release_0_4_0() {
     let details = ConnectionDetails {
-        is_in_process: true,
+        is_in_process: false,
         pending_bytes: 11,
         facts: [("ssl_hash".into(), "sha256".into())].into(),
     };
