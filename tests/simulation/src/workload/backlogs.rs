@@ -34,6 +34,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 /// How long a round continues while no waiting queue has room.
 const STALLED_MS: u64 = 8000;
 const POLL_MS: u64 = 500;
+const PLAN_DELAY_MS: u64 = 50;
 /// The time in which every node learns that a disk has room again.
 const ALARM_END_MS: u64 = 3000;
 /// The time after which a node's exit no longer excuses anything.
@@ -61,6 +62,22 @@ struct Row {
     name: String,
     members: Vec<String>,
     replica_move: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    groups: Vec<Group>,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    changing: bool,
+    members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    voter: bool,
 }
 
 impl Row {
@@ -128,6 +145,22 @@ async fn await_moves(cx: &Context) {
         }
         let obstacle = format!("{} still moves: {:?}", first.name, first.replica_move);
         deadline.pause(obstacle).await;
+    }
+}
+
+/// Whether any group has a member that does not vote yet, or is changing its members.
+async fn is_adding_replica(cx: &Context, node: NodeId) -> bool {
+    // A group's leader needs a moment to act on a plan.
+    cx.world.sleep(PLAN_DELAY_MS).await;
+    let status = insist(cx, node, &["cluster_status", "--formatter", "json"]).await;
+    let status: Status = serde_json::from_str(&status).expect("a status");
+    let is_adding = |group: &Group| group.changing || group.members.iter().any(|one| !one.voter);
+    status.groups.iter().any(is_adding)
+}
+
+fn enlarge_disks(cx: &Context) {
+    for node in cx.world.members() {
+        cx.world.disk(node).set_capacity(LARGE_DISK_BYTES);
     }
 }
 
@@ -246,14 +279,23 @@ impl Backlogs {
         let alarms = |node: &NodeId| disk_alarms(*node);
         let alarms_before = Vec::from_iter(healthy.iter().map(alarms));
         let is_ample = cx.one_in(3);
-        for &node in &healthy {
-            let room = if is_ample {
-                2 * bytes + 4 * SEGMENT_BYTES
-            } else {
-                cx.between(bytes / 4, bytes)
-            };
-            // The journal's own next segment raises no alarm.
-            leave_free(cx, node, LIMIT_BYTES + SEGMENT_BYTES * 5 / 4 + room);
+        let deadline = cx.deadline();
+        loop {
+            for &node in &healthy {
+                let room = if is_ample {
+                    2 * bytes + 4 * SEGMENT_BYTES
+                } else {
+                    cx.between(bytes / 4, bytes)
+                };
+                // The journal's own next segment raises no alarm.
+                leave_free(cx, node, LIMIT_BYTES + SEGMENT_BYTES * 5 / 4 + room);
+            }
+            // A replica that was planned for a large disk would not raise an alarm alone.
+            if !is_adding_replica(cx, healthy[0]).await {
+                break;
+            }
+            enlarge_disks(cx);
+            deadline.pause("a replica still moves".to_owned()).await;
         }
         let outage = (trouble == Trouble::Down(victim)).then(|| world.crash(victim));
         if trouble == Trouble::Full(victim) {
@@ -291,9 +333,7 @@ impl Backlogs {
             }
         }
 
-        for node in world.members() {
-            world.disk(node).set_capacity(LARGE_DISK_BYTES);
-        }
+        enlarge_disks(cx);
         drop(outage);
         // The next round would take the full node's old alarm for a new one.
         world.sleep(ALARM_END_MS).await;
