@@ -174,7 +174,8 @@ impl Plan {
                 .then(|| self.replay(title, readers, &mut faults))
                 .transpose()
         };
-        let (count, is_filtered) = (self.readers, self.load.filter.is_some());
+        let count = self.readers;
+        let is_filtered = self.load.filter.is_some();
         let together = replay_if(
             count > 1,
             &format!("{count} readers"),

@@ -288,7 +288,8 @@ mod tests {
                 } else {
                     " 1"
                 };
-                let (name, given) = (verb.name, format!("--{}{value}", switch.name));
+                let name = verb.name;
+                let given = format!("--{}{value}", switch.name);
                 let [first, last] = [format!("{given} {name}"), format!("{name} {given}")];
                 assert_eq!(format!("{:?}", read(&first)), format!("{:?}", read(&last)));
             }

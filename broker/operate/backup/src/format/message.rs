@@ -104,7 +104,8 @@ impl<'a> MessageRecord<'a> {
         let places = places.map(|place| decode_place(place, chunk_flag, &mut input));
         let (mut places, mut chunk_end) = (places.collect::<Option<Vec<_>>>()?, None);
         if chunk_flag != 0 {
-            let (first, window) = (places[0], input.u16().ok()?..input.u16().ok()?);
+            let first = places[0];
+            let window = input.u16().ok()?..input.u16().ok()?;
             let end = first.position.checked_add(window.len() as u64)?;
             places =
                 Vec::from_iter((first.position..end).map(|position| Place { position, ..first }));

@@ -114,7 +114,7 @@ impl Connection {
     /// Whether the connection has a link whose credit an alarm withdraws.
     pub(super) fn has_publisher(&self) -> bool {
         let sessions = self.wire.sessions.iter().flatten();
-        let mut links = sessions.flat_map(|it| it.links.values());
+        let mut links = sessions.flat_map(|session| session.links.values());
         links.any(|link| matches!(link, Link::Incoming(_)) && !is_management(link))
     }
 

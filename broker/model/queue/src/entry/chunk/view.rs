@@ -37,12 +37,14 @@ impl Views {
     /// Returns `None` unless `op` is a well-formed chunk op.
     fn share(op: Message) -> Option<Arc<EntryBuf>> {
         let chunk = parse(op.op())?;
-        let (records, offset) = (chunk.records, op.offset());
+        let records = chunk.records;
+        let offset = op.offset();
         let record_bytes = chunk.unpacked_bytes.max(op.body_len()) / u32::from(records);
         // A view can live long, and no gauge counts a read buffer.
-        let op = match op.is_in_read_buffer() {
-            true => Message::new(EntryBuf::owned(op.op_bytes().to_vec(), None), 0),
-            false => op,
+        let op = if op.is_in_read_buffer() {
+            Message::new(EntryBuf::owned(op.op_bytes().to_vec(), None), 0)
+        } else {
+            op
         };
         Some(EntryBuf::views(Views {
             op,

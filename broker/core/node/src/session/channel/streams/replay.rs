@@ -169,9 +169,10 @@ impl Replay {
             .min(BALANCE_MAX);
         if let Some(ahead_bytes) = &mut self.ahead_bytes {
             // The replay may have skipped records of other queues, or left its segment.
-            let skipped = match start.segment() == self.position.segment() {
-                true => start.0.abs_diff(self.position.0),
-                false => u64::MAX,
+            let skipped = if start.segment() == self.position.segment() {
+                start.0.abs_diff(self.position.0)
+            } else {
+                u64::MAX
             };
             *ahead_bytes = ahead_bytes.saturating_sub(skipped.saturating_add(end.0 - start.0));
             let missing = AHEAD_BYTES - *ahead_bytes;

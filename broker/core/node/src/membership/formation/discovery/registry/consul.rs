@@ -53,7 +53,8 @@ impl Consul {
     }
 
     fn is_peer(&self, instance: &Value) -> bool {
-        let (service, wanted) = (&instance["Service"], self.settings.cluster_name.as_str());
+        let service = &instance["Service"];
+        let wanted = self.settings.cluster_name.as_str();
         let is_in_cluster = match service["Meta"][CLUSTER_NAME].as_str() {
             Some(name) => name == wanted,
             None => wanted == DEFAULT_CLUSTER || items(&service["Tags"]).any(|tag| tag == wanted),
@@ -86,7 +87,8 @@ impl Consul {
 
     pub(super) fn founder_key(&self) -> String {
         let prefix = self.settings.lock_prefix.trim_matches('/');
-        let (cluster, service) = (&self.settings.cluster_name, &self.settings.svc);
+        let cluster = &self.settings.cluster_name;
+        let service = &self.settings.svc;
         format!("{prefix}/{cluster}/{service}/founder")
     }
 

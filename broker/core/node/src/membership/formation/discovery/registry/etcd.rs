@@ -59,7 +59,8 @@ impl Etcd {
     }
 
     pub(super) fn key(&self, rest: &str) -> String {
-        let (prefix, name) = (&self.settings.key_prefix, &self.settings.cluster_name);
+        let prefix = &self.settings.key_prefix;
+        let name = &self.settings.cluster_name;
         format!("/rabbitmq/discovery/{prefix}/clusters/{name}/{rest}")
     }
 
@@ -165,7 +166,8 @@ impl Etcd {
     }
 
     async fn post(&self, method: &str, request: &Value) -> Result<Value, String> {
-        let (endpoint, path) = (&self.endpoints[0], format!("/v3/{method}"));
+        let endpoint = &self.endpoints[0];
+        let path = format!("/v3/{method}");
         let token = self.token.as_deref().map(|token| ("authorization", token));
         let response = endpoint.send(Method::POST, &path, token, request.to_string());
         endpoint.json(&response.await?)
