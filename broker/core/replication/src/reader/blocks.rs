@@ -89,6 +89,18 @@ impl BodyStore {
         request.read(self.journal(), false)
     }
 
+    /// Like [`BodyStore::cached_block`], but on a reader thread.
+    #[doc(hidden)]
+    pub fn load_cached_block(
+        &self,
+        request: BlockRequest,
+        done: impl FnOnce(Option<Block>) + Send + 'static,
+    ) {
+        let journal = Arc::clone(self.journal());
+        let read = move || done(request.read(&journal, false));
+        self.reader.spawn_read(Box::new(read));
+    }
+
     /// Reads a block on a reader thread. `done` gets `None` if the first message is unreadable.
     #[doc(hidden)]
     pub fn load_block(

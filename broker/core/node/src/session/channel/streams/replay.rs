@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use leveret_queue::{Location, Message, Seq};
 use leveret_replication::internal::{Block, BlockRequest};
@@ -21,6 +21,8 @@ const BLOCK_BYTES: u64 = 512 << 10;
 const SMALL_BLOCK_BYTES: u64 = 64 << 10;
 /// While a node's blocks have this many bytes, a reader that has to wait gives its block up.
 const NODE_BYTES_MAX: usize = 16 << 20;
+/// While they have this many, no reader gets its following block in advance.
+const FOLLOWING_BYTES_MAX: usize = 12 << 20;
 /// A replay that has met cold data keeps this many bytes of the journal requested ahead of it.
 const AHEAD_BYTES: u64 = 8 << 20;
 /// It renews the request after this many bytes.
@@ -31,6 +33,23 @@ const BLOCK_COST_BYTES: usize = 32 << 10;
 const RECORD_BYTES_PER_BYTE: usize = 8;
 /// Limit on [`Replay::balance`].
 const BALANCE_MAX: usize = 512 << 10;
+
+/// The result of a read on a reader thread.
+type Load = Arc<Mutex<Poll<Option<Block>>>>;
+
+/// Returns a pending read, and the function that completes it and wakes the connection.
+fn new_load(client: &ClientSession) -> (Load, impl FnOnce(Option<Block>) + Send + use<>) {
+    let load = Arc::new(Mutex::new(Poll::Pending));
+    let result = Arc::downgrade(&load);
+    let outbox = Arc::clone(&client.outbox);
+    let complete = move |block| {
+        if let Some(result) = result.upgrade() {
+            *result.lock() = Poll::Ready(block);
+            outbox.wake();
+        }
+    };
+    (load, complete)
+}
 
 /// The block whose messages the reader has.
 #[derive(Debug)]
@@ -58,7 +77,9 @@ pub(super) struct Replay {
     position: Location,
     current: Option<Current>,
     /// The result of the read that a reader thread does.
-    loading: Option<Arc<Mutex<Poll<Option<Block>>>>>,
+    loading: Option<Load>,
+    /// The block after `current`, which a reader thread takes from the page cache meanwhile.
+    following: Option<Load>,
     /// The requested bytes after `position`, once a block was not in the page cache.
     ahead_bytes: Option<u64>,
     /// The bytes by which recent blocks exceeded their cost. The replay ends at 0, because
@@ -75,6 +96,7 @@ impl Replay {
             position: Location::NONE,
             current: None,
             loading: None,
+            following: None,
             ahead_bytes: None,
             balance: BALANCE_MAX,
         }
@@ -87,14 +109,17 @@ impl Replay {
 
     /// Whether a reader thread has yet to finish the next block. It then wakes the connection.
     pub fn is_loading(&self) -> bool {
-        let loading = self.loading.as_ref();
+        let following = self.following.as_ref().filter(|_| self.current.is_none());
+        let loading = self.loading.as_ref().or(following);
         loading.is_some_and(|result| result.lock().is_pending())
     }
 
     /// Gives the current block up if the node is short of memory. The caller then drops the block's
     /// unread messages, which a later block has again.
     pub fn gives_up_block(&mut self, client: &ClientSession) -> bool {
-        self.current.take_if(|_| is_tight(client)).is_some()
+        let gives_up = self.current.take_if(|_| is_tight(client)).is_some();
+        self.following.take_if(|_| gives_up);
+        gives_up
     }
 
     /// The messages that follow [`Replay::seqs`], or `None` if the replay has to end.
@@ -109,6 +134,13 @@ impl Replay {
         if self.is_sparse() || self.is_member && !has_lease(queues, &self.consumer, client.now_ms) {
             return Poll::Ready(None);
         }
+        if let Some(following) = &self.following {
+            let block = ready!(std::mem::replace(&mut *following.lock(), Poll::Pending));
+            self.following = None;
+            if let Some(block) = block {
+                return Poll::Ready(self.begin(block, client));
+            }
+        }
         let block = match &self.loading {
             Some(result) => std::mem::replace(&mut *result.lock(), Poll::Pending),
             None => self.read(client),
@@ -119,40 +151,41 @@ impl Replay {
         })
     }
 
-    fn read(&mut self, client: &ClientSession) -> Poll<Option<Block>> {
-        let (stream, seq) = (&self.consumer.queue, self.seqs.end);
-        let Some((group, run)) = local_run(&client.parts.queues, stream, seq) else {
-            return Poll::Ready(None);
-        };
-        let is_known = seq > run.first && run.covers(self.position);
-        let request = BlockRequest {
+    /// The block from `seq` on, if the replica has that. `position` may be its record.
+    fn request(
+        &self,
+        seq: Seq,
+        position: Location,
+        client: &ClientSession,
+    ) -> Option<BlockRequest> {
+        let stream = &self.consumer.queue;
+        let (group, run) = local_run(&client.parts.queues, stream, seq)?;
+        let is_known = seq > run.first && run.covers(position);
+        Some(BlockRequest {
             group,
             stream: stream.id.0,
             seq,
             run,
-            position: if is_known {
-                self.position
-            } else {
-                run.location
-            },
+            position: if is_known { position } else { run.location },
             bytes: block_bytes(client),
+        })
+    }
+
+    fn read(&mut self, client: &ClientSession) -> Poll<Option<Block>> {
+        let Some(request) = self.request(self.seqs.end, self.position, client) else {
+            return Poll::Ready(None);
         };
         let store = client.base.bodies();
         if let Some(block) = store.cached_block(&request) {
             return Poll::Ready(Some(block));
         }
         // A search from the start of a run can also be too long for this thread.
-        if is_known || seq == run.first {
+        if request.position == self.position || request.seq == request.run.first {
             self.ahead_bytes.get_or_insert(0);
         }
-        let result = Arc::downgrade(self.loading.insert(Arc::new(Mutex::new(Poll::Pending))));
-        let outbox = Arc::clone(&client.outbox);
-        store.load_block(request, move |block| {
-            if let Some(result) = result.upgrade() {
-                *result.lock() = Poll::Ready(block);
-                outbox.wake();
-            }
-        });
+        let (load, complete) = new_load(client);
+        self.loading = Some(load);
+        store.load_block(request, complete);
         Poll::Pending
     }
 
@@ -182,8 +215,17 @@ impl Replay {
             }
         }
         let last_seq = block.messages.last()?.0;
-        let bytes = block.record_bytes + size_of_val(&block.messages[..]);
+        let mut bytes = block.record_bytes + size_of_val(&block.messages[..]);
         let node_bytes = Arc::clone(&client.parts.queues.replay_bytes);
+        if node_bytes.load(Ordering::Relaxed) < FOLLOWING_BYTES_MAX
+            && !is_tight(client)
+            && let Some(request) = self.request(last_seq + 1, end, client)
+        {
+            let (load, complete) = new_load(client);
+            self.following = Some(load);
+            client.base.bodies().load_cached_block(request, complete);
+            bytes += request.bytes as usize;
+        }
         node_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.position = start;
         self.current = Some(Current {
