@@ -21,7 +21,7 @@ use crate::kernel::{self, Process};
 use crate::{network, trace};
 
 /// The wall time at the start of a run: 2027-01-15.
-const START_UNIX_MS: u64 = 1_800_000_000_000;
+pub(crate) const START_UNIX_MS: u64 = 1_800_000_000_000;
 pub(crate) const MEMORY_BYTES: u64 = 4 << 30;
 /// The memory that a process uses without a fault.
 const BASE_MEMORY_BYTES: u64 = 32 << 20;

@@ -59,6 +59,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         let operator = Operator::draw(&mut random.fork(), &mut plan);
         let workload = Workload::draw(&mut random.fork(), &mut plan, &options.features);
         let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
+        workload.has_true_clocks.set(!faults.steps_clocks());
         trace::note(format_args!("{plan:?}, {faults:?}"));
         let world = World::new(plan, random);
         workload.configure(&world);

@@ -56,6 +56,7 @@ names! {
     DeliveryLimitHolds = "a message exceeds its delivery limit",
     DeliveryLimitUsed = "a message is dropped before its delivery limit",
     DeliveryLimitUsedByClients = "the broker itself uses up a delivery limit",
+    DeliveryTimeHolds = "a message returns before its delivery time",
     DropBesideConsumer = "a length limit drops a message beside a ready consumer",
     DropOfOldest = "a length limit drops a message before an older one",
     DropOverLimit = "a message is dropped from a queue within its limit",

@@ -173,6 +173,8 @@ pub(crate) struct Delivery {
     pub(crate) settlement: Option<Settlement>,
     /// The consumer requeued it with `basic.reject`, which counts towards every delivery limit.
     pub(crate) has_failed: bool,
+    /// The consumer requeued it with a delivery time that was this far away.
+    pub(crate) wait_ms: Option<u64>,
     /// A full queue has refused the transaction with its settlement.
     pub(crate) is_refused: bool,
 }
@@ -265,6 +267,8 @@ pub(crate) struct History {
     pub(crate) failed_moves: Vec<Period>,
     /// The queues in which a job may have reserved messages.
     pub(crate) reserved: BTreeSet<QueueId>,
+    /// The queues in which a consumer has named a delivery time.
+    pub(crate) timed: BTreeSet<QueueId>,
 }
 
 type Occurred = fn(&History) -> bool;

@@ -146,7 +146,7 @@ impl Checker<'_> {
         let key = self.key_of(&copies[delivery.copy], rules.header);
         let limit = rules.concurrency.filter(|_| key.is_some());
         let is_first = !turn.delivered.contains(&delivery.copy);
-        let has_retries = self.topology.queues[turn.queue].may(|it| it.retry_ms.is_some());
+        let has_retries = self.may_park(turn.queue);
         let has_jobs = self.history.reserved.contains(&turn.queue);
         let (mut slots, mut passed) = (Vec::new(), Vec::new());
         for other in turn

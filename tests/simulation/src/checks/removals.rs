@@ -276,7 +276,7 @@ impl Checker<'_> {
         if let Some(queue) = self.consumed_queue(removal.stage)
             && !rules.iter().any(is_blocked)
             && !rules.iter().any(Rules::limits_deliveries)
-            && !self.topology.queues[queue].may(|it| it.retry_ms.is_some())
+            && !self.may_park(queue)
             && !self.history.reserved.contains(&queue)
             && let Some(free) = self.free_slots(queue, at_ms, at_ms)
         {

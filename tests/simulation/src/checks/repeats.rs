@@ -236,6 +236,7 @@ impl Checker<'_> {
                 && holder
                     .ended_ms
                     .is_none_or(|ms| ms > settled.at_ms + TRANSIT_MS)
+                && first.wait_ms.is_none()
                 && !holder.is_cancelled
                 && self.faults.is_calm(from_ms, at_ms)
                 && !self.may_have_timed_out(first, at_ms)
@@ -302,9 +303,16 @@ impl Checker<'_> {
         match settled.verdict {
             Verdict::Requeue => {
                 let rules = self.rules(first.queue, settled.at_ms, second.at_ms);
-                match rules.iter().map(|rule| rule.retry_ms).min().flatten() {
+                let (check, wait_ms) = match first.wait_ms {
+                    Some(ms) => (Check::DeliveryTimeHolds, Some(ms)),
+                    None => {
+                        let delays = rules.iter().map(|rule| rule.retry_ms);
+                        (Check::RetryNotEarly, delays.min().flatten())
+                    }
+                };
+                match wait_ms {
                     Some(ms) if is_final => {
-                        Check::RetryNotEarly.judge(!self.is_early(settled.at_ms, ms, second.at_ms))
+                        check.judge(!self.is_early(settled.at_ms, ms, second.at_ms))
                     }
                     _ => Ok(()),
                 }

@@ -34,6 +34,12 @@ impl Checker<'_> {
             && !Excuse::WrongTime.covers(self.faults.may_have_wrong_time)
     }
 
+    /// Whether a requeued message may wait in `queue`, for a retry or for its delivery time.
+    pub(super) fn may_park(&self, queue: QueueId) -> bool {
+        self.topology.queues[queue].may(|it| it.retry_ms.is_some())
+            || self.history.timed.contains(&queue)
+    }
+
     fn judge_delay(&self, delivery: &Delivery) -> Result<(), Check> {
         let message = &self.history.messages[delivery.message];
         let mut path = self.topology.path_to(delivery.queue).iter();

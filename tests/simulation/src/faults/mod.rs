@@ -138,6 +138,10 @@ impl Faults {
         }
     }
 
+    pub(crate) fn steps_clocks(&self) -> bool {
+        self.kinds.contains(&Kind::ClockStep)
+    }
+
     /// Injects faults for the plan's time, and returns when all are undone or repaired.
     pub(crate) async fn run(&self, world: &World) {
         world.note("the faults begin");

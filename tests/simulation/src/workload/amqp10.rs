@@ -17,6 +17,8 @@ use super::connection::Result;
 use super::dialect::Dialect;
 use super::methods::short;
 use super::topology::Address;
+use crate::host::START_UNIX_MS;
+use crate::kernel;
 
 const FRAME_BYTES: usize = 64 << 10;
 /// The incoming window in frames. A large message or a burst exceeds it.
@@ -26,6 +28,8 @@ const WINDOW: u32 = 16;
 pub(super) struct Amqp10 {
     /// The consumer has a large window, and never drains its credit.
     is_steady: bool,
+    /// A `modified` outcome names a delivery time that is this far away.
+    wait_ms: Option<u64>,
     has_confirms: bool,
     published: u32,
     prefetch: u32,
@@ -149,9 +153,10 @@ fn closed(error: Value<'_>) -> Closed {
 }
 
 impl Amqp10 {
-    pub(super) fn new(is_steady: bool) -> Amqp10 {
+    pub(super) fn new(is_steady: bool, wait_ms: Option<u64>) -> Amqp10 {
         Amqp10 {
             is_steady,
+            wait_ms,
             ..Amqp10::default()
         }
     }
@@ -233,7 +238,15 @@ impl Amqp10 {
         let last = tag as u32 - 1;
         let first = if multiple { 0 } else { last };
         self.unsettled.retain(|id| !(first..=last).contains(id));
-        let annotations = encode::map([(Symbol(b"x-opt-returned"), Uint(last))]);
+        let time = self.wait_ms.map(|wait_ms| {
+            let unix_ms = START_UNIX_MS + kernel::now_ms() + wait_ms;
+            (
+                Symbol(b"x-opt-delivery-time"),
+                Value::Timestamp(unix_ms as i64),
+            )
+        });
+        let returned = (Symbol(b"x-opt-returned"), Uint(last));
+        let annotations = encode::map([returned].into_iter().chain(time));
         let outcome = match outcome {
             MODIFIED => composite(outcome, &[Bool(true), Null, Encoded(&annotations)]),
             _ => composite(outcome, &[Null]),

@@ -93,6 +93,8 @@ struct Consumer<'a> {
     queue: &'a Queue,
     habits: Habits,
     is_steady: bool,
+    /// The consumer requeues single messages with a delivery time that is this far away.
+    wait_ms: Option<u64>,
     connection: Connection,
     /// The unsettled deliveries: their tags, and their indexes in the history unless they are probes.
     held: VecDeque<(u64, Option<usize>)>,
@@ -136,7 +138,11 @@ async fn use_connection(cx: &Context, id: QueueId, habits: Habits) -> Result<()>
     let dialect = (!needs_amqp && cx.uses(Feature::Stomp, 3)).then(|| Box::<Stomp>::default() as _);
     let is_amqp10 = || !needs_amqp && !habits.transactional && cx.uses(Feature::Amqp10, 2);
     let is_amqp10 = dialect.is_none() && is_amqp10();
-    let dialect = dialect.or(is_amqp10.then(|| Box::new(Amqp10::new(habits.is_idle)) as _));
+    let may_name_times =
+        is_amqp10 && queue.follows_delivery_times && cx.workload.has_true_clocks.get();
+    let wait_ms = (may_name_times && !cx.one_in(3)).then(|| cx.skewed(100, 3000));
+    let dialect =
+        dialect.or(is_amqp10.then(|| Box::new(Amqp10::new(habits.is_idle, wait_ms)) as _));
     let connection = Connection::open_with(cx, cx.any_node(), VHOST, dialect).await?;
     cx.history().connections[connection.id].reads = Some(id);
     cx.history().connections[connection.id].has_automatic_acks = habits.auto_ack;
@@ -150,6 +156,7 @@ async fn use_connection(cx: &Context, id: QueueId, habits: Habits) -> Result<()>
         id,
         queue,
         is_steady: habits.is_idle || !is_amqp10,
+        wait_ms,
         habits,
         connection,
         held: VecDeque::new(),
@@ -359,6 +366,7 @@ impl Consumer<'_> {
                 settlement: self.habits.auto_ack.then_some(automatic),
                 is_refused: false,
                 has_failed: false,
+                wait_ms: None,
             };
             world.note(format_args!("{record}"));
             history.deliver(record)
@@ -413,6 +421,10 @@ impl Consumer<'_> {
                 });
                 history.deliveries[index].has_failed =
                     verdict == Verdict::Requeue && !multiple && !self.connection.is_translated();
+                if verdict == Verdict::Requeue && !multiple && self.wait_ms.is_some() {
+                    history.deliveries[index].wait_ms = self.wait_ms;
+                    history.timed.insert(self.id);
+                }
                 let id = history.deliveries[index].message;
                 cx.world.note(format_args!(
                     "connection {} settles message {id}: {verdict:?}",

@@ -74,6 +74,7 @@ pub(super) fn follow_rabbitmq_43(topology: &mut Topology, is_finalized: bool) {
         if queue.kind == Kind::Quorum {
             queue.has_built_in_priorities = is_finalized && !queue.has_priorities;
             (queue.has_priorities, queue.may_spare_nacks) = (true, true);
+            queue.follows_delivery_times = is_finalized;
         }
     }
 }

@@ -68,6 +68,8 @@ pub(crate) struct Workload {
     features: Features,
     topology: Topology,
     topology_features: Vec<Feature>,
+    /// No fault steps a wall clock. After a step back, a delivery time could be a year away.
+    pub(crate) has_true_clocks: Cell<bool>,
     /// A factor on the rate of all clients.
     intensity: u64,
     random: RefCell<Random>,
@@ -115,6 +117,7 @@ impl Workload {
         Rc::new(Workload {
             backlogs: has_backlogs.then(Backlogs::default),
             features,
+            has_true_clocks: Cell::new(false),
             lowest_backlog: Cell::new(usize::MAX),
             whole_routes: RefCell::new((0..topology.routes.len()).map(|it| (it, 0)).collect()),
             topology,

@@ -112,6 +112,8 @@ pub(crate) struct Queue {
     pub(crate) has_built_in_priorities: bool,
     /// The queue may have the rules of RabbitMQ 4.3, by which a nack uses up no delivery limit.
     pub(crate) may_spare_nacks: bool,
+    /// The queue certainly has those rules, and so follows `x-opt-delivery-time`.
+    pub(crate) follows_delivery_times: bool,
     pub(crate) has_single_active_consumer: bool,
     pub(crate) has_window: bool,
     pub(crate) has_unique_headers: bool,

@@ -291,6 +291,17 @@ fn requeue_obeys_the_retry_delay_and_the_delivery_limit() {
 }
 
 #[test]
+fn delivery_time_replaces_the_retry_delay() {
+    let mut run = Run::new(&[], 1);
+    run.deliver(0, 1, Some(Verdict::Requeue)).wait_ms = Some(400);
+    run.ack(0).is_redelivered = true;
+    run.topology.queues[0].arguments.retry_ms = Some(600);
+    run.passes();
+    run.history.deliveries[0].wait_ms = Some(600);
+    run.fails("before its delivery time");
+}
+
+#[test]
 fn only_a_reject_exceeds_the_delivery_limit_of_rabbitmq_43() {
     let mut run = Run::new(&[], 1);
     run.deliver(0, 1, Some(Verdict::Requeue));
