@@ -6,7 +6,8 @@ import ssl
 import time
 
 import pytest
-from harness.certificates import expired, openssl, replace, revocation_list, version_1
+from harness.authority import Authority
+from harness.certificates import certify, expired, openssl, replace, revocation_list, version_1
 from harness.cluster import ctl
 from harness.federation import until
 from harness.servers import StartFailed, free_port
@@ -135,6 +136,31 @@ def test_revocation_lists(tls_server, authority, tmp_path, check, numbered):
     replace(tmp_path / "b.crl", "<html>Not Found</html>")
     until(lambda: "is not a usable revocation list" in port.server.log(), "the damaged list is refused")
     assert admits(port, authority, kept) and not admits(port, authority, revoked)
+
+
+def test_expired_certificate_in_the_ca_file_admits_nobody(tls_server, authority, tmp_path):
+    team, ca_file = Authority(tmp_path / "team", "team"), tmp_path / "ca.pem"
+    member, outdated = team.sign("/CN=member"), certify(authority, team, has_expired=True)
+    replace(ca_file, authority.pem.read_text() + outdated)
+    port = tls_server(**{"ssl_options.cacertfile": ca_file, "leveret.tls_reload_interval": 50})
+    assert admits(port, authority, authority.sign("/CN=other")) and not admits(port, authority, member)
+    until(lambda: "has expired, or an intermediate or CA certificate has" in port.server.log(), "the log names the cause")
+    replace(ca_file, authority.pem.read_text() + outdated + certify(authority, team))
+    until(lambda: admits(port, authority, member), "the renewed CA admits its member")
+
+
+@pytest.mark.parametrize("check", ["true", "peer", "best_effort"])
+def test_revoked_intermediate_in_the_ca_file_admits_nobody(tls_server, authority, tmp_path, check):
+    policy, issuing, kept = (Authority(tmp_path / name, name) for name in ("policy", "issuing", "kept"))
+    revoked, ca_file = tmp_path / "revoked.pem", tmp_path / "ca.pem"
+    revoked.write_text(certify(authority, policy))
+    certificates = [authority.pem.read_text(), revoked.read_text(), certify(policy, issuing), certify(authority, kept)]
+    lists = [revocation_list(authority, (revoked, policy.key)), *map(revocation_list, (policy, issuing, kept))]
+    replace(ca_file, "".join(certificates + lists))
+    port = tls_server(**{"ssl_options.cacertfile": ca_file, "ssl_options.crl_check": check})
+    assert admits(port, authority, kept.sign("/CN=member"))
+    for below in policy, issuing:
+        assert admits(port, authority, below.sign("/CN=member")) == (check == "peer")
 
 
 def test_expiry_is_a_date_in_text_and_seconds_in_json(tls_server, authority):

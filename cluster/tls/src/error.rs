@@ -61,7 +61,7 @@ pub(crate) fn describe(error: &CertificateError) -> String {
                             an RSA key has fewer than 2048 bits"
                 .into()
         }
-        E::Expired => "has expired, or an intermediate certificate has".into(),
+        E::Expired => "has expired, or an intermediate or CA certificate has".into(),
         E::NotValidYet => "is not valid yet".into(),
         E::Revoked => "is revoked".into(),
         E::UnknownRevocationStatus => "has an issuer whose revocation list is missing".into(),

@@ -6,7 +6,8 @@
 //! that are watched.
 //!
 //! Invariants:
-//! - rustls-webpki does all path validation, name matching and revocation checking;
+//! - rustls-webpki does all path validation, name matching and revocation checking, except for
+//!   the dates and the revocation of the CA file's own certificates;
 //! - files that do not work never replace files that do;
 //! - no error quotes a key or a password.
 //!
@@ -26,6 +27,7 @@ mod key;
 mod pem;
 mod read;
 mod revocation;
+mod standing;
 mod verifier;
 mod view;
 mod watch;

@@ -63,6 +63,8 @@ impl CrlCheck {
 pub(crate) struct List {
     pub parsed: CertRevocationList<'static>,
     pub view: Option<View>,
+    /// The issuer's name in DER.
+    pub issuer: Vec<u8>,
     path: PathBuf,
     issued_s: i64,
     number: Option<BigUint>,
@@ -86,6 +88,7 @@ impl List {
         Ok(List {
             parsed,
             view,
+            issuer: list.issuer().as_raw().to_vec(),
             path: path.to_owned(),
             issued_s: list.last_update().timestamp(),
             number: list.crl_number().cloned(),

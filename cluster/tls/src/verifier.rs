@@ -15,6 +15,7 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use crate::error::from_webpki;
 use crate::revocation::{self, List};
+use crate::standing::Standing;
 use crate::view::{Leaf, OverOriginal, View};
 use crate::{CrlCheck, FileError, pem};
 
@@ -36,6 +37,8 @@ pub(crate) struct Trust {
     pub certificates: Vec<CertificateDer<'static>>,
     pub lists: Vec<List>,
     roots: RootCertStore,
+    /// One for each of `roots`.
+    standings: Vec<Standing>,
     subjects: Vec<DistinguishedName>,
     crl_check: CrlCheck,
 }
@@ -50,14 +53,21 @@ impl Trust {
         let certificates = pem::certificates_in(path, &blocks)?;
         let mut roots = RootCertStore::empty();
         // A system's bundle may contain certificates that webpki cannot use.
-        roots.add_parsable_certificates(certificates.iter().cloned());
+        let usable = certificates
+            .iter()
+            .filter(|&der| roots.add(der.clone()).is_ok());
+        let usable = Vec::from_iter(usable);
         if roots.is_empty() {
             return Err(FileError::new(path, "has no usable CA certificate"));
         }
+        let lists = revocation::load(crl_check, (path, &blocks), crl_sources)?;
+        let checks_authorities = crl_check != CrlCheck::Peer;
+        let standings = Standing::of_all(&usable, if checks_authorities { &lists } else { &[] });
         Ok(Trust {
             path: path.to_owned(),
             certificates,
-            lists: revocation::load(crl_check, (path, &blocks), crl_sources)?,
+            lists,
+            standings,
             subjects: roots.subjects(),
             roots,
             crl_check,
@@ -95,7 +105,11 @@ impl Trust {
         let (roots, lists) = (&self.roots.roots, self.crl_check.options(&lists));
         let limit = |path: &VerifiedPath<'_>| {
             let is_short = path.intermediate_certificates().count() <= depth;
-            is_short.then_some(()).ok_or(webpki::Error::UnknownIssuer)
+            let mut known = roots.iter().zip(&self.standings);
+            match known.find(|(root, _)| std::ptr::eq(*root, path.anchor())) {
+                Some((_, standing)) if is_short => standing.check(now),
+                _ => Err(webpki::Error::UnknownIssuer),
+            }
         };
         certificate
             .verify_for_usage(
