@@ -431,6 +431,31 @@ def test_large_settled_message_of_a_new_amqp10_link_waits_and_is_not_lost(full, 
     until(lambda: full.api.get(f"/queues/{full.name}/q").json["messages"] == 4, "the message arrives")
 
 
+def test_settled_message_of_a_new_amqp10_link_waits_beside_a_begun_large_one(host, pool):
+    """The first message has reserved memory, which lets it complete during the block."""
+    host.fill(3)
+    client = host.client(Amqp10)
+    first = client.sender.link
+    client.connection.wait(lambda: first.credit > 0)
+    encoded = proton.Message(bytes(2_000_000), address="/queues/q", inferred=True).encode()
+    first.delivery(b"begun")
+    first.stream(encoded[:-1])
+    client.connection.wait(lambda: first.session.outgoing_bytes == 0)
+    # The broker answers this attach, so it has read the frames.
+    client.connection.create_receiver("/queues/q", credit=0).close()
+    host.limit(2000)
+    client.connection.wait(lambda: first.credit <= 1)
+    late = client.connection.create_sender(None, name="late").link
+    client.connection.wait(lambda: late.credit == 1)
+    late.send(proton.Message(bytes(600_000), address="/queues/q", inferred=True)).settle()
+    with pytest.raises(proton.Timeout):
+        client.connection.wait(lambda: False, timeout=0.5)
+    host.limit(-1)
+    closing = pool.submit(client.close)
+    until(lambda: host.api.get(f"/queues/{host.name}/q").json["messages"] == 4, "the message arrives")
+    closing.result(DEADLINE_S)
+
+
 def test_large_blocked_message_closes_its_new_amqp10_link_and_not_the_consumers(full):
     worker = full.client(Amqp10)
     worker.connection.wait(lambda: worker.sender.credit == 1)

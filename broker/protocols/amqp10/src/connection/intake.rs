@@ -176,6 +176,8 @@ impl Connection {
         if link.held.is_some() {
             return false;
         }
+        // The connection's reservation is for a message that began before the block.
+        let reserved = reserved.filter(|_| !link.is_new_in_block);
         if !self.client.blocks_publish(reserved) {
             return true;
         }
