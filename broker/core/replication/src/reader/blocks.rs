@@ -2,6 +2,7 @@
 //! stored chunk as one message.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_queue::internal::read_chunks;
@@ -89,15 +90,21 @@ impl BodyStore {
         request.read(self.journal(), false)
     }
 
-    /// Like [`BodyStore::cached_block`], but on a reader thread.
+    /// Like [`BodyStore::cached_block`], but on a reader thread. The thread sets `is_claimed`. If
+    /// that is already set, it reads nothing and does not call `done`.
     #[doc(hidden)]
     pub fn load_cached_block(
         &self,
         request: BlockRequest,
+        is_claimed: Arc<AtomicBool>,
         done: impl FnOnce(Option<Block>) + Send + 'static,
     ) {
         let journal = Arc::clone(self.journal());
-        let read = move || done(request.read(&journal, false));
+        let read = move || {
+            if !is_claimed.swap(true, Ordering::AcqRel) {
+                done(request.read(&journal, false));
+            }
+        };
         self.reader.spawn_read(Box::new(read));
     }
 

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
 use leveret_queue::{Location, Message, Seq};
@@ -51,18 +51,63 @@ fn new_load(client: &ClientSession) -> (Load, impl FnOnce(Option<Block>) + Send 
     (load, complete)
 }
 
+/// A block's share of the bytes of all blocks of the node.
+#[derive(Debug)]
+struct Counted {
+    bytes: usize,
+    node_bytes: Arc<AtomicUsize>,
+}
+
+impl Counted {
+    fn new(bytes: usize, node_bytes: &Arc<AtomicUsize>) -> Counted {
+        node_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let node_bytes = Arc::clone(node_bytes);
+        Counted { bytes, node_bytes }
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 /// The block whose messages the reader has.
 #[derive(Debug)]
 struct Current {
     /// The number and the record after its last message.
     end: (Seq, Location),
-    bytes: usize,
-    node_bytes: Arc<AtomicUsize>,
+    _counted: Counted,
 }
 
-impl Drop for Current {
+/// The block after the current one, which a reader thread takes from the page cache meanwhile.
+#[derive(Debug)]
+struct Following {
+    load: Load,
+    /// Set by the thread when it begins to read, or by the replay when it withdraws the request.
+    /// The threads may all be waiting for the disk, so a replay waits only for a read that has begun.
+    is_claimed: Arc<AtomicBool>,
+    _counted: Counted,
+}
+
+impl Following {
+    /// The block; `None` if it was not cached, or if no thread has begun to read it.
+    fn take(&self) -> Poll<Option<Block>> {
+        if self.is_claimed.swap(true, Ordering::AcqRel) {
+            std::mem::replace(&mut *self.load.lock(), Poll::Pending)
+        } else {
+            Poll::Ready(None)
+        }
+    }
+
+    fn is_being_read(&self) -> bool {
+        self.is_claimed.load(Ordering::Acquire) && self.load.lock().is_pending()
+    }
+}
+
+impl Drop for Following {
     fn drop(&mut self) {
-        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.is_claimed.store(true, Ordering::Release);
     }
 }
 
@@ -78,8 +123,7 @@ pub(super) struct Replay {
     current: Option<Current>,
     /// The result of the read that a reader thread does.
     loading: Option<Load>,
-    /// The block after `current`, which a reader thread takes from the page cache meanwhile.
-    following: Option<Load>,
+    following: Option<Following>,
     /// The requested bytes after `position`, once a block was not in the page cache.
     ahead_bytes: Option<u64>,
     /// The bytes by which recent blocks exceeded their cost. The replay ends at 0, because
@@ -110,8 +154,9 @@ impl Replay {
     /// Whether a reader thread has yet to finish the next block. It then wakes the connection.
     pub fn is_loading(&self) -> bool {
         let following = self.following.as_ref().filter(|_| self.current.is_none());
-        let loading = self.loading.as_ref().or(following);
-        loading.is_some_and(|result| result.lock().is_pending())
+        let is_pending = |result: &Load| result.lock().is_pending();
+        self.loading.as_ref().is_some_and(is_pending)
+            || following.is_some_and(Following::is_being_read)
     }
 
     /// Gives the current block up if the node is short of memory. The caller then drops the block's
@@ -135,7 +180,7 @@ impl Replay {
             return Poll::Ready(None);
         }
         if let Some(following) = &self.following {
-            let block = ready!(std::mem::replace(&mut *following.lock(), Poll::Pending));
+            let block = ready!(following.take());
             self.following = None;
             if let Some(block) = block {
                 return Poll::Ready(self.begin(block, client));
@@ -215,23 +260,26 @@ impl Replay {
             }
         }
         let last_seq = block.messages.last()?.0;
-        let mut bytes = block.record_bytes + size_of_val(&block.messages[..]);
-        let node_bytes = Arc::clone(&client.parts.queues.replay_bytes);
+        let bytes = block.record_bytes + size_of_val(&block.messages[..]);
+        let node_bytes = &client.parts.queues.replay_bytes;
         if node_bytes.load(Ordering::Relaxed) < FOLLOWING_BYTES_MAX
             && !is_tight(client)
             && let Some(request) = self.request(last_seq + 1, end, client)
         {
             let (load, complete) = new_load(client);
-            self.following = Some(load);
-            client.base.bodies().load_cached_block(request, complete);
-            bytes += request.bytes as usize;
+            let is_claimed = Arc::new(AtomicBool::new(false));
+            self.following = Some(Following {
+                load,
+                is_claimed: Arc::clone(&is_claimed),
+                _counted: Counted::new(request.bytes as usize, node_bytes),
+            });
+            let store = client.base.bodies();
+            store.load_cached_block(request, is_claimed, complete);
         }
-        node_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.position = start;
         self.current = Some(Current {
             end: (last_seq + 1, end),
-            bytes,
-            node_bytes,
+            _counted: Counted::new(bytes, node_bytes),
         });
         Some(block.messages)
     }
@@ -251,4 +299,31 @@ fn block_bytes(client: &ClientSession) -> u64 {
 fn is_tight(client: &ClientSession) -> bool {
     client.parts.queues.replay_bytes.load(Ordering::Relaxed) >= NODE_BYTES_MAX
         || client.base.bodies().memory_budget().is_exceeded()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replay_waits_only_for_a_following_block_that_a_thread_has_begun_to_read() {
+        let node_bytes = Arc::default();
+        let following = |has_begun| Following {
+            load: Arc::new(Mutex::new(Poll::Pending)),
+            is_claimed: Arc::new(AtomicBool::new(has_begun)),
+            _counted: Counted::new(100, &node_bytes),
+        };
+        let queued = following(false);
+        assert!(!queued.is_being_read());
+        assert!(matches!(queued.take(), Poll::Ready(None)));
+        assert!(
+            queued.is_claimed.load(Ordering::Acquire),
+            "the thread skips the read"
+        );
+        drop(queued);
+
+        let begun = following(true);
+        assert!(begun.is_being_read() && begun.take().is_pending());
+        assert_eq!(node_bytes.load(Ordering::Relaxed), 100);
+    }
 }
