@@ -24,7 +24,7 @@ use leveret_host::spawn_on;
 use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_shovel::definition::Definition;
+use leveret_shovel::definition::{Definition, Source, Target};
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
 use leveret_topology::internal::{Command, LINK_IS_PAUSED, LinkId, ShovelId};
@@ -283,7 +283,10 @@ fn spawn_shovel(
         None => Definition::parse(&vhost, &name, &value),
     };
     let task = match definition {
-        Ok(definition) => {
+        Ok(mut definition) => {
+            if node.configuration().has_predeclared_shovel_queues {
+                default_to_predeclared(&mut definition, &value);
+            }
             let host: Arc<InProcess> = Arc::clone(host);
             let shovel = Shovel::new(definition, Arc::clone(&status), host);
             let node = Arc::clone(node);
@@ -304,6 +307,17 @@ fn spawn_shovel(
         value,
         status,
         task,
+    }
+}
+
+/// Marks a shovel's queues as predeclared, except where its parameter `value` says `false`.
+fn default_to_predeclared(definition: &mut Definition, value: &Value) {
+    let is_predeclared = |field: &str| value.get(field).and_then(Value::as_bool) != Some(false);
+    if let Source::Queue(queue) = &mut definition.source {
+        queue.predeclared = is_predeclared("src-predeclared");
+    }
+    if let Target::Queue(queue) = &mut definition.target {
+        queue.predeclared = is_predeclared("dest-predeclared");
     }
 }
 

@@ -68,6 +68,8 @@ settings! {
         pub dead_letters: DeadLetterSettings,
         /// The event exchange.
         pub event_exchange: EventExchangeSettings,
+        /// The default of a shovel's `src-predeclared` and `dest-predeclared`.
+        pub has_predeclared_shovel_queues: bool,
         /// The scrubber.
         pub scrub: ScrubSettings,
         /// The placement of replicas.

@@ -27,7 +27,7 @@ impl Consequence {
         let is_as_here = match value {
             _ if self != Self::Visible => false,
             "true" | "on" => has(&["deprecated_features.permit", "amqp1_0.convert_"]),
-            "false" | "off" => has(&["reverse_dns_lookups", "predeclared", "prefer_ipv6"]),
+            "false" | "off" => has(&["reverse_dns_lookups", "prefer_ipv6"]),
             "25672" => has(&["distribution.listener.port_range", "inet_dist_listen_m"]),
             _ => matches!(
                 value,
@@ -85,6 +85,7 @@ impl Fallback {
             | ["log", _, "formatter", _, ..]
             | ["log", _, "rotation" | "file", ..]
             | ["management", "cors", ..]
+            | ["shovel", "topology", "predeclared"]
             | [
                 "quorum_queue",
                 "initial_cluster_size" | "property_equivalence",

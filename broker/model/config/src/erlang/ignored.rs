@@ -52,7 +52,6 @@ const REASONS: &[(&str, &str, Consequence)] = &[
         "Only `stomp.max_frame_size` and `max_message_size` limit a frame.", Visible),
     ("rabbitmq_shovel.defaults",
         "Static shovels have the built-in defaults. Give the options in each shovel.", Visible),
-    ("rabbitmq_shovel.topology", reasons::PREDECLARED, Visible),
     ("amqp_client.prefer_ipv6", "Links try a name's addresses in the system's order.", Visible),
     ("amqp10_client.", reasons::AMQP10_LINK_TLS, Visible),
     ("rabbitmq_management_agent.filter_", reasons::METRIC_FILTER, Visible),

@@ -83,6 +83,8 @@ const NAME_BYTES_MAX: usize = 255;
 const VALUE_WORDS_MAX: usize = 128;
 /// The parameter that binds RabbitMQ's inter-node port to one interface.
 const DIST_INTERFACE: (&str, &str) = ("kernel", "inet_dist_use_interface");
+/// The parameter of the shovel plugin that holds `predeclared`.
+const SHOVEL_TOPOLOGY: (&str, &str) = ("rabbitmq_shovel", "topology");
 
 impl Settings {
     /// Adds the settings of a file of the form `[{Application, [{Parameter, Value}]}].`
@@ -155,7 +157,7 @@ impl Settings {
                 let has_reason = reason(&format!("{application}.{name}"), ABSENT) != ABSENT;
                 if is_translated(application)
                     || has_reason
-                    || (application, *name) == DIST_INTERFACE
+                    || [DIST_INTERFACE, SHOVEL_TOPOLOGY].contains(&(application, *name))
                 {
                     self.add_parameter(application, name, &value, origin);
                 } else {
@@ -189,6 +191,7 @@ impl Settings {
             None if (application, name) == DIST_INTERFACE => {
                 Key::dotted("distribution.listener.interface")
             }
+            None if (application, name) == SHOVEL_TOPOLOGY => Key::dotted("shovel.topology"),
             None => {
                 let is_rabbitmq = application.starts_with("rabbit");
                 let (why, weight) =

@@ -344,9 +344,6 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "delete_after_duration_floor" "local.max_credit" "operating_mode"
         ]
     }
-    #[visible] PREDECLARED => {
-        "" ["shovel.topology.predeclared"]
-    }
     "A federation link stops at once with its node, and keeps its queue on the upstream." => {
         "federation.exchanges." [
             "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"

@@ -190,6 +190,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
     ),
     KeySpec::used(
+        "shovel.topology.predeclared",
+        "false",
+        Kind::Flag(|c, on| c.has_predeclared_shovel_queues = on),
+        "The default of a shovel's `src-predeclared` and `dest-predeclared`.",
+    ),
+    KeySpec::used(
         "queue_master_locator",
         "balanced",
         LEADER_LOCATOR,

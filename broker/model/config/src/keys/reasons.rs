@@ -12,8 +12,6 @@ pub(crate) const LINGER: &str = "A closed socket sends its remaining data, and n
 pub(crate) const METRIC_FILTER: &str =
     "Metrics include the queues that the pattern names. Drop their series in Prometheus.";
 pub(crate) const PLACEMENT: &str = "Replicas are spread by `cluster.zone`, not by tags.";
-pub(crate) const PREDECLARED: &str =
-    "A shovel declares its queues, unless it has `src-predeclared` or `dest-predeclared`.";
 pub(crate) const RECONCILIATION: &str =
     "`cluster.default_replicas` and `cluster.replace_after` keep the replica count.";
 pub(crate) const STREAM_PORTS: &str =
