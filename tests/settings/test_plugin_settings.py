@@ -1,7 +1,11 @@
 """Settings of RabbitMQ's plugins. The expected behaviour is that of RabbitMQ 4.2."""
 
+import subprocess
+from contextlib import closing
+
 import pytest
-from harness.management import start
+from harness.bridge import Bridge
+from harness.management import DEADLINE_S, start
 
 pytestmark = pytest.mark.leveret_only
 
@@ -17,3 +21,25 @@ def test_predeclared_topology_is_the_default_of_both_ends_of_a_shovel(launch):
             assert [queue["name"] for queue in api.get("/queues").json] == declared
         api.put("/queues/%2F/from", {"durable": True})
         api.eventually("/shovels", lambda rows: [row["state"] for row in rows] == ["running"])
+
+
+@pytest.mark.parametrize("has_totals", [False, True])
+def test_disabled_statistics_stay_available_to_the_page(launch, has_totals):
+    node = start(launch, f"totals-{has_totals}".lower(), **{"management.disable_stats": "true", "management.enable_queue_totals": str(has_totals).lower()})
+    with node.server:
+        node.api.put("/queues/%2F/q", {"durable": True})
+        for query in "", "?disable_stats=false":
+            overview = node.api.get(f"/overview{query}").json
+            assert (overview["disable_stats"], overview["enable_queue_totals"]) == (True, has_totals)
+            assert ("messages" in node.api.get(f"/queues{query}").json[0]) == has_totals
+        assert "mem_used" not in node.api.get("/nodes").json[0]
+        assert "mem_used" in node.api.get("/nodes", **{"X-Leveret-Page": "1"}).json[0]
+
+
+def test_migrate_counts_messages_despite_disabled_statistics(launch, tmp_path):
+    old, new = (start(launch, name, **{"management.disable_stats": "true"}) for name in ("old", "new"))
+    with old.server, new.server, closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge:
+        old.api.put("/queues/%2F/q", {"durable": True})
+        old.api.post("/exchanges/%2F/amq.default/publish", {"routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"})
+        assert "messages" not in old.api.get("/queues/%2F/q").json
+        assert "1 with 1 messages" in subprocess.check_output([*bridge.migrate, "--dry-run"], text=True, timeout=DEADLINE_S)

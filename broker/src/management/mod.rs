@@ -97,7 +97,9 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             http: config.management.clone(),
             explicit: config.explicit.management,
             limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path).with_cors(&config.cors),
+            service: Http::api(&api, &config.management.path)
+                .with_cors(&config.cors)
+                .with_statistics(config.api_statistics),
         },
         Endpoint {
             family: "prometheus",

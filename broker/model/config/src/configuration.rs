@@ -48,6 +48,8 @@ settings! {
         pub management: HttpConfig = HttpConfig::loopback(15672, ""),
         /// The cross-origin requests that the HTTP API allows.
         pub cors: CorsSettings,
+        /// The statistics that the HTTP API leaves out.
+        pub api_statistics: ApiStatistics,
         /// The metrics endpoint.
         pub prometheus: HttpConfig = HttpConfig::loopback(15692, "/metrics"),
         /// The authentication backends.
@@ -132,6 +134,15 @@ settings! {
         pub origins: Vec<String>,
         /// How long a browser may cache a preflight.
         pub max_age_s: u64 = 1800,
+    }
+
+    /// The query parameters that the HTTP API treats as set in each request.
+    #[derive(Copy)]
+    struct ApiStatistics {
+        /// `disable_stats`.
+        pub is_disabled: bool,
+        /// `enable_queue_totals`.
+        pub has_queue_totals: bool,
     }
 
     /// Which settings are given, for those that act differently when they are absent.

@@ -85,6 +85,7 @@ impl Fallback {
             | ["log", _, "formatter", _, ..]
             | ["log", _, "rotation" | "file", ..]
             | ["management", "cors", ..]
+            | ["management", "disable_stats" | "enable_queue_totals"]
             | ["shovel", "topology", "predeclared"]
             | [
                 "quorum_queue",

@@ -11,7 +11,8 @@ pub use crate::caps::{
     MONITOR_INTERVAL_MS_MAX, STANDALONE_MESSAGE_BYTES_MAX,
 };
 pub use crate::configuration::{
-    Configuration, CorsSettings, DefaultPrefetch, Explicit, ExplicitAddress, ListenerSettings,
+    ApiStatistics, Configuration, CorsSettings, DefaultPrefetch, Explicit, ExplicitAddress,
+    ListenerSettings,
 };
 pub use crate::discovery::{ConsulSettings, DiscoverySettings, EtcdSettings, RegistryKind};
 pub use crate::ignored::{Consequence, Fallback, Ignored};

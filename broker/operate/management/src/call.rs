@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_config::internal::ApiStatistics;
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
 use leveret_topology::{Topology, VHost};
 use parking_lot::RwLockReadGuard;
@@ -34,6 +35,8 @@ pub struct Call {
     pub params: Vec<(String, String)>,
     /// The query.
     pub query: Vec<(String, String)>,
+    /// The settings of statistics that apply to this request.
+    pub statistics: ApiStatistics,
     /// The `x-reason` header.
     pub reason: Option<String>,
     /// The body.
@@ -88,6 +91,16 @@ impl Call {
     /// Whether a query parameter is `true`.
     pub fn is_set(&self, name: &str) -> bool {
         self.query(name) == Some("true")
+    }
+
+    /// Whether the response leaves out statistics. As in RabbitMQ, a query cannot undo the setting.
+    pub fn omits_stats(&self) -> bool {
+        self.statistics.is_disabled || self.is_set("disable_stats")
+    }
+
+    /// Whether queues have their figures despite [`Self::omits_stats`].
+    pub fn has_queue_totals(&self) -> bool {
+        self.statistics.has_queue_totals || self.is_set("enable_queue_totals")
     }
 
     /// The requested sample ranges.

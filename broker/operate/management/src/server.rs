@@ -20,7 +20,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
 use leveret_config::ApiRestrictions;
-use leveret_config::internal::CorsSettings;
+use leveret_config::internal::{ApiStatistics, CorsSettings};
 use leveret_net::internal::WorkTracker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -57,6 +57,7 @@ pub struct Http {
     /// Decides the headers of every response.
     rules: Arc<ApiRestrictions>,
     cors: Arc<CorsSettings>,
+    statistics: ApiStatistics,
     clients: WorkTracker,
 }
 
@@ -115,6 +116,7 @@ impl Http {
         Http {
             router: router.fallback(missing),
             cors: Arc::default(),
+            statistics: ApiStatistics::default(),
             rules,
             clients: api.clients.clone(),
         }
@@ -138,6 +140,7 @@ impl Http {
         Http {
             router: router.fallback(missing),
             cors: Arc::default(),
+            statistics: ApiStatistics::default(),
             rules: Arc::default(),
             clients: api.clients.clone(),
         }
@@ -150,17 +153,26 @@ impl Http {
         self
     }
 
+    /// Applies `management.disable_stats` and `management.enable_queue_totals`.
+    #[doc(hidden)]
+    pub fn with_statistics(mut self, statistics: ApiStatistics) -> Http {
+        self.statistics = statistics;
+        self
+    }
+
     /// Serves a connection until it is over. When the node stops, the connection closes after the
     /// response to its request in flight.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
         let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
         let (seat, cors) = (Arc::<Seat>::default(), Arc::clone(&self.cors));
+        let statistics = self.statistics;
         let service = hyper::service::service_fn(move |request: hyper::Request<_>| {
             let mut request = request.map(Body::new);
             if let Some(uri) = without_last_slash(request.uri()) {
                 *request.uri_mut() = uri;
             }
             request.extensions_mut().insert(Peer(peer));
+            request.extensions_mut().insert(statistics);
             request.extensions_mut().insert(Arc::clone(&seat));
             let response = crate::cors::serve(Arc::clone(&cors), router.clone(), request);
             let rules = Arc::clone(&rules);
@@ -278,6 +290,17 @@ async fn body_of(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
 /// A header that the management UI adds to each request. Another site would need a CORS preflight
 /// to add it, which only the configured origins get.
 const OF_PAGE: &str = "x-leveret-page";
+/// A header that `leveret migrate` adds to its requests.
+const OF_TOOL: &str = "x-leveret-tool";
+
+/// The settings of statistics that apply to a request. The management UI and Leveret's tools are
+/// exempt, because they need the statistics.
+fn statistics_of(request: &Request) -> ApiStatistics {
+    let headers = request.headers();
+    let is_exempt = headers.contains_key(OF_PAGE) || headers.contains_key(OF_TOOL);
+    let configured = request.extensions().get().copied();
+    configured.filter(|_| !is_exempt).unwrap_or_default()
+}
 
 /// Whether a browser sent this request for another site, possibly with cached credentials. Browsers
 /// report this in `Sec-Fetch-Site`, except over plain HTTP to a remote host. There, `Origin` (RFC
@@ -371,6 +394,7 @@ async fn answer(
     }
     let path = request.uri().path().to_owned();
     let query = text::query(request.uri().query().unwrap_or_default());
+    let statistics = statistics_of(&request);
     // Authenticate before reading any body other than a short login form.
     let rules = &api.settings.restrictions().api;
     let (request, credentials) = match op.access {
@@ -437,6 +461,7 @@ async fn answer(
         path,
         params,
         query,
+        statistics,
         reason,
         body,
         runtime: Handle::current(),

@@ -18,6 +18,9 @@ const LIMITS: Limits = Limits {
     body_bytes_max: 1 << 30,
 };
 
+/// Makes Leveret report its statistics despite `management.disable_stats`.
+const TOOL_HEADER: (&str, &str) = ("x-leveret-tool", "migrate");
+
 /// The interval of the probes that tell a busy broker from one that does not answer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for one probe.
@@ -135,7 +138,7 @@ impl Http {
         let path = format!("/api{path}");
         tokio::select! {
             biased;
-            response = server.send(method, &path, body, LIMITS) => {
+            response = server.send_with_header(method, &path, Some(TOOL_HEADER), body, LIMITS) => {
                 response.map_err(|error| error.to_string())
             }
             () = Box::pin(await_silence(&server)) => Err("the broker does not answer".to_owned()),

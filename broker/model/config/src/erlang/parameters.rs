@@ -130,6 +130,7 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("management.strict_transport_security", "management.hsts.policy", T::plain),
     ("management.cors_allow_origins", "management.cors.allow_origins", T::origins),
     ("management.cors_max_age", "management.cors.max_age", T::plain),
+    ("management.disable_management_stats", "management.disable_stats", T::plain),
     ("management.max_http_body_size", "management.http.max_body_size", T::plain),
     ("management.hide_http_allow_header", "management.http.hide_allow_header", T::plain),
     ("management.oauth_resource_servers.*.index", SAME, T::nothing),

@@ -209,8 +209,8 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "management_agent.disable_metrics_collector" "statistics_level"
         ]
         "management." [
-            "db_cache_multiplier" "delegate_count" "disable_stats" "enable_queue_totals"
-            "rates_mode" "sample_retention_policies.$section.$interval"
+            "db_cache_multiplier" "delegate_count" "rates_mode"
+            "sample_retention_policies.$section.$interval"
         ]
     }
     "The log has no message of the day." => {

@@ -100,6 +100,16 @@ pub(super) const KEYS: &[KeySpec] = &[
         |c, on| c.restrictions.api.hide_allow_header = on,
         "Only a response with status 405 has an `Allow` header.",
     ),
+    flag(
+        "management.disable_stats",
+        |c, on| c.api_statistics.is_disabled = on,
+        "The HTTP API answers as if each query had `disable_stats=true`.",
+    ),
+    flag(
+        "management.enable_queue_totals",
+        |c, on| c.api_statistics.has_queue_totals = on,
+        "Queues keep their figures despite `disable_stats`.",
+    ),
     KeySpec::used(
         "management.cors.allow_origins.$name",
         "",

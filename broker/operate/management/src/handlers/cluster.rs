@@ -77,7 +77,7 @@ pub fn overview(call: &Call) -> Result {
     let api = &call.api;
     let nodes = api.cluster.nodes();
     let details = api.cluster.node_details(Reach::Everywhere, true);
-    let has_stats = !call.is_set("disable_stats");
+    let has_stats = !call.omits_stats();
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
     set("management_version", json!(api.settings.rabbitmq_version()));
@@ -96,10 +96,7 @@ pub fn overview(call: &Call) -> Result {
     set("disable_stats", json!(!has_stats));
     let is_locked = api.settings.restrictions().api.operator_policies_locked;
     set("is_op_policy_updating_enabled", json!(!is_locked));
-    set(
-        "enable_queue_totals",
-        json!(call.is_set("enable_queue_totals")),
-    );
+    set("enable_queue_totals", json!(call.has_queue_totals()));
     let tags = call.topology().global_parameter("cluster_tags").cloned();
     let tags = tags.filter(Value::is_object);
     let configured = details.get(api.node.name()).cloned().unwrap_or_default();
@@ -251,7 +248,7 @@ fn node_value(
     (nodes, details): &(Vec<NodeReport>, Details),
     node: &NodeReport,
 ) -> Result<Value> {
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         return Ok(json!({
             "name": node.name, "type": "disc", "running": node.running,
             "being_drained": node.maintenance,
@@ -373,7 +370,7 @@ fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
     let mut nodes = cluster.nodes();
     let details = cluster.node_details(Reach::Everywhere, true);
     // A node's own report misses a peer that has just hung. Ask last, so that the answer is fresh.
-    if !call.is_set("disable_stats") {
+    if !call.omits_stats() {
         let mut needed = cluster.needed_nodes();
         for node in nodes.iter_mut().filter(|node| node.critical.is_none()) {
             node.critical = needed.remove(&node.name);

@@ -77,7 +77,7 @@ pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) 
     let window = call.data_window()?;
     let mut all = call.api.connections.list(Reach::Everywhere, None);
     all.retain(|c| is_wanted(c) && is_visible(call, &c.user, &c.vhost));
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         return call.list_rows(all, &["vhost", "name"], brief);
     }
     let view = call.view()?;
@@ -134,7 +134,7 @@ fn own(call: &Call, user: &str) -> Result<()> {
 
 pub fn get(call: &Call) -> Result {
     let window = call.data_window()?;
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         return call.one(brief(&find(call)?));
     }
     call.one(connection_value(&find_over(call, window)?, window))
@@ -276,10 +276,10 @@ pub fn channels(call: &Call) -> Result {
     }))
 }
 
-/// Channels of all nodes, without their counters if the query says `disable_stats`.
+/// Channels of all nodes, without their counters if the response leaves out statistics.
 fn detailed(call: &Call, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
     let mut all = call.api.connections.detailed_channels(which, window);
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         for DetailedChannel { report, .. } in &mut all {
             (report.numbers, report.publishes, report.deliveries) = Default::default();
         }

@@ -112,7 +112,7 @@ fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, 
 
 pub fn list(call: &Call) -> Result {
     let window = call.window()?;
-    let with_stats = !call.is_set("disable_stats");
+    let with_stats = !call.omits_stats();
     let known = match with_stats {
         true => flows(call, Exchanges::All, None),
         false => FxHashMap::default(),
@@ -167,7 +167,7 @@ pub fn get(call: &Call) -> Result {
     let found = call.topology().exchange(call.vhost(), name).cloned();
     let found = found.ok_or_else(Failure::missing)?;
     let mut item = value(&found);
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         return call.one(Value::Object(item));
     }
     let queue = found

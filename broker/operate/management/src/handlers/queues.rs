@@ -305,7 +305,7 @@ pub fn list(call: &Call) -> Result {
             })
             .collect()
     };
-    let has_stats = !call.is_set("disable_stats") || call.is_set("enable_queue_totals");
+    let has_stats = !call.omits_stats() || call.has_queue_totals();
     let sorts_by_stats = has_stats && !view.sorts_within(BASIC);
     let shows_stats = has_stats && !view.shows_within(BASIC);
     let mut items = Items {
@@ -418,7 +418,7 @@ pub fn get(call: &Call) -> Result {
     let place = call.api.queues.place(&queue);
     let mut item = basic(&queue, &place, call.api.settings.rabbitmq_version());
     put_settings(&mut item, &call.api, &queue, &place);
-    if !call.is_set("disable_stats") || call.is_set("enable_queue_totals") {
+    if !call.omits_stats() || call.has_queue_totals() {
         let report = call.api.queues.report(&queue);
         let details = match report {
             Some(_) => Details::of(&call.api, Some(queue.id.0)),

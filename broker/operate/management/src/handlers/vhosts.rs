@@ -159,7 +159,7 @@ pub fn list(call: &Call) -> Result {
         seen.map(|vhost| (basic(call, vhost, &states), queues_of(vhost)))
             .unzip()
     };
-    if !call.is_set("disable_stats") {
+    if !call.omits_stats() {
         let reports = call.api.queues.reports(Reach::Everywhere);
         let ranges = ranges.for_each(items.len());
         for (item, queues) in items.iter_mut().zip(&queues) {
@@ -186,7 +186,7 @@ pub fn get(call: &Call) -> Result {
         let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
         (basic(call, vhost, &states), queues_of(vhost))
     };
-    if call.is_set("disable_stats") {
+    if call.omits_stats() {
         return call.one(Value::Object(item));
     }
     let reports = call.api.queues.reports(Reach::Everywhere);
