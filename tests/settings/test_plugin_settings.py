@@ -5,7 +5,10 @@ from contextlib import closing
 
 import pytest
 from harness.bridge import Bridge
+from harness.federation import channel_to, take
 from harness.management import DEADLINE_S, start
+from harness.mqtt_wire import DISCONNECT, MqttWire, Will, text
+from harness.protocols import enable
 
 pytestmark = pytest.mark.leveret_only
 
@@ -43,3 +46,18 @@ def test_migrate_counts_messages_despite_disabled_statistics(launch, tmp_path):
         old.api.post("/exchanges/%2F/amq.default/publish", {"routing_key": "q", "properties": {}, "payload": "x", "payload_encoding": "string"})
         assert "messages" not in old.api.get("/queues/%2F/q").json
         assert "1 with 1 messages" in subprocess.check_output([*bridge.migrate, "--dry-run"], text=True, timeout=DEADLINE_S)
+
+
+def test_mqtt_client_id_annotation_reaches_only_other_protocols(launch):
+    enable(server := launch("annotating", **{"mqtt.message_interceptors.incoming.set_client_id_annotation.enabled": "true"}))
+    with server.start():
+        channel = channel_to(server.url())
+        channel.queue_declare("q")
+        channel.queue_bind("q", "amq.topic", "#")
+        client = MqttWire(server, "sensor", will=Will("gone")).subscribe("t", 0)
+        for properties in b"", b"\x26" + text("x-opt-mqtt-client-id") + text("another"):
+            client.start("t", b"x", 0, properties=properties)
+            assert client.receive().properties == properties
+        with_will = b"\x04"
+        client.send(DISCONNECT, with_will)
+        assert [take(channel, "q")[1].headers["x-opt-mqtt-client-id"] for _ in range(3)] == ["sensor"] * 3

@@ -72,6 +72,8 @@ settings! {
         pub event_exchange: EventExchangeSettings,
         /// The default of a shovel's `src-predeclared` and `dest-predeclared`.
         pub has_predeclared_shovel_queues: bool,
+        /// A message from MQTT gets its publisher's client id in a header.
+        pub annotates_mqtt_client_ids: bool,
         /// The scrubber.
         pub scrub: ScrubSettings,
         /// The placement of replicas.

@@ -61,6 +61,13 @@ impl Fallback {
     pub(crate) fn of(key: &Key) -> Option<Fallback> {
         match Vec::from_iter(key.words().iter().map(String::as_str))[..] {
             [
+                "mqtt",
+                "message_interceptors",
+                "incoming",
+                "set_client_id_annotation",
+                "enabled",
+            ] => Some(Self::DefaultApplies),
+            [
                 "mqtt" | "stomp" | "stream" | "web_amqp" | "web_mqtt" | "web_stomp",
                 ..,
             ] => Some(Self::PortsClosed),

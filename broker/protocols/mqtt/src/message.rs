@@ -26,6 +26,8 @@ const CLIENT_ID: &[u8] = b"x-mqtt-client-id";
 const RETAINED_FOR: &[u8] = b"x-mqtt-retained-for";
 /// The forwarded properties as they came, if the other headers cannot express them.
 const VERBATIM: &[u8] = b"x-mqtt-properties";
+/// The publisher, if the node annotates messages with it.
+const CLIENT_ID_ANNOTATION: &[u8] = b"x-opt-mqtt-client-id";
 const REPLY_TO_TOPIC: &[u8] = b"x-reply-to-topic";
 const CORRELATION_ID: &[u8] = b"x-correlation-id";
 /// The content type of a payload that consists of AMQP 1.0's value or sequence sections.
@@ -46,6 +48,19 @@ pub(crate) fn ttl_ms(publish: &Publish<'_>) -> Option<u64> {
 
 fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(OWN_PREFIX) || [REPLY_TO_TOPIC, CORRELATION_ID, b"CC", b"BCC"].contains(&name)
+}
+
+/// Whether an interceptor sets this header. MQTT has no annotations, so subscribers do not get it.
+fn is_annotation(name: &[u8]) -> bool {
+    name == CLIENT_ID_ANNOTATION
+}
+
+fn check_size(bytes: usize) -> Result<(), Failure> {
+    ensure(
+        bytes <= PROPERTIES_BYTES_MAX,
+        Reason::PacketTooLarge,
+        "the topic and properties exceed 120 KiB",
+    )
 }
 
 /// The stored properties of a message with the routing key `key`. A will has no `now_ms`.
@@ -79,13 +94,6 @@ fn encode_all(
     mapping: Mapping,
     now_ms: Option<u64>,
 ) -> Result<Vec<u8>, Failure> {
-    let check_size = |bytes| {
-        ensure(
-            bytes <= PROPERTIES_BYTES_MAX,
-            Reason::PacketTooLarge,
-            "the topic and properties exceed 120 KiB",
-        )
-    };
     check_size(publish.properties.bytes())?;
     let short = |text: &str| ShortStr::new(text.as_bytes()).ok();
     let mut stored = BasicProperties {
@@ -111,6 +119,7 @@ fn encode_all(
                 text => stored.correlation_id = text,
             },
             (_, Value::Pair(name, value)) => {
+                is_exact &= !is_annotation(name.as_bytes());
                 let fits = name.len() <= KEY_BYTES_MAX && headers.len() < HEADERS_MAX;
                 match fits && !is_reserved(name.as_bytes()) && !headers.contains(name) {
                     true => headers.insert(name, value),
@@ -153,12 +162,22 @@ pub(crate) fn with_token(properties: &[u8], token: u64) -> Vec<u8> {
         .to_bytes()
 }
 
+/// Adds the publisher's client id. It replaces a user property of the same name.
+pub(crate) fn with_client_id(properties: &[u8], client_id: &str) -> Result<Vec<u8>, Failure> {
+    let annotated = with_header(properties, CLIENT_ID_ANNOTATION, client_id);
+    check_size(annotated.len()).map(|()| annotated)
+}
+
 /// Marks the copy of a retained message for the subscription with this binding key.
 pub(crate) fn retained_for(properties: &[u8], binding: &str) -> Vec<u8> {
+    with_header(properties, RETAINED_FOR, binding)
+}
+
+fn with_header(properties: &[u8], name: &[u8], value: &str) -> Vec<u8> {
     let mut headers = PropertiesRef::new(properties)
         .decode_headers()
         .unwrap_or_default();
-    headers.insert(RETAINED_FOR, binding);
+    headers.insert(name, value);
     PropertiesEdit::new(properties).headers(&headers).to_bytes()
 }
 
@@ -246,7 +265,7 @@ pub(crate) fn put_forwarded(
     for field in headers
         .iter()
         .flat_map(|all| all.iter())
-        .filter(|it| !is_reserved(it.name))
+        .filter(|it| !is_reserved(it.name) && !is_annotation(it.name))
     {
         let text = match field.as_longstr() {
             Some(bytes) => as_text(bytes).map(Cow::Borrowed),

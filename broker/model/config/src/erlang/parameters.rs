@@ -135,6 +135,9 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("management.hide_http_allow_header", "management.http.hide_allow_header", T::plain),
     ("management.oauth_resource_servers.*.index", SAME, T::nothing),
     // MQTT and STOMP.
+    ("mqtt.message_interceptors.rabbit_mqtt_msg_interceptor_client_id",
+        "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
+        |t, key, _| t.set(key.clone(), "true")),
     ("mqtt.subscription_ttl", SAME, T::subscription_ttl),
     ("mqtt.retained_message_store_max_messages",
         "mqtt.retained_message_store.max_messages", T::plain),

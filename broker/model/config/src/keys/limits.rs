@@ -190,6 +190,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
     ),
     KeySpec::used(
+        "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
+        "false",
+        Kind::Flag(|c, on| c.annotates_mqtt_client_ids = on),
+        "Messages from MQTT get the header `x-opt-mqtt-client-id`, which MQTT subscribers do not see.",
+    ),
+    KeySpec::used(
         "shovel.topology.predeclared",
         "false",
         Kind::Flag(|c, on| c.has_predeclared_shovel_queues = on),

@@ -6,7 +6,7 @@ pub(crate) const CATCH_UP: &str =
     "`cluster.catch_up_bytes_per_second` limits the rate at which replicas catch up.";
 pub(crate) const FAILURE_DETECTION: &str =
     "A node counts as unreachable after `cluster.silence_ms`.";
-pub(crate) const INTERCEPTORS: &str = "Messages get only the headers of the incoming interceptors `set_header_timestamp` and `set_header_routing_node`.";
+pub(crate) const INTERCEPTORS: &str = "Only RabbitMQ's built-in interceptors add headers, because Leveret cannot load Erlang modules.";
 pub(crate) const INTER_NODE_PORT: &str = "A firewall must admit the inter-node port, which is 25672 unless `cluster.listen`, `RABBITMQ_DIST_PORT` or the node list names another.";
 pub(crate) const LINGER: &str = "A closed socket sends its remaining data, and no reset.";
 pub(crate) const METRIC_FILTER: &str =

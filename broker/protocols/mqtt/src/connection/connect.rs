@@ -259,17 +259,16 @@ impl Connection {
             "the will's topic is empty or has a wildcard",
         )?;
         let key = self.sender.mapping.key(will.topic);
+        let mut properties =
+            message::encode(will, key.as_bytes(), None, self.sender.mapping, || None)?;
+        if self.client.configuration().annotates_mqtt_client_ids {
+            let client_id = &self.sender.subscriptions.client_id;
+            properties = message::with_client_id(&properties, client_id)?.into();
+        }
         Ok(Will {
             exchange: self.settings.mqtt.exchange.as_str().into(),
             message: StoredMessage {
-                properties: message::encode(
-                    will,
-                    key.as_bytes(),
-                    None,
-                    self.sender.mapping,
-                    || None,
-                )?
-                .into_owned(),
+                properties: properties.into_owned(),
                 key: key.into(),
                 body: will.payload.to_vec(),
                 time_ms: 0,

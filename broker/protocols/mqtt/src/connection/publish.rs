@@ -149,7 +149,11 @@ impl Connection {
         let (publisher, now_ms) = (self.sender.subscriptions.publisher(), || {
             Some(self.client.queue_time_ms())
         });
-        let properties = message::encode(publish, &key, publisher, mapping, now_ms)?;
+        let mut properties = message::encode(publish, &key, publisher, mapping, now_ms)?;
+        if self.client.configuration().annotates_mqtt_client_ids {
+            let client_id = &self.sender.subscriptions.client_id;
+            properties = message::with_client_id(&properties, client_id)?.into();
+        }
         let receipt = Receipt {
             qos: publish.qos,
             id: publish.id,
