@@ -1,14 +1,17 @@
 """Settings of RabbitMQ's plugins. The expected behaviour is that of RabbitMQ 4.2."""
 
 import subprocess
+import time
 from contextlib import closing
 
 import pytest
+from harness.amqp10 import Client
 from harness.bridge import Bridge
 from harness.federation import channel_to, take
 from harness.management import DEADLINE_S, start
 from harness.mqtt_wire import DISCONNECT, MqttWire, Will, text
 from harness.protocols import enable
+from proton import Message, symbol
 
 pytestmark = pytest.mark.leveret_only
 
@@ -61,3 +64,19 @@ def test_mqtt_client_id_annotation_reaches_only_other_protocols(launch):
         with_will = b"\x04"
         client.send(DISCONNECT, with_will)
         assert [take(channel, "q")[1].headers["x-opt-mqtt-client-id"] for _ in range(3)] == ["sensor"] * 3
+
+
+def test_outgoing_timestamp_replaces_that_of_the_publisher(launch):
+    name, server = "x-opt-rabbitmq-sent-time", launch("stamping", **{"message_interceptors.outgoing.timestamp.enabled": "true"})
+    with server.start(), Client(server) as client:
+        address, channel = client.queue(), channel_to(server.url())
+        queue = address.removeprefix("/queues/")
+        client.fill(address, *[Message("x", annotations={symbol(name): 1, symbol("x-own"): 2})] * 3)
+        before_ms = time.time_ns() // 10**6
+        got = channel.basic_get(queue, auto_ack=True)[1].headers
+        channel.basic_qos(prefetch_count=1)
+        consumed = next(channel.consume(queue, inactivity_timeout=DEADLINE_S))[1].headers
+        received = client.receiver(address).receive().annotations
+        for fields in got, consumed, received:
+            assert before_ms <= fields[name] <= time.time_ns() // 10**6
+            assert fields["x-own"] == 2

@@ -6,3 +6,6 @@ pub use crate::message::hidden::{hidden_keys, with_hidden_keys, without_hidden_k
 pub use crate::message::verbatim::{
     StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_opaque, store_verbatim,
 };
+
+/// The header and annotation with the time of a delivery, in milliseconds since 1970.
+pub const SENT_TIME: &str = "x-opt-rabbitmq-sent-time";

@@ -74,6 +74,8 @@ settings! {
         pub has_predeclared_shovel_queues: bool,
         /// A message from MQTT gets its publisher's client id in a header.
         pub annotates_mqtt_client_ids: bool,
+        /// A delivery gets the time at which the node sends it in a header.
+        pub stamps_deliveries: bool,
         /// The scrubber.
         pub scrub: ScrubSettings,
         /// The placement of replicas.

@@ -93,6 +93,7 @@ impl Fallback {
             | ["log", _, "rotation" | "file", ..]
             | ["management", "cors", ..]
             | ["management", "disable_stats" | "enable_queue_totals"]
+            | ["message_interceptors", "outgoing", "timestamp", "enabled"]
             | ["shovel", "topology", "predeclared"]
             | [
                 "quorum_queue",

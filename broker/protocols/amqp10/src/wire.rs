@@ -1,7 +1,8 @@
 //! Encodes the deliveries and confirms of the client's session.
 
+use leveret_amqp10_codec::internal::SENT_TIME;
 use leveret_amqp10_codec::message::{added, outbound};
-use leveret_amqp10_codec::{Value, put_frame};
+use leveret_amqp10_codec::{Value, encode, put_frame};
 use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, amended_properties};
 use leveret_protocol::PropertiesRef;
 
@@ -25,6 +26,8 @@ pub struct Wire {
     pub scratch: Vec<u8>,
     /// The queues count failed deliveries. Below cluster version 7 they count only all returns.
     pub counts_failures: bool,
+    /// The node adds the header [`SENT_TIME`] to its deliveries.
+    pub has_sent_times: bool,
 }
 
 /// How often a redelivered message has returned to its queue.
@@ -32,6 +35,17 @@ fn returns((_, _, properties, _): Content<'_>) -> u32 {
     let headers = PropertiesRef::new(properties).headers();
     let count = headers.and_then(|it| it.get(b"x-delivery-count")?.value().ok()?.as_integer());
     count.and_then(|it| it.try_into().ok()).unwrap_or(0)
+}
+
+/// Adds a delivery's header [`SENT_TIME`] to the `stored` properties as an annotation. The header
+/// alone does not reach the consumer of a message that keeps its publisher's annotations.
+#[cold]
+fn with_sent_time((_, _, properties, _): Content<'_>, stored: &[u8]) -> Option<Vec<u8>> {
+    let name = SENT_TIME.as_bytes();
+    let header = PropertiesRef::new(properties).headers()?.get(name)?;
+    let time = Value::Long(header.value().ok()?.as_integer()?);
+    let encoded = encode::to_vec(|out| encode::put(out, time));
+    Some(added::amend(stored, 0, &[(name, &encoded)]))
 }
 
 #[inline]
@@ -127,6 +141,11 @@ impl Encoder for Wire {
         let mut stored = amended_properties(outgoing.message);
         if outgoing.redelivered && !self.counts_failures && outgoing.message.amendment().is_none() {
             stored = added::amend(&stored, returns(outgoing.content), &[]).into();
+        }
+        if self.has_sent_times
+            && let Some(stamped) = with_sent_time(outgoing.content, &stored)
+        {
+            stored = stamped.into();
         }
         let rest = outbound::convert(
             outgoing.content,

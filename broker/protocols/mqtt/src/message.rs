@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp10_codec::internal::SENT_TIME;
 use leveret_amqp10_codec::message::ENCODED_TYPE;
 use leveret_amqp10_codec::name::unescape;
 use leveret_protocol::properties::{PropertiesEdit, Property};
@@ -52,7 +53,7 @@ fn is_reserved(name: &[u8]) -> bool {
 
 /// Whether an interceptor sets this header. MQTT has no annotations, so subscribers do not get it.
 fn is_annotation(name: &[u8]) -> bool {
-    name == CLIENT_ID_ANNOTATION
+    name == CLIENT_ID_ANNOTATION || name == SENT_TIME.as_bytes()
 }
 
 fn check_size(bytes: usize) -> Result<(), Failure> {

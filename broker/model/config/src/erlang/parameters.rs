@@ -73,6 +73,8 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("message_interceptors.rabbit_msg_interceptor_routing_node.overwrite",
         "message_interceptors.incoming.set_header_routing_node.overwrite", T::plain),
     ("message_interceptors.rabbit_msg_interceptor_timestamp.incoming", SAME, T::nothing),
+    ("message_interceptors.rabbit_msg_interceptor_timestamp.outgoing",
+        "message_interceptors.outgoing.timestamp.enabled", T::plain),
     // The cluster.
     ("cluster_nodes", "cluster_formation.classic_config.nodes", T::nodes),
     ("cluster_partition_handling", SAME, T::tag),

@@ -190,6 +190,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
     ),
     KeySpec::used(
+        "message_interceptors.outgoing.timestamp.enabled",
+        "false",
+        Kind::Flag(|c, on| c.stamps_deliveries = on),
+        "Deliveries get their time in milliseconds in the header `x-opt-rabbitmq-sent-time`.",
+    ),
+    KeySpec::used(
         "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
         "false",
         Kind::Flag(|c, on| c.annotates_mqtt_client_ids = on),

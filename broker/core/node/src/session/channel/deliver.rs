@@ -110,6 +110,10 @@ impl SessionChannel {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::mover::count_move(client, queue, so_far).or(counted);
         }
+        if client.base.config.stamps_deliveries {
+            let so_far = counted.as_deref().unwrap_or(properties);
+            counted = super::intercept::with_sent_time(client, so_far).or(counted);
+        }
         // Every consumer of a stream gets its own copy, whatever happens to this node.
         let redelivered = match consumer.is_stream {
             true => delivery.message.may_be_again(),

@@ -107,7 +107,11 @@ impl SessionChannel {
         let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
-        let counted = with_counts(properties, &queue, &got.message, got.delivery_count);
+        let mut counted = with_counts(properties, &queue, &got.message, got.delivery_count);
+        if client.base.config.stamps_deliveries {
+            let so_far = counted.as_deref().unwrap_or(properties);
+            counted = super::intercept::with_sent_time(client, so_far).or(counted);
+        }
         let properties = counted.as_deref().unwrap_or(properties);
         out.deliver(&Outgoing {
             channel: self.number,

@@ -1,11 +1,15 @@
-//! RabbitMQ's interceptors of incoming messages: the timestamp and the routing node.
+//! RabbitMQ's interceptors: the timestamp and the routing node of a publish, and the time of a
+//! delivery.
 
+use leveret_amqp10_codec::internal::SENT_TIME;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
 
+use super::consume::with_header;
 use crate::Base;
+use crate::session::ClientSession;
 
-/// Whether any interceptor is configured.
+/// Whether any interceptor of publishes is configured.
 #[inline]
 pub(super) fn is_on(base: &Base) -> bool {
     base.config.behaviour.timestamp.is_some() || base.config.behaviour.routing_node.is_some()
@@ -36,4 +40,11 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
         set("x-routed-by", base.name().into(), overwrite);
     }
     Some(edit.headers(&headers).to_bytes())
+}
+
+/// Returns a delivery's `properties` with the current time. A shovel, a federation link or a
+/// migration would store that time in the destination, so they get `None`.
+#[cold]
+pub(super) fn with_sent_time(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
+    (!client.is_mover).then(|| with_header(properties, SENT_TIME, crate::wall_ms().cast_signed()))
 }

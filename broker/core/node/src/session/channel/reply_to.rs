@@ -345,8 +345,12 @@ impl SessionChannel {
             // The reply was in flight to a consumer that has been cancelled.
             return;
         };
-        let plain = PropertiesRef::new(properties).without_original();
-        let properties = plain.as_deref().unwrap_or(properties);
+        let mut edited = PropertiesRef::new(properties).without_original();
+        if client.base.config.stamps_deliveries {
+            let so_far = edited.as_deref().unwrap_or(properties);
+            edited = super::intercept::with_sent_time(client, so_far).or(edited);
+        }
+        let properties = edited.as_deref().unwrap_or(properties);
         let is_delivery = client.base.compatibility().treats_replies_as_deliveries;
         // In RabbitMQ 3.10, a reply carries the next delivery tag without consuming it.
         let delivery_tag = match is_delivery {
