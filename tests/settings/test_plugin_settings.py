@@ -80,3 +80,19 @@ def test_outgoing_timestamp_replaces_that_of_the_publisher(launch):
         for fields in got, consumed, received:
             assert before_ms <= fields[name] <= time.time_ns() // 10**6
             assert fields["x-own"] == 2
+
+
+def test_amqp10_events_have_annotations(launch):
+    server = launch("events", **{"leveret.event_exchange": "true", "event_exchange.protocol": "amqp_1_0"})
+    with server.start(), Client(server) as client:
+        address, channel = client.queue(), channel_to(server.url())
+        channel.queue_bind(address.removeprefix("/queues/"), "amq.rabbitmq.event", "exchange.created")
+        before_ms = time.time_ns() // 10**6
+        channel.exchange_declare("small", auto_delete=True, arguments={"a_b": [1, "c"]})
+        channel.exchange_declare("large", arguments={"a": "x" * 100_000})
+        receiver = client.receiver(address)
+        small, large = receiver.receive(), receiver.receive()
+        expected = {"x-opt-name": "small", "x-opt-auto-delete": True, "x-opt-arguments": {"a_b": [1, "c"]}, "x-opt-user-who-performed-action": "guest"}
+        assert {key: small.annotations.get(key) for key in expected} == expected
+        assert round(small.creation_time * 1000) >= before_ms and small.durable and not small.properties
+        assert large.annotations["x-opt-name"] == "large" and "x-opt-arguments" not in large.annotations

@@ -76,6 +76,8 @@ settings! {
         pub annotates_mqtt_client_ids: bool,
         /// A delivery gets the time at which the node sends it in a header.
         pub stamps_deliveries: bool,
+        /// Events are AMQP 1.0 messages.
+        pub has_amqp10_events: bool,
         /// The scrubber.
         pub scrub: ScrubSettings,
         /// The placement of replicas.

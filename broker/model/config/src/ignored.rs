@@ -31,9 +31,7 @@ impl Consequence {
             "25672" => has(&["distribution.listener.port_range", "inet_dist_listen_m"]),
             _ => matches!(
                 value,
-                "amqp_0_9_1"
-                    | "rabbit_mqtt_retained_msg_store_dets"
-                    | "rabbit_mqtt_retained_msg_store_ets"
+                "rabbit_mqtt_retained_msg_store_dets" | "rabbit_mqtt_retained_msg_store_ets"
             ),
         };
         if is_as_here { Self::Harmless } else { self }
@@ -91,6 +89,7 @@ impl Fallback {
             | ["log", "syslog" | "exchange" | "journald", ..]
             | ["log", _, "formatter", _, ..]
             | ["log", _, "rotation" | "file", ..]
+            | ["event_exchange", "protocol"]
             | ["management", "cors", ..]
             | ["management", "disable_stats" | "enable_queue_totals"]
             | ["message_interceptors", "outgoing", "timestamp", "enabled"]

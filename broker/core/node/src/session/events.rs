@@ -9,7 +9,7 @@ use leveret_topology::{QueueInfo, table_from_json};
 use serde_json::{Value, json};
 
 use super::{ClientSession, Peer, Subscribe};
-use crate::base::event_backlog::{BY, pid, terms};
+use crate::base::event_backlog::{BY, pid};
 use crate::{Base, ConnectionInfo};
 
 /// An IP address as an Erlang tuple.
@@ -25,9 +25,10 @@ fn connection_type(is_in_process: bool) -> &'static str {
     if is_in_process { "direct" } else { "network" }
 }
 
-fn client_properties(info: &ConnectionInfo) -> Option<Value> {
+fn client_properties(base: &Base, info: &ConnectionInfo) -> Option<Value> {
     let fields = serde_json::from_str(&info.client_properties).ok()?;
-    Some(terms(table_from_json(&fields).ok()?.as_table()))
+    let table = table_from_json(&fields).ok()?;
+    Some(base.events().format.table(table.as_table()))
 }
 
 /// `error` is the reason for a refusal.
@@ -72,7 +73,7 @@ pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
             "connected_at": base.queue_time().steady_to_wall(info.opened_ms),
             "channel_max": info.announced_channel_max(), "frame_max": info.frame_max,
             "timeout": info.heartbeat_s, "user_provided_name": info.client_name,
-            "client_properties": client_properties(info),
+            "client_properties": client_properties(base, info),
         });
         for (name, fact) in info.details().facts {
             headers[name] = fact.into();
@@ -90,7 +91,8 @@ pub(super) fn connection_closed(base: &Base, info: &ConnectionInfo) {
     emit(base, info, "connection.closed", || {
         json!({
             "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
-            "user_provided_name": info.client_name, "client_properties": client_properties(info),
+            "user_provided_name": info.client_name,
+            "client_properties": client_properties(base, info),
         })
     });
 }
@@ -132,7 +134,7 @@ pub(super) fn consumer_created(
         headers["ack_required"] = (!request.no_ack).into();
         headers["exclusive"] = request.exclusive.into();
         headers["prefetch_count"] = prefetch.into();
-        headers["arguments"] = terms(request.arguments);
+        headers["arguments"] = client.base.events().format.table(request.arguments);
         headers
     });
 }

@@ -369,9 +369,6 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     #[visible] "Headers and application properties are always converted, as in RabbitMQ 4." => {
         "amqp1_0." ["convert_amqp091_headers_to_app_props" "convert_app_props_to_amqp091_headers"]
     }
-    #[visible] "Events are AMQP 0-9-1 messages. An AMQP 1.0 client gets their headers converted." => {
-        "" ["event_exchange.protocol"]
-    }
     "Belongs to a part of RabbitMQ that Leveret does not have." => {
         "" ["amqp1_0.protocol_strict_mode" "aws.prefer_imdsv2"]
     }

@@ -55,6 +55,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The virtual host of `amq.rabbitmq.event`; `default_vhost` when not given. It must be the same on all nodes. (RabbitMQ's key.)",
     ),
     KeySpec::used(
+        "event_exchange.protocol",
+        "amqp_0_9_1",
+        Kind::Choice(&[
+            ("amqp_0_9_1", |c| c.has_amqp10_events = false),
+            ("amqp_1_0", |c| c.has_amqp10_events = true),
+        ]),
+        "The format of this node's events. (RabbitMQ's key.)",
+    ),
+    KeySpec::used(
         "leveret.worker_threads",
         "",
         Kind::Int(1, 1024, "threads", |c, n| {

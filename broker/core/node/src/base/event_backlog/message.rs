@@ -2,8 +2,8 @@
 
 use std::time::UNIX_EPOCH;
 
-use leveret_protocol::{BasicProperties, FieldTable, FieldValue, ShortStr};
-use leveret_topology::OwnerId;
+use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
+use leveret_topology::{OwnerId, arguments_to_json};
 use serde_json::{Map, Value};
 
 /// The header that names the acting user.
@@ -12,6 +12,42 @@ pub const BY: &str = "user_who_performed_action";
 /// Properties cannot be split, and must fit into the smallest frame that a consumer may negotiate.
 /// Otherwise any client could disconnect the consumers of events with a large argument.
 const PROPERTIES_BYTES_MAX: usize = 4000;
+
+/// The protocol whose message an event is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Format {
+    #[default]
+    Amqp091,
+    Amqp10,
+}
+
+impl Format {
+    /// Arguments or client properties as a field of an event. As in RabbitMQ, an empty table is an
+    /// empty list in both formats.
+    pub(crate) fn table(self, fields: &FieldTable) -> Value {
+        if self == Format::Amqp10 && !fields.is_empty() {
+            arguments_to_json(fields)
+        } else {
+            terms(fields)
+        }
+    }
+
+    /// The stored properties of an event; `None` if they exceed [`PROPERTIES_BYTES_MAX`].
+    fn properties(self, headers: &Map<String, Value>, time_ms: u64) -> Option<Vec<u8>> {
+        let stored = match self {
+            Format::Amqp091 => BasicProperties {
+                headers: Some(table(headers)),
+                delivery_mode: Some(2),
+                timestamp: Some(time_ms / 1000),
+                ..BasicProperties::default()
+            }
+            .to_bytes(),
+            Format::Amqp10 => super::amqp10::properties(headers, time_ms)?,
+        };
+        let plain = PropertiesRef::new(&stored).without_original();
+        (plain.map_or(stored.len(), |it| it.len()) <= PROPERTIES_BYTES_MAX).then_some(stored)
+    }
+}
 
 pub(crate) struct Event {
     pub(crate) key: &'static str,
@@ -39,23 +75,17 @@ impl Event {
     }
 
     /// Leaves out the headers that are null, and the largest ones while the rest is too large.
-    pub(super) fn new(key: &'static str, headers: Value, time_ms: u64) -> Event {
+    pub(super) fn new(key: &'static str, headers: Value, time_ms: u64, format: Format) -> Event {
         let mut headers = match headers {
             Value::Object(headers) => headers,
             _ => Map::new(),
         };
         headers.retain(|_, value| !value.is_null());
-        headers.insert("timestamp_in_ms".to_owned(), time_ms.into());
+        if format == Format::Amqp091 {
+            headers.insert("timestamp_in_ms".to_owned(), time_ms.into());
+        }
         loop {
-            let mut properties = Vec::new();
-            let decoded = BasicProperties {
-                headers: Some(table(&headers)),
-                delivery_mode: Some(2),
-                timestamp: Some(time_ms / 1000),
-                ..BasicProperties::default()
-            };
-            decoded.encode(&mut properties);
-            if properties.len() <= PROPERTIES_BYTES_MAX {
+            if let Some(properties) = format.properties(&headers, time_ms) {
                 return Event {
                     key,
                     properties,

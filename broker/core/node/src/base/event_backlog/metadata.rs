@@ -11,7 +11,7 @@ use leveret_topology::{
 use serde_json::{Value, json};
 
 use super::Events;
-use super::message::{BY, Event, now_ms, pid, terms};
+use super::message::{BY, Event, Format, now_ms, pid};
 
 /// The estimated memory of a waiting command, without its values.
 const COMMAND_BYTES: usize = 1024;
@@ -42,6 +42,7 @@ impl Events {
             return;
         };
         let (outcome, node, time_ms) = (outcome.clone(), self.node.clone(), now_ms());
+        let format = self.format;
         let objects = drafts.len()
             + outcome.queues_changed.len()
             + outcome.queues_deleted.len()
@@ -60,17 +61,19 @@ impl Events {
             Some((key, merged(headers, queue(&after))))
         };
         let queues = |all: Vec<Arc<QueueInfo>>| all.into_iter().filter(is_visible);
-        let bindings = |key, all: Vec<_>| all.into_iter().map(move |it| (key, binding(&it)));
+        let bindings =
+            |key, all: Vec<_>| all.into_iter().map(move |it| (key, binding(&it, format)));
+        let created = outcome.exchanges_created.into_iter();
         let events = bindings("binding.deleted", outcome.bindings_deleted)
             .chain(queues(outcome.queues_deleted).map(|it| ("queue.deleted", queue(&it))))
             .chain(outcome.exchanges_deleted.into_iter().map(exchange_deleted))
-            .chain(outcome.exchanges_created.into_iter().map(exchange_created))
-            .chain(queues(outcome.queues_created).map(move |it| queue_created(&it, &node)))
+            .chain(created.map(move |it| exchange_created(&it, format)))
+            .chain(queues(outcome.queues_created).map(move |it| queue_created(&it, &node, format)))
             .chain(bindings("binding.created", outcome.bindings_created))
             .chain(outcome.queues_changed.into_iter().filter_map(changed))
             .chain(drafts)
             .map(move |(key, headers)| {
-                Event::new(key, merged(headers, json!({BY: user})), time_ms)
+                Event::new(key, merged(headers, json!({BY: user})), time_ms, format)
             });
         self.push(bytes, Box::new(events));
     }
@@ -92,7 +95,7 @@ fn queue(it: &QueueInfo) -> Value {
     json!({"name": it.name, "vhost": it.vhost, "type": it.kind.module()})
 }
 
-fn queue_created(it: &QueueInfo, node: &str) -> Draft {
+fn queue_created(it: &QueueInfo, node: &str, format: Format) -> Draft {
     let mut arguments = it.arguments.clone();
     if arguments.get(setting::QUEUE_TYPE.argument).is_none() {
         arguments.insert(setting::QUEUE_TYPE.argument, it.kind.as_str());
@@ -100,15 +103,16 @@ fn queue_created(it: &QueueInfo, node: &str) -> Draft {
     let owner = it.exclusive_owner.map(|owner| pid(node, owner, 0));
     let more = json!({
         "durable": it.durable, "auto_delete": it.auto_delete, "exclusive": it.is_exclusive(),
-        "arguments": terms(&arguments), "owner_pid": owner.unwrap_or_default(),
+        "arguments": format.table(&arguments), "owner_pid": owner.unwrap_or_default(),
     });
     ("queue.created", merged(queue(it), more))
 }
 
-fn exchange_created(it: Arc<ExchangeInfo>) -> Draft {
+fn exchange_created(it: &ExchangeInfo, format: Format) -> Draft {
     let headers = json!({
         "name": it.name, "vhost": it.vhost, "type": it.type_name(), "durable": it.durable,
-        "auto_delete": it.auto_delete, "internal": it.internal, "arguments": terms(&it.arguments),
+        "auto_delete": it.auto_delete, "internal": it.internal,
+        "arguments": format.table(&it.arguments),
         "policy": it.policy.as_deref().unwrap_or_default(),
     });
     ("exchange.created", headers)
@@ -121,7 +125,7 @@ fn exchange_deleted(it: Arc<ExchangeInfo>) -> Draft {
     )
 }
 
-fn binding(change: &BindingChange) -> Value {
+fn binding(change: &BindingChange, format: Format) -> Value {
     let id = &change.binding.id;
     let kind = match id.destination {
         Destination::Queue(_) => "queue",
@@ -130,7 +134,7 @@ fn binding(change: &BindingChange) -> Value {
     json!({
         "vhost": change.vhost, "source_name": id.source, "source_kind": "exchange",
         "destination_name": id.destination.name(), "destination_kind": kind,
-        "routing_key": id.routing_key.to_string_lossy(), "arguments": terms(&id.arguments),
+        "routing_key": id.routing_key.to_string_lossy(), "arguments": format.table(&id.arguments),
     })
 }
 

@@ -6,6 +6,7 @@
 //! Sources only add to a bounded backlog, so they may hold any lock. Each event is published by one
 //! node: the one that has the connection, or that proposed the metadata command.
 
+mod amqp10;
 mod message;
 mod metadata;
 
@@ -25,8 +26,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-pub(crate) use message::Event;
 pub use message::{BY, pid, terms};
+pub(crate) use message::{Event, Format};
 
 /// The name of RabbitMQ's plugin.
 pub const PLUGIN: &str = "rabbitmq_event_exchange";
@@ -57,6 +58,7 @@ struct Backlog {
 pub struct Events {
     node: Name,
     pub(crate) vhost: Name,
+    pub(crate) format: Format,
     /// The queue type of a virtual host that has no default of its own.
     default_queue_type: QueueType,
     is_on: AtomicBool,
@@ -89,7 +91,13 @@ impl Events {
         } else {
             QueueType::Classic
         };
+        let format = if config.has_amqp10_events {
+            Format::Amqp10
+        } else {
+            Format::Amqp091
+        };
         let events = Events {
+            format,
             node: node.into(),
             vhost: config.event_exchange.vhost.as_str().into(),
             default_queue_type,
@@ -129,7 +137,7 @@ impl Events {
     #[inline]
     pub fn emit(&self, key: &'static str, headers: impl FnOnce() -> Value) {
         if self.is_on() {
-            let event = Event::new(key, headers(), message::now_ms());
+            let event = Event::new(key, headers(), message::now_ms(), self.format);
             self.push(event.properties.len(), Box::new(std::iter::once(event)));
         }
     }

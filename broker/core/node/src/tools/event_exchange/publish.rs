@@ -36,10 +36,14 @@ fn add(entries: &mut OwnEntries, base: &Base, event: &Event) -> usize {
         None => (base.events.vhost.as_str(), EVENT_EXCHANGE),
     };
     let (route, checks) = route_own_checked(base, vhost, exchange, &[key], &attributes);
+    // An AMQP 1.0 event keeps only its 0-9-1 form until every node can store its original.
+    let plain = properties
+        .without_original()
+        .filter(|_| !base.stores_all_originals());
     let message = NewMessage {
         exchange: exchange.as_bytes(),
         routing_key: key,
-        properties: &event.properties,
+        properties: plain.as_deref().unwrap_or(&event.properties),
         body: &[event.log_line.as_deref().unwrap_or_default()],
         persistent: properties.is_persistent(),
         expiration_ms: None,
