@@ -237,6 +237,23 @@ fn new_journal_on_a_suddenly_full_disk_admits_only_what_fits() {
 }
 
 #[test]
+fn last_segment_that_fits_has_room_before_its_first_write_has_ended() {
+    let sim = SimDisk::new();
+    sim.set_capacity(34 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    assert_eq!(settled_bytes(&journal), 32 * MIB);
+    // A write that fails stands for one that takes long.
+    let second = Path::new("j").join("0000000002.journal");
+    assert!(sim.fail_next_on(&second, Fault::Write(ErrorKind::Other)));
+    while journal.end().segment() == 1 {
+        append(&journal, 0, MIB as usize, false).unwrap();
+    }
+    journal.step(true);
+    assert!(journal.is_starved() && journal.written().segment() == 1);
+    assert!(journal.has_room(MIB));
+}
+
+#[test]
 fn preallocation_does_not_take_the_last_bytes_of_the_disk() {
     let sim = SimDisk::new();
     sim.set_capacity(17 * MIB);

@@ -768,8 +768,10 @@ impl Journal {
         }
         let (end, capacity) = self.shared.tail.lock().place();
         let taken = u64::from(end.offset()) + u64::from(capacity) / share;
-        let fits =
-            end.segment() == self.written().segment() && taken + bytes <= u64::from(capacity);
+        // The next preallocation can fail before the first write to a new segment has ended.
+        let has_file = end.segment() == self.written().segment()
+            || self.shared.supply.is_last_taken(end.segment());
+        let fits = has_file && taken + bytes <= u64::from(capacity);
         fits || !(self.is_starved() || self.reserve_if_space_is_low())
     }
 

@@ -23,7 +23,7 @@
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -112,6 +112,8 @@ pub(crate) struct Supply {
     defer_until_bytes: AtomicU64,
     /// The second segment was deferred, and its space is not allocated yet.
     unreserved: AtomicBool,
+    /// The last segment whose file the writer has taken, or 0.
+    taken: AtomicU32,
     /// Whether the last preallocation failed.
     starved: AtomicBool,
     /// A write to a segment has used the reserve, which has not been complete since.
@@ -142,6 +144,7 @@ impl Supply {
             written_bytes: AtomicU64::new(0),
             defer_until_bytes: AtomicU64::new(u64::MAX),
             unreserved: AtomicBool::new(false),
+            taken: AtomicU32::new(0),
             starved: AtomicBool::new(false),
             is_on_reserve: AtomicBool::new(false),
             copies_on_write: AtomicBool::new(false),
@@ -316,7 +319,13 @@ impl Supply {
             }
             ready.file_bytes = bytes;
         }
+        self.taken.store(id, Ordering::Release);
         Ok((ready, waited))
+    }
+
+    /// Whether the writer has just taken the file of segment `id`, or is still writing to it.
+    pub(crate) fn is_last_taken(&self, id: u32) -> bool {
+        self.taken.load(Ordering::Acquire) == id
     }
 
     /// Queues the file of a removed segment for reuse or deletion.
