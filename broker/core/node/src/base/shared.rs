@@ -177,7 +177,7 @@ impl Base {
         self.topology.shovel_changes.lock().take()
     }
 
-    /// Waits until [`Base::take_shovel_changes`] may have a change.
+    /// Waits for a command that sets, clears, pauses or resumes a shovel.
     #[doc(hidden)]
     pub async fn shovels_changed(&self) {
         self.topology.shovels_changed.notified().await;

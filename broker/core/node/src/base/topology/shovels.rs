@@ -14,7 +14,9 @@ const CHANGES_MAX: usize = 1024;
 pub(crate) struct ShovelChanges(Option<BTreeSet<(Name, Name)>>);
 
 impl ShovelChanges {
-    /// Returns whether the command may have changed a shovel.
+    /// Returns whether the command names a shovel or a link, which should follow it at once. The
+    /// other commands wait for the supervisor's next poll, so that many of them share one comparison
+    /// of all shovels.
     pub(super) fn record(&mut self, command: &Command) -> bool {
         let mut affects_one = false;
         let affects_any = match command {
@@ -42,7 +44,7 @@ impl ShovelChanges {
             _ => false,
         };
         self.0.take_if(|it| affects_any || it.len() > CHANGES_MAX);
-        affects_one || affects_any
+        affects_one || matches!(command, Command::PauseLink(_) | Command::ResumeLink(_))
     }
 
     pub(crate) fn take(&mut self) -> Option<BTreeSet<(Name, Name)>> {
