@@ -97,7 +97,9 @@ def test_command_on_many_queues_releases_the_topology(standalone, limits, operat
     holds.sort(key=lambda hold: hold.instructions, reverse=True)
     # The policy is set and deleted.
     commands = 2 if operation == "set_policy" else 1
-    assert holds[commands].instructions < holds[0].instructions / 5, "\n".join(holds[commands].stack)
+    # The meter does not report short holds, so there may be no further one.
+    longest, further = holds[0], holds[commands:]
+    assert [hold.stack for hold in further if hold.instructions >= longest.instructions / 5] == []
 
 
 def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):
