@@ -649,13 +649,14 @@ def test_learner_with_a_longer_log_continues_for_a_restored_only_voter(make, tmp
     holder, (learner, third) = holder_and_others(cluster)
     take_copy(holder)
     restart_witnessed(holder, [learner, third])
-    # A learner is not promoted while it has yet to acknowledge 512 entries.
-    publish(holder, b"between", *[b"filler"] * 600)
     slow = tmp_path / "slow"
     learner.stop()
     learner.start(prefix=["env", f"LD_PRELOAD={compiled('slow.c', tmp_path)}", f"SLOW_DISK={slow}", "SYNC_MS=2000"])
     slow.touch()
     with subprocess.Popen([holder.binary, "ctl", "--data-dir", holder.data_dir, "add_member", QUEUE, name_of(learner)]):
+        # The learner starts from a snapshot, and is not promoted while it has yet to acknowledge 512 entries.
+        await_log(learner, "receiving the messages of a snapshot")
+        publish(holder, b"between", *[b"filler"] * 600)
         journal = learner.data_dir / "journal"
         until(lambda: any(b"between" in file.read_bytes() for file in journal.glob("*.journal")), "the learner has the message")
         put_back(holder)
