@@ -101,7 +101,7 @@ class Api:
 
     def read(self) -> dict[str, Any]:
         queues, exchanges = (self.get(f"/{it}/{self.vhost}") for it in ("queues", "exchanges"))
-        channels = {self.clients.get(it.get("connection_details", {}).get("name"), ""): it for it in self.get(f"/vhosts/{self.vhost}/channels")}
+        channels = {self.clients.get((it.get("connection_details") or {}).get("name"), ""): it for it in self.get(f"/vhosts/{self.vhost}/channels")}
         return {
             "vhost": determined(self.get(f"/vhosts/{self.vhost}")),
             "queues": {it["name"]: self.keyed(self.get(f"/queues/{self.vhost}/{q(it['name'])}")) for it in queues},
