@@ -167,6 +167,16 @@ def test_check_lists_the_ports_of_peers_and_of_enabled_plugins(check, node):
     assert "mqtt on 127.0.0.1:1883" in check(LEVERET_DATA_DIR=str(node.server.data_dir))["Listeners"]
 
 
+@pytest.mark.parametrize("registry", ["etcd", "consul"])
+def test_invalid_tls_parameter_of_the_registry_in_use_stops_the_start(check, registry):
+    advanced = f'[{{rabbit, [{{cluster_formation, [{{peer_discovery_{registry}, [{{ssl_options, [{{cacertfile, "/missing"}}]}}]}}]}}]}}].'
+    assert "cacertfile" in check(advanced=advanced)["Warnings"]
+    backend = "cluster_formation.peer_discovery_backend = " + registry
+    check(backend, RABBITMQ_ERLANG_COOKIE="tulip")
+    with pytest.raises(subprocess.CalledProcessError):
+        check(backend, advanced, RABBITMQ_ERLANG_COOKIE="tulip")
+
+
 def test_log_variable_sets_levels_and_the_format(check):
     settings = check("log.default.level = info", RABBITMQ_LOG="error,queue=debug,+json")["Settings"]
     assert all(line in settings for line in ("log.default.level = error", "log.queue.level = debug", "log.console.formatter = json"))

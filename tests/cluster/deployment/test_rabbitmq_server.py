@@ -7,6 +7,7 @@ the loopback network, with the same ports on each, as on hosts.
 import json
 import os
 import signal
+import socket
 import subprocess
 
 import pika
@@ -217,6 +218,25 @@ def test_plugins_are_listed_as_ansible_and_puppet_expect_with_and_without_a_node
     one.call("rabbitmq-plugins enable rabbitmq_prometheus")
     assert "[E*] rabbitmq_prometheus" in one.call("rabbitmq-plugins list -e")
     one.stop()
+
+
+@pytest.mark.parametrize("is_enabled_at_start", [True, False])
+def test_erlang_parameter_keeps_web_amqp_on_its_interface(host, is_enabled_at_start):
+    def accepts(address):
+        with socket.socket() as client:
+            return client.connect_ex((address, port)) == 0
+
+    one, port = host("one", RABBITMQ_NODENAME="rabbit@localhost", RABBITMQ_DIST_PORT=str(free_port())), free_port()
+    settings = f"listeners.tcp.default = 127.0.0.1:{free_port()}\nweb_amqp.tcp.port = {port}\nmanagement.tcp = none\nprometheus.tcp = none\n"
+    (one.etc / "rabbitmq.conf").write_text(settings)
+    (one.etc / "advanced.config").write_text('[{rabbitmq_web_amqp, [{tcp_config, [{ip, "127.0.0.2"}]}]}].')
+    (one.etc / "enabled_plugins").write_text("[rabbitmq_web_amqp]." if is_enabled_at_start else "[].")
+    one.start()
+    one.call("rabbitmqctl await_startup")
+    if not is_enabled_at_start:
+        assert not accepts("127.0.0.2")
+        one.call("rabbitmq-plugins enable rabbitmq_web_amqp")
+    assert accepts("127.0.0.2") and not accepts("127.0.0.3")
 
 
 def test_one_node_that_goes_on_without_its_console(host):

@@ -1,11 +1,17 @@
 """Nodes without a list find their cluster in a real etcd or Consul."""
 
+import socket
+from contextlib import closing
+
 import pytest
 from harness.cluster import Cluster, ctl, name_of, wait_for_voters, wipe
 from harness.registries import SECRET, Consul, Etcd
 from harness.servers import serves
 from test_nodes import until
 from test_reset import fill, keeps
+from wire import DEADLINE_S
+
+TLS_HANDSHAKE = b"\x16"
 
 
 @pytest.fixture(params=[Etcd, Consul])
@@ -125,3 +131,16 @@ def test_node_with_a_wrong_secret_founds_nothing(registry, nodes):
     nodes[0].start(wait=False)
     waits(nodes[0], "status 40")
     assert registry.founder() is None
+
+
+@pytest.mark.parametrize("setting", [{"scheme": "https"}, {"ssl_options.versions.1": "tlsv1.3"}, {"ssl_options.crl_check": "false"}])
+def test_etcd_gets_no_password_without_tls_if_a_setting_asks_for_tls(pytestconfig, tmp_path, setting):
+    with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path, count=0)) as cluster, socket.create_server(("127.0.0.1", 0)) as etcd:
+        keys = setting | {"endpoints.1": f"127.0.0.1:{etcd.getsockname()[1]}", "username": "root", "password": SECRET}
+        node = cluster.add(alone=True)
+        node.settings |= {f"cluster_formation.etcd.{key}": value for key, value in keys.items()}
+        node.settings["cluster_formation.peer_discovery_backend"] = "etcd"
+        node.start(wait=False)
+        etcd.settimeout(DEADLINE_S)
+        with etcd.accept()[0] as connection:
+            assert connection.recv(1) == TLS_HANDSHAKE

@@ -36,6 +36,8 @@ settings! {
         pub endpoints: Named<String>,
         pub host: Option<String>,
         pub port: u16 = 2379,
+        /// `scheme` or any of `ssl_options` asks for TLS.
+        pub is_https: bool,
         pub key_prefix: String = "rabbitmq".into(),
         pub cluster_name: String = "default".into(),
         pub node_ttl: u32 = 61,

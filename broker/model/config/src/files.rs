@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     pub(crate) protocol_problems: Vec<(Key, String, String)>,
     /// Problems that count only if a listener has TLS, as (origin, message).
     pub(crate) tls_problems: Vec<(String, String)>,
+    /// Problems that count only if their registry is the backend, as (key, origin, message).
+    pub(crate) registry_problems: Vec<(Key, String, String)>,
     /// Addresses from Erlang parameters that must not open a port.
     pub(crate) withheld_addresses: Vec<Setting>,
     /// Erlang parameters and flags without effect.

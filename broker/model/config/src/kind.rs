@@ -334,7 +334,7 @@ impl LogLevel {
     }
 }
 
-fn ip(text: &str) -> Result<IpAddr, WrongForm> {
+pub(crate) fn ip(text: &str) -> Result<IpAddr, WrongForm> {
     let inner = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));

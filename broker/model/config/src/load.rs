@@ -65,7 +65,7 @@ pub(crate) fn apply(
     let mut draft = Draft::default();
     let mut known = Vec::new();
     let mut unknown_count = 0;
-    settings.add_narrowing_addresses();
+    settings.add_narrowing_addresses(&mut draft.protocols);
     let mut all = last_of_each_key(std::mem::take(&mut settings.all));
     let is_external = backends::set_aside_unused(&mut all, &mut settings);
     for mut setting in values::resolve(&all, variables, &mut settings) {
@@ -143,6 +143,7 @@ pub(crate) fn apply(
         why: formation::UNUSED,
         consequence: Consequence::NoEffect,
     }));
+    settings.check_registry_parameters(&backend);
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
     draft.given = given
@@ -171,6 +172,7 @@ pub(crate) fn apply(
     }
     settings.check_requested_protocols(&draft.protocols);
     draft.ignored.append(&mut settings.ignored);
+    formation::follow_etcd_tls_options(&mut draft);
     draft.explicit.log_parameter = settings.has_log_parameter;
     draft.complete();
     settings.check_tls_parameters(draft.has_tls_listener());

@@ -213,12 +213,14 @@ pub(crate) struct Endpoint {
     pub(crate) listed: Option<Vec<ListenAddr>>,
     pub(crate) ip: Option<IpAddr>,
     pub(crate) port: Option<u16>,
+    /// The interface that replaces all interfaces. Unlike `ip`, it requests no listener.
+    pub(crate) narrowed_to: Option<IpAddr>,
 }
 
 impl Endpoint {
     fn addresses(&self, all_interfaces: bool, default_port: Option<u16>) -> Vec<ListenAddr> {
         let host = match self.ip {
-            None if all_interfaces => ListenHost::All,
+            None if all_interfaces => self.narrowed_to.map_or(ListenHost::All, ListenHost::Ip),
             ip => ListenHost::Ip(ip.unwrap_or(Ipv4Addr::LOCALHOST.into())),
         };
         let single = self

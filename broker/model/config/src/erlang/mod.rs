@@ -16,7 +16,7 @@ mod web_amqp;
 use crate::draft::Draft;
 use crate::files::{Setting, Settings};
 use crate::ignored::{Fallback, Ignored};
-use crate::keys::{Effect, KeySpec, find, similar};
+use crate::keys::{Effect, KeySpec, find, formation, similar};
 use crate::reader::Key;
 use crate::values::ENCRYPTED;
 use ignored::{ABSENT, Reason, TUNES_ERLANG, is_unknown_to_rabbitmq, reason};
@@ -318,6 +318,10 @@ impl Settings {
                 origin,
                 format!("`{parameter}` cannot be followed: {failure}"),
             );
+        } else if formation::protects_registry(key) {
+            let message = format!("`{parameter}` cannot be followed: {failure}");
+            self.registry_problems
+                .push((key.clone(), origin.to_owned(), message));
         } else if concerns_access(key) {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
@@ -346,6 +350,18 @@ impl Settings {
                 self.warnings.push(format!(
                     "{origin}: {message} before you add a listener with TLS"
                 ));
+            }
+        }
+    }
+
+    /// Stops the start for the TLS options of `backend` that cannot be followed. The node would
+    /// otherwise send its credentials without TLS, or trust other CAs.
+    pub(crate) fn check_registry_parameters(&mut self, backend: &str) {
+        for (key, origin, message) in std::mem::take(&mut self.registry_problems) {
+            if formation::is_unused(&key.to_string(), backend) {
+                self.warnings.push(format!("{origin}: {message}"));
+            } else {
+                self.problem(&origin, message);
             }
         }
     }

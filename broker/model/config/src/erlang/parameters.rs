@@ -85,6 +85,7 @@ const PARAMETERS: &[(&str, &str, Form)] = &[
     ("cluster_formation.perform_registration", "cluster_formation.registration.enabled", T::plain),
     ("cluster_formation.etcd.etcd_host", "cluster_formation.etcd.host", T::plain),
     ("cluster_formation.etcd.etcd_port", "cluster_formation.etcd.port", T::plain),
+    ("cluster_formation.etcd.etcd_scheme", "cluster_formation.etcd.scheme", T::plain),
     ("cluster_formation.etcd.etcd_prefix", "cluster_formation.etcd.key_prefix", T::plain),
     ("cluster_formation.etcd.etcd_node_ttl", "cluster_formation.etcd.node_ttl", T::plain),
     ("cluster_formation.etcd.etcd_username", "cluster_formation.etcd.username", T::plain),

@@ -3,7 +3,13 @@
 
 use crate::files::Settings;
 use crate::ignored::Consequence;
+use crate::kind;
+use crate::protocols::Protocols;
 use crate::reader::Key;
+use crate::service::Service;
+
+/// The keys of the interfaces without and with TLS.
+const INTERFACE_KEYS: [&str; 2] = ["web_amqp.tcp.ip", "web_amqp.ssl.ip"];
 
 /// Whether `key` can open a port of AMQP over WebSockets.
 pub(super) fn is_address(key: &Key) -> bool {
@@ -13,8 +19,15 @@ pub(super) fn is_address(key: &Key) -> bool {
 
 impl Settings {
     /// Adds each withheld interface that narrows a listener on all interfaces, and ignores the
-    /// other withheld addresses.
-    pub(crate) fn add_narrowing_addresses(&mut self) {
+    /// other withheld addresses. `protocols` gets the interfaces in any case, because the plugin
+    /// can be enabled later.
+    pub(crate) fn add_narrowing_addresses(&mut self, protocols: &mut Protocols) {
+        let endpoints = &mut protocols.service_mut(Service::WebAmqp).endpoints;
+        for (endpoint, name) in endpoints.iter_mut().zip(INTERFACE_KEYS) {
+            let key = Key::dotted(name);
+            let last = self.withheld_addresses.iter().rfind(|set| set.key == key);
+            endpoint.narrowed_to = last.and_then(|set| kind::ip(&set.value).ok());
+        }
         let is_on = |name: &str| {
             let last = self.all.iter().rfind(|set| set.key == Key::dotted(name));
             last.is_some_and(|set| matches!(set.value.to_lowercase().as_str(), "true" | "on"))

@@ -254,7 +254,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "randomized_startup_delay_range.min"
         ]
         "cluster_formation.etcd." [
-            "endpoints" "lock_timeout" "lock_wait_time" "scheme" "ssl_options"
+            "endpoints" "lock_timeout" "lock_wait_time" "ssl_options"
         ]
         "cluster_formation.etcd.ssl_options." [
             "cacerts.$name" "cert" "ciphers.$cipher" "depth" "dh" "dhfile" "fail_if_no_peer_cert"

@@ -2,7 +2,10 @@
 
 use super::KeySpec;
 use super::net::{CRL_MODES, PASSWORD, REVOCATION};
+use crate::discovery::RegistryKind;
+use crate::draft::Draft;
 use crate::kind::Kind;
+use crate::reader::Key;
 
 /// The key that selects the kind of peer discovery.
 pub(crate) const BACKEND: &str = "cluster_formation.peer_discovery_backend";
@@ -15,6 +18,24 @@ pub(crate) fn is_unused(key: &str, backend: &str) -> bool {
     let family = key.strip_prefix("cluster_formation.");
     let registry = family.and_then(|rest| rest.split('.').next());
     registry.is_some_and(|name| matches!(name, "etcd" | "consul") && !backend.ends_with(name))
+}
+
+/// Whether `key` selects or configures TLS for a registry.
+pub(crate) fn protects_registry(key: &Key) -> bool {
+    matches!(key.words(), [family, registry, option, ..]
+        if family == "cluster_formation"
+            && matches!(registry.as_str(), "etcd" | "consul")
+            && matches!(option.as_str(), "scheme" | "ssl_options"))
+}
+
+/// Turns TLS on for etcd if any of its `ssl_options` is given, even one without an effect of its
+/// own. RabbitMQ does the same.
+pub(crate) fn follow_etcd_tls_options(draft: &mut Draft) {
+    let given = draft.given.iter().map(|(key, _)| key);
+    let mut keys = given.chain(draft.ignored.iter().map(|ignored| &ignored.key));
+    let has_option = keys.any(|key| key.starts_with("cluster_formation.etcd.ssl_options."));
+    let is_backend = draft.discovery.registry == Some(RegistryKind::Etcd);
+    draft.discovery.etcd.is_https |= is_backend && has_option;
 }
 
 /// A [`Kind`] that stores its value in a field of the discovery settings.
@@ -64,6 +85,7 @@ pub(super) const ETCD: &[KeySpec] = keys! { etcd =>
     "endpoints.$index" "" set!(Item, etcd.endpoints), "A server, as `host:port`; `localhost:2379` when none is given. Any of `ssl_options` turns TLS on.";
     "host" "" set!(Text, etcd.host), "A further server.";
     "port" "2379" set!(Port, etcd.port), "Its port.";
+    "scheme" "http" Kind::OneOf(&["http", "https"], |c, scheme| c.discovery.etcd.is_https = scheme == "https"), "`https` turns TLS on.";
     "key_prefix" "rabbitmq" set!(Text, etcd.key_prefix), "`PREFIX` in the keys below `/rabbitmq/discovery/PREFIX/clusters/NAME/`.";
     "cluster_name" "default" set!(Text, etcd.cluster_name), "`NAME` in those keys.";
     "node_ttl" "61" set!(Seconds, etcd.node_ttl), "How long a registration outlasts its node.";

@@ -28,12 +28,9 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(super) fn new(settings: &EtcdSettings, peer_port: u16) -> Result<Etcd, String> {
-        let options = &settings.tls;
-        let has_tls_options =
-            options.cacertfile.is_some() || options.certfile.is_some() || options.verify.is_some();
         let endpoint = |host: &str, port, is_https: bool| {
-            let tls = (is_https || has_tls_options)
-                .then(|| load_tls(options, "cluster_formation.etcd.ssl_options"));
+            let tls = (is_https || settings.is_https)
+                .then(|| load_tls(&settings.tls, "cluster_formation.etcd.ssl_options"));
             Ok::<_, String>(Endpoint::new("etcd", host, port, tls.transpose()?))
         };
         let mut endpoints = Vec::new();
