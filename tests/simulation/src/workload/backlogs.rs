@@ -71,6 +71,7 @@ struct Status {
 
 #[derive(Deserialize)]
 struct Group {
+    kind: String,
     changing: bool,
     members: Vec<Member>,
 }
@@ -148,14 +149,16 @@ async fn await_moves(cx: &Context) {
     }
 }
 
-/// Whether any group has a member that does not vote yet, or is changing its members.
+/// Whether any queue group has a member that does not vote yet, or is changing its members.
 async fn is_adding_replica(cx: &Context, node: NodeId) -> bool {
     // A group's leader needs a moment to act on a plan.
     cx.world.sleep(PLAN_DELAY_MS).await;
     let status = insist(cx, node, &["cluster_status", "--formatter", "json"]).await;
     let status: Status = serde_json::from_str(&status).expect("a status");
     let is_adding = |group: &Group| group.changing || group.members.iter().any(|one| !one.voter);
-    status.groups.iter().any(is_adding)
+    // Above five nodes, the metadata group always has learners.
+    let mut groups = status.groups.iter();
+    groups.any(|group| group.kind != "metadata" && is_adding(group))
 }
 
 fn enlarge_disks(cx: &Context) {
