@@ -345,10 +345,14 @@ impl VHost {
     }
 }
 
-/// Bindings in the order of their creation.
+/// Bindings in the order of their creation. One command creates all bindings of a super stream, so
+/// their destinations and keys decide, and every replica has the same order.
 pub(crate) fn in_order(bindings: impl Iterator<Item = Arc<Binding>>) -> Vec<Arc<Binding>> {
+    fn rank(Binding { id, created }: &Binding) -> impl Ord {
+        (*created, &id.destination, &id.routing_key)
+    }
     let mut bindings: Vec<_> = bindings.collect();
-    bindings.sort_unstable_by_key(|binding| binding.created);
+    bindings.sort_unstable_by(|a, b| rank(a).cmp(&rank(b)));
     bindings
 }
 

@@ -8,6 +8,7 @@ use crate::command::{Command, PutVhost, SetGlobalParameter, SetParameter, SetTop
 use crate::model::Name;
 use crate::snapshot::SnapshotError;
 use crate::state::Topology;
+use crate::streams::DeclareSuperStream;
 use crate::testing::{State, bind, bind_exchange, exchange, policy, queue};
 
 fn furnished() -> State {
@@ -160,4 +161,21 @@ fn decode_ignores_unknown_fields_and_refuses_newer_versions() {
     let error = Command::decode(newer.to_string().as_bytes()).unwrap_err();
     assert!(matches!(error, DecodeError::Version(2)));
     assert!(matches!(Command::decode(b"{}"), Err(DecodeError::Json(_))));
+}
+
+#[test]
+fn restored_super_stream_gives_the_same_snapshot() {
+    let mut state = State::new();
+    let partitions = Vec::from_iter((0..50).map(|n| (Name::from(format!("s-{n}")), n.to_string())));
+    for (name, _) in &partitions {
+        state.apply(queue(name).durable().arg("x-queue-type", "stream"));
+    }
+    state.apply(Command::DeclareSuperStream(DeclareSuperStream {
+        vhost: Name::from("/"),
+        name: Name::from("s"),
+        user: None,
+        partitions,
+    }));
+    let snapshot = state.topology.snapshot();
+    assert!(Topology::restore(&snapshot).unwrap().snapshot() == snapshot);
 }
