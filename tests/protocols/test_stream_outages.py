@@ -207,3 +207,40 @@ def test_stream_without_a_majority_gets_code_6(nodes, scene):
     assert sorted(received) == [b"in flight", b"in flight", b"late"]
     wire.subscribe(troubled, properties=GROUP, subscription=2)
     assert wire.answer_update(), "the abandoned members have left the group"
+
+
+def test_message_of_an_ended_publisher_does_not_take_the_id_of_a_new_one(nodes, scene):
+    """The first node has two unsent messages, and returns only after their publishers have queried their sequences on another node."""
+    wire, troubled = scene
+    names = ["writer", "leaver"]
+    with stream_client(nodes[0]) as leaving:
+        leaving.declare_publisher(troubled, "leaver")
+        nodes[2].signal(signal.SIGSTOP)
+        try:
+            leaving.send_entries([sized(b"old")], [1])
+            assert leaving.metadata(troubled)
+            wire.send_entries([sized(b"old")], [1], publisher=1)
+            work(wire)
+            leaving.socket.close()
+        finally:
+            nodes[2].kill()
+    try:
+        assert wire.outcomes(1) == [(1, Code.UNAVAILABLE)]
+        nodes[0].signal(signal.SIGSTOP)
+    finally:
+        nodes[2].start()
+    try:
+        with stream_client(nodes[2]) as moved:
+            until(lambda: moved.metadata(troubled)[troubled][1], "the stream is available again")
+            assert [moved.sequence(troubled, name) for name in names] == [0, 0]
+    finally:
+        nodes[0].signal(signal.SIGCONT)
+    # This query follows all that the first node has kept.
+    until(lambda: wire.metadata(troubled)[troubled][1], "the first node is back")
+    wire.sequence(troubled, "writer")
+    with stream_client(nodes[2]) as moved:
+        for number, name in enumerate(names):
+            moved.declare_publisher(troubled, name, number)
+            moved.publish(b"new", ids=[1], publisher=number)
+        moved.subscribe(troubled)
+        assert [body for _, body in moved.receive(2)] == [b"new", b"new"]

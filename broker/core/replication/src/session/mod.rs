@@ -326,11 +326,12 @@ impl Session {
     pub fn clients_disconnected(&self) {
         let mut inner = self.inner.lock();
         for batch in &mut inner.uncommitted {
-            match batch.is_abandoned() {
+            if batch.is_awaited && batch.is_abandoned() {
                 // Keep the empty batch, since numbers must have no gaps. If a previous leader
                 // committed the original, the original counts.
-                true => batch.content = BatchContent::Empty,
-                false => batch.mark_possible_duplicates(),
+                batch.content = BatchContent::Empty;
+            } else {
+                batch.mark_possible_duplicates();
             }
         }
     }

@@ -171,6 +171,9 @@ impl Session {
                 batch.drop_requeues_of_held(&held_again);
             }
         }
+        for batch in &mut inner.uncommitted {
+            batch.drop_abandoned_named_publishes();
+        }
         let next = inner
             .uncommitted
             .front()

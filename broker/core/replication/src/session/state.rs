@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use crate::reply::Recipient;
 use leveret_cluster::{GroupId, Notify};
+use leveret_queue::entry::EntryReader;
 use leveret_queue::internal::{SettleCause, SettledRange};
 use leveret_queue::{
-    ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
+    ConsumerSlot, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -53,13 +54,28 @@ impl Batch {
         }
     }
 
-    /// Whether the connection that waited to confirm this batch has closed.
+    /// Whether the batch's connection has closed, or has rejected its publishes.
     pub(super) fn is_abandoned(&self) -> bool {
         let refused = self
             .refused
             .as_ref()
             .or_else(|| self.split.as_ref()?.refused());
-        self.is_awaited && refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
+        refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
+    }
+
+    /// Drops the publishes of an abandoned batch if a named publisher has sent any of them.
+    ///
+    /// That publisher may have queried its sequence on another node, and may give the same ids to
+    /// new messages. The stream would confirm those as duplicates, without storing them.
+    pub(super) fn drop_abandoned_named_publishes(&mut self) {
+        if self.is_abandoned()
+            && let BatchContent::Publishes(entry) = &self.content
+            && EntryReader::new(&EntryBuf::shared(entry.clone()))
+                .is_ok_and(|reader| reader.has_named_publishes())
+        {
+            leveret_host::reached("an ended publisher's batch is not resent");
+            self.content = BatchContent::Empty;
+        }
     }
 
     /// Marks the batch's messages as possible duplicates, because their publisher may republish

@@ -3,6 +3,7 @@
 use std::sync::{OnceLock, Weak};
 
 use leveret_queue::entry::EntryReader;
+use leveret_queue::internal::NamedPublish;
 use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange, Waiter};
 
 use super::credit::CREDIT_MIN_BYTES;
@@ -305,6 +306,33 @@ fn awaited_publishes_of_disconnected_clients_are_dropped() {
     session.clients_disconnected();
     reconnect(&session);
     assert_eq!(has_message(), (1, false));
+}
+
+/// Otherwise the stream would take the publisher's next message with this id for a duplicate.
+#[test]
+fn abandoned_batch_is_resent_unless_its_publisher_is_named() {
+    for (is_named, is_abandoned) in [(true, true), (true, false), (false, true)] {
+        let (session, sent) = with_leader();
+        let mut entry = EntryBuilder::default();
+        if is_named {
+            let publish = NamedPublish {
+                id: 1,
+                after: None,
+                messages: 1,
+            };
+            entry.begin_named_publish(QUEUE, b"writer", publish);
+        }
+        entry.enqueue(&[QUEUE], &with_body(&[b"body"]), true);
+        let refused = Refused::default();
+        session.submit_for_client(Some(entry), &[], None, Some(&refused), false);
+        let _waiting = (!is_abandoned).then_some(refused);
+        reconnect(&session);
+        let sent = sent.messages.lock();
+        let Some(ToLeader::Batch { content, .. }) = sent.last() else {
+            panic!("no batch");
+        };
+        assert_eq!(content.publishes().is_none(), is_named && is_abandoned);
+    }
 }
 
 /// Following a stale leader would stall deliveries and confirms until the next election.
