@@ -474,6 +474,38 @@ fn a_patched_journal_opens_with_all_intact_records() {
     }
 }
 
+/// `leveret check` does not list the intact records as lost.
+#[test]
+fn a_patch_keeps_the_intact_records_of_a_unit_whose_end_is_missing() {
+    use leveret_storage::offline::{Covered, survey};
+    let whole = SimDisk::new();
+    let journal = open_sim(&whole, Location::ZERO).unwrap().journal;
+    let mut kept: Vec<Kept> = Vec::new();
+    while kept.last().is_none_or(|last| last.location.segment() < 4) {
+        // Only the second segment ends with a whole unit.
+        let lengths = vec![900; if kept.len() == 20 { 4 } else { 5 }];
+        kept.extend(append_unit(&journal, kept.len() as u64, &lengths, true).unwrap());
+        journal.step(false);
+    }
+    drop(journal);
+    let covered = Covered {
+        uuid: Some(UUID),
+        ..Covered::default()
+    };
+    for cut in kept.iter().map(|record| record.location) {
+        let disk = copy(&whole);
+        injure(&disk, cut.segment(), 2, cut.offset() as usize);
+        let found = survey(&disk, Path::new("j"), covered).unwrap();
+        found.patch().unwrap();
+        let mut records = open_sim(&disk, Location::ZERO).unwrap().records;
+        records.retain(|record| record.group != u32::MAX);
+        let found = Vec::from_iter(records.iter().map(|record| record.location));
+        let all = kept.iter().map(|record| record.location);
+        let intact = all.filter(|at| *at < cut || at.segment() > cut.segment());
+        assert_eq!(found, Vec::from_iter(intact), "cut at {cut}");
+    }
+}
+
 #[test]
 fn a_truncated_last_segment_is_not_a_torn_tail() {
     let disk = SimDisk::new();

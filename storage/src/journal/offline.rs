@@ -262,6 +262,11 @@ impl Survey<'_> {
             }
         }
         if is_open_ended {
+            // Without a filler, replay would skip the intact records of a unit that ends here.
+            if offset == start as usize && range.start < self.end {
+                self.write(&*file, id, offset, FILLER_KIND, 0)?;
+                offset += HEADER_BYTES;
+            }
             let block = u64::from(SEGMENT_HEADER_BYTES);
             let len = (offset as u64 + SPARE_BYTES).max(file.len()?);
             file.set_len(len.next_multiple_of(block))?;
