@@ -221,6 +221,13 @@ async fn rejected_peer_gets_reason() {
         ),
         (
             Hello {
+                cluster: [0; 16],
+                ..good.clone()
+            },
+            "is not a member of a cluster yet",
+        ),
+        (
+            Hello {
                 node: 7,
                 ..good.clone()
             },

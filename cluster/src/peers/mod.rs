@@ -146,8 +146,11 @@ impl Inner {
         if hello.purpose == Purpose::Founding {
             return Ok(());
         }
-        if me.cluster == [0; 16] {
-            return Err(format!("{} {}", me.name, NotReady::NoCluster.text()));
+        // A peer can get its cluster's id between sending its hello and judging that of this node.
+        for (name, cluster) in [(&me.name, me.cluster), (&hello.name, hello.cluster)] {
+            if cluster == [0; 16] {
+                return Err(format!("{name} {}", NotReady::NoCluster.text()));
+            }
         }
         if hello.cluster != me.cluster {
             return Err(format!("{} is a member of another cluster", me.name));

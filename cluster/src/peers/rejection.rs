@@ -34,18 +34,18 @@ impl NotReady {
         }
     }
 
-    /// Parses a peer's refusal.
+    /// Parses a peer's refusal, or this node's rejection of a peer without a cluster.
     pub(super) fn of(error: &DialError) -> Option<NotReady> {
-        let DialError::Handshake(HandshakeError::Refused { reason, .. }) = error else {
-            return None;
+        use NotReady::{NoCluster, NoMembers, UnknownMember};
+        let (reason, possible): (_, &[NotReady]) = match error {
+            DialError::Handshake(HandshakeError::Refused { reason, .. }) => {
+                (reason, &[NoCluster, NoMembers, UnknownMember])
+            }
+            DialError::Handshake(HandshakeError::Unfit { reason, .. }) => (reason, &[NoCluster]),
+            _ => return None,
         };
-        [
-            NotReady::NoCluster,
-            NotReady::NoMembers,
-            NotReady::UnknownMember,
-        ]
-        .into_iter()
-        .find(|it| reason.contains(it.text()))
+        let mut possible = possible.iter().copied();
+        possible.find(|it| reason.contains(it.text()))
     }
 }
 
