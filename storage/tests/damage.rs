@@ -492,9 +492,13 @@ fn a_patch_keeps_the_intact_records_of_a_unit_whose_end_is_missing() {
         uuid: Some(UUID),
         ..Covered::default()
     };
-    for cut in kept.iter().map(|record| record.location) {
+    let cuts = kept.iter().map(|record| record.location);
+    for (cut, is_spare_cut) in cuts.flat_map(|cut| [(cut, false), (cut, true)]) {
         let disk = copy(&whole);
         injure(&disk, cut.segment(), 2, cut.offset() as usize);
+        if is_spare_cut {
+            disk.set_content(&file(5), &[]);
+        }
         let found = survey(&disk, Path::new("j"), covered).unwrap();
         found.patch().unwrap();
         let mut records = open_sim(&disk, Location::ZERO).unwrap().records;

@@ -222,15 +222,24 @@ impl Survey<'_> {
     /// # Errors
     /// A file cannot be written.
     pub fn patch(&self) -> Result<(), JournalError> {
-        for range in self.damage.iter().filter(|r| self.blocks_replay(r)) {
-            let patched = self.patch_range(range);
+        let ranges = || self.damage.iter().filter(|r| self.blocks_replay(r));
+        let filled = ranges().filter(|range| self.removes_end(range));
+        let last = filled.fold(self.last_used, |id, range| id.max(range.start.segment()));
+        for range in ranges() {
+            let patched = self.patch_range(range, last);
             patched.map_err(JournalError::io("patch", &range.damage.path))?;
         }
         let synced = self.disk.sync_dir(&self.dir);
         synced.map_err(JournalError::io("sync", &self.dir))
     }
 
-    fn patch_range(&self, range: &DamagedRange) -> io::Result<()> {
+    /// Whether a range is the rest of a segment that may have had records.
+    fn removes_end(&self, range: &DamagedRange) -> bool {
+        range.end == DamagedRange::TO_END && range.start < self.end
+    }
+
+    /// `last` is the last segment that has a record after the patch. Earlier ones need a seal.
+    fn patch_range(&self, range: &DamagedRange, last: u32) -> io::Result<()> {
         let (id, path) = (range.start.segment(), &range.damage.path);
         let file = match self.disk.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.disk.create(path)?,
@@ -263,16 +272,17 @@ impl Survey<'_> {
         }
         if is_open_ended {
             // Without a filler, replay would skip the intact records of a unit that ends here.
-            if offset == start as usize && range.start < self.end {
+            if offset == start as usize && self.removes_end(range) {
                 self.write(&*file, id, offset, FILLER_KIND, 0)?;
                 offset += HEADER_BYTES;
             }
             let block = u64::from(SEGMENT_HEADER_BYTES);
             let len = (offset as u64 + SPARE_BYTES).max(file.len()?);
             file.set_len(len.next_multiple_of(block))?;
-            match id < self.last_used {
-                true => self.write(&*file, id, offset, RecordKind::Seal, 0)?,
-                false => file.write_all_at(&mut [IoSlice::new(&[0; 4096])], offset as u64)?,
+            if id < last {
+                self.write(&*file, id, offset, RecordKind::Seal, 0)?;
+            } else {
+                file.write_all_at(&mut [IoSlice::new(&[0; 4096])], offset as u64)?;
             }
         }
         file.sync_data()
