@@ -1,7 +1,8 @@
 """The work for one message has a budget. A costly message holds up no other client, and is not lost."""
 
+import signal
 import struct
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from harness.amqp10 import Client
@@ -13,7 +14,7 @@ from methods import encode, encode_properties
 from proton import Described, Message, symbol
 from proton.reactor import Filter
 from proton.utils import LinkDetached
-from wire import HEADER, METHOD, Broker, Refused, Silence, Wire, frame
+from wire import HEADER, METHOD, Broker, Refused, Wire, frame
 
 pytestmark = pytest.mark.leveret_only
 LONG = {"text": "a" * 100_000}
@@ -70,24 +71,34 @@ def test_publish_over_budget_is_refused_and_reaches_no_queue(channel, name, mode
     assert channel.bodies(name) == [b"cheap"]
 
 
-@pytest.mark.parametrize(("count", "size"), [(1, 100_000), (200, 400)], ids=["one long route", "many in one read"])
+@pytest.mark.parametrize(("count", "size"), [(1, 40_000), (200, 160)], ids=["one long route", "many in one read"])
 def test_other_clients_declare_and_publish_while_messages_are_routed(node, channel, name, count, size):
-    # Only the last selector matches.
-    for number in range(40):
+    # Only the last selector matches. The broker gets all of these messages in one read.
+    for number in range(100):
         channel.bind(name, name, arguments=selector(like(f"%a_b{number}%")))
     channel.bind(name, name, arguments=selector(like("a%")))
     publish = frame(METHOD, 1, encode("basic.publish", {"exchange": name}))
     publish += frame(HEADER, 1, struct.pack(">HHQ", 60, 0, 0) + encode_properties({"headers": {"text": "a" * size}}))
-    with channel_of(node) as other:
-        other.confirm()
-        channel.wire.send_raw(publish * count + frame(METHOD, 1, encode("basic.qos", {})))
-        for number in range(5):
-            other.declare(f"{name}-{number}")
-            other.put(f"{name}-{number}", b"x")
-        with pytest.raises(Silence):
-            channel.next(0.01)
-    channel.expect("basic.qos-ok", timeout=DEADLINE_S)
-    assert channel.declare(name, passive=True).message_count == count
+    with ExitStack() as stack:
+        others = [stack.enter_context(channel_of(node)) for _ in range(4)]
+        # The broker finds all requests at once, so the speed of the clients cannot change their order.
+        node.server.signal(signal.SIGSTOP)
+        try:
+            for number, other in enumerate(others):
+                # Some clients are on each side, because the broker may serve the sockets in any order.
+                if number == len(others) // 2:
+                    channel.wire.send_raw(publish * count + frame(METHOD, 1, encode("basic.qos", {})))
+                other.send("queue.declare", queue=f"{name}-{number}")
+                other.publish("", name, b"other")
+        finally:
+            node.server.signal(signal.SIGCONT)
+        channel.expect("basic.qos-ok", timeout=DEADLINE_S)
+        for other in others:
+            other.expect("queue.declare-ok")
+            other.call("basic.qos")
+    bodies = channel.bodies(name)
+    assert sorted(bodies) == [b""] * count + [b"other"] * len(others)
+    assert bodies[-1] == b"", "another client waited until all costly messages were routed"
 
 
 @pytest.mark.parametrize("way", ["expired", "due"])
