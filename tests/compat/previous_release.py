@@ -5,8 +5,17 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.paths import TARGET
-from public_api import extract_release
+from harness.paths import ROOT, TARGET
+
+
+def extract_release(commit: str, folder: Path) -> Path:
+    """Writes the release's files into `folder`. They get the commit's time, so cargo's cache stays valid."""
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=False)
+    if archive.returncode != 0:
+        raise RuntimeError(f"cannot read commit {commit}; in a shallow clone, run `git fetch --unshallow`")
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
+    return folder
 
 
 class Release(NamedTuple):
@@ -40,4 +49,5 @@ RELEASES = (
     Release("0.3.0", "907cc21b", 6, "LEVERET_TEST_BINARY_0_3_0"),
     Release("0.4.0", "f5272a5a", 7, "LEVERET_TEST_BINARY_0_4_0"),
     Release("0.5.0", "0ec00282", 8, "LEVERET_TEST_BINARY_0_5_0"),
+    Release("0.6.0", "048ddac6", 9, "LEVERET_TEST_BINARY_0_6_0"),
 )

@@ -35,8 +35,8 @@ CHECKS = {
         # The fuzz targets. Naming a test keeps the dev-dependencies' features on, so only the crates with a feature `fuzzing` are checked again.
         ["cargo", "clippy", *WORKSPACE, "--bin=fuzz", "--test=config", "--features=leveret-fuzz/fuzzing", "--", "-D", "warnings"],
     ],
-    # One run of rustdoc checks the documentation and lists the public paths.
-    "docs": [[*AS_CLIPPY, sys.executable, "tests/compat/list_public_paths.py", "--check"]],
+    # With `--examples` the dependencies have the same features as for clippy, and its metadata is reused.
+    "docs": [[*AS_CLIPPY, "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--keep-going", "--no-deps", "--lib", "--bin=leveret-bench", "--examples"]],
 }
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
 BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "growth", "cargo")
