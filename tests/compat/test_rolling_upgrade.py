@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 PAUSE_MAX_S = 1
 DEADLINE_S = 90
-NEWEST = 9
+NEWEST = 10
 REFUSED_DATA = f"format {NEWEST}, this version of leveret reads format 1|the data is at version {NEWEST}, and"
 EVERY_RELEASE = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 

@@ -17,7 +17,7 @@ from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.leveret_only
 
-NEWEST = 9
+NEWEST = 10
 FLAG = f"leveret_cluster_version_{NEWEST}"
 VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
 

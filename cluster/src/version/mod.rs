@@ -41,7 +41,7 @@ pub const V6: Version = 6;
 /// The version of release 0.4.0. `storage/FORMAT.md` lists what it adds.
 pub const V7: Version = 7;
 /// The newest version that this build supports.
-pub const NEWEST: Version = 9;
+pub const NEWEST: Version = 10;
 
 static INITIAL: AtomicU16 = AtomicU16::new(NEWEST);
 

@@ -184,6 +184,30 @@ features! {
         StreamChunks = 9,
         /// A JMS selector may have a chain of `AND` or `OR` of any length, and up to 128 KiB.
         LongSelectors = 9,
+        /// A durable queue keeps a message that cannot move on as stuck, unless it asks to drop it.
+        KeptMessages = 10,
+        /// A shovel that waits for confirms keeps a message that reaches no queue.
+        KeptByShovels = 10,
+        /// A policy applies to a queue although it has keys that the queue's type does not support.
+        PartialPolicies = 10,
+        /// The condition of a queue's deletion is checked at the entry that closes the queue.
+        ConditionalDeletes = 10,
+        /// A stored session without an expiry stays while it has messages.
+        KeptSessions = 10,
+        /// A full store of retained messages refuses a publish, and keeps the topic's older message.
+        RefusedRetains = 10,
+        /// A persistent message is stored although a transient one had its deduplication key.
+        PersistentResends = 10,
+        /// A stream refuses a new name beyond its bound of stored offsets and sequences.
+        RefusedReferences = 10,
+        /// An auto-delete delayed exchange stays until its messages are due.
+        AwaitedDelays = 10,
+        /// A will, an event or a history copy above the routing budget is kept, and continues.
+        ContinuedRoutes = 10,
+        /// One command creates a virtual host and its default limits.
+        VhostWithLimits = 10,
+        /// The metadata records which definitions a start has imported.
+        ImportedDefinitions = 10,
     }
 
     /// A feature that a node's own data version turns on. From then on the node refuses peers that
