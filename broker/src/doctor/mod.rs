@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::internal::ClusterFeature;
+use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
@@ -121,7 +123,31 @@ pub(crate) fn diagnose(
     more.stuck_dead_letters = stuck
         .map(|(id, report)| (id, (report.messages, report.cause)))
         .collect();
+    more.will_keep = will_keep(node);
     leveret_doctor::diagnose_with(facts, &more, scope)
+}
+
+/// The queues that drop messages only until the upgrade is finalized.
+fn will_keep(node: &Node) -> BTreeMap<u64, facts::Dropped> {
+    let version = node.base().cluster_version();
+    if ClusterFeature::KeptMessages.is_in(version) {
+        return BTreeMap::new();
+    }
+    let dropped = |queue: &QueueInfo| {
+        if queue.delayed_exchange().is_some() {
+            Some(facts::Dropped::DueMessages)
+        } else if queue.settings.dead_letter_exchange.is_none() {
+            (queue.keeps_exhausted(NEWEST)).then_some(facts::Dropped::Exhausted)
+        } else {
+            let changes = queue.keeps_dead_letters(NEWEST) && !queue.keeps_dead_letters(version);
+            changes.then_some(facts::Dropped::DeadLetters)
+        }
+    };
+    let topology = node.topology();
+    let queues = topology.queues();
+    queues
+        .filter_map(|queue| Some((queue.id.0, dropped(queue)?)))
+        .collect()
 }
 
 fn tls(node: &Node, probes: &BTreeMap<String, probe::Answer>) -> leveret_doctor::TlsFacts {

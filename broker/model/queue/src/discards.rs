@@ -26,6 +26,10 @@ impl Discards {
     /// is left to [`Discards::count_at_most_once`], because a queue does not know the exchanges.
     pub(crate) fn count(&mut self, settings: &Settings, reason: Option<DeadReason>) {
         let strategy = match (settings.dead_letter, settings.sure_dead_letters) {
+            (false, _) if reason.is_none() => return,
+            (false, _) if reason.is_some_and(|why| settings.discards_to_letter(why)) => {
+                AT_LEAST_ONCE
+            }
             (false, _) => DISABLED,
             (true, false) => return,
             (true, true) => AT_LEAST_ONCE,

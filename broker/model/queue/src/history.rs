@@ -36,6 +36,9 @@ pub enum Event<'a> {
     Returned(Seq),
     /// A rule has removed the message. With a dead-letter exchange it stays until [`Event::Left`].
     Discarded(Seq, Reason),
+    /// A stuck letter is dropped for the queue's length limit, or to free space. [`Event::Left`]
+    /// follows.
+    GaveWay(Seq),
     /// The queue has given these messages up for good.
     Left(Range<Seq>, Reason),
 }

@@ -59,8 +59,11 @@ pub struct Settings {
     /// A dead-letter exchange is set. The metadata holds its name.
     pub dead_letter: bool,
     /// At-least-once dead-lettering (`x-dead-letter-strategy`): a letter stays until it has a
-    /// target and all its targets have accepted it. Meanwhile it counts towards the length limit.
+    /// target and all its targets have accepted it, even if the queue loses its dead-letter exchange.
     pub sure_dead_letters: bool,
+    /// The owner has not asked for `delivery_limit`, so a message that exceeds it becomes a stuck
+    /// letter if there is no dead-letter exchange.
+    pub keeps_exhausted: bool,
     /// `x-max-priority`, 0 to 255; 0 means no priorities.
     pub max_priority: u8,
     /// Returns to the queue after which a message is dropped or dead-lettered.
@@ -118,6 +121,16 @@ pub(crate) enum Priorities {
 }
 
 impl Settings {
+    /// Whether a letter with this reason stays until a target has it.
+    pub(crate) fn keeps(&self, reason: DeadReason) -> bool {
+        self.sure_dead_letters || !self.dead_letter && self.discards_to_letter(reason)
+    }
+
+    /// Whether a message that is discarded for this reason becomes a dead letter.
+    pub(crate) fn discards_to_letter(&self, reason: DeadReason) -> bool {
+        self.dead_letter || self.keeps_exhausted && reason == DeadReason::DeliveryLimit
+    }
+
     /// The settings of a queue as a quorum queue of RabbitMQ 4.3. They differ from those of
     /// [`Settings::rabbitmq_4`] in the priorities, and in that only failed deliveries count.
     #[doc(hidden)]

@@ -13,8 +13,8 @@ use std::sync::{Arc, LazyLock};
 
 use leveret_queue::internal::Tenant;
 use leveret_queue::{
-    DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Overflow, QueueId, Seq, Settings,
-    UnackedRange, UnderWay,
+    DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Obstacle, Overflow, QueueId, Seq,
+    Settings, UnackedRange, UnderWay,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
@@ -128,9 +128,10 @@ impl Sender {
         let letter = self.under_way.pop_front().expect("a letter");
         let (queue, seq) = (letter.queue, letter.seq);
         assert!(letter.sure);
-        let ((), effects) = self
+        let full = vec![Obstacle::Refused(7)];
+        let (_, effects) = self
             .node
-            .call(|m, now, s, e| m.dead_refused(queue, seq, Vec::new(), now, s, e));
+            .call(|m, now, s, e| m.dead_stuck((queue, seq), Default::default(), full, now, s, e));
         self.take(effects);
         (seq, letter.refused)
     }
@@ -485,7 +486,7 @@ fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
     assert!(link.take().is_empty(), "what has expired is nobody's");
 }
 
-/// `at-least-once`: refused letters are retried a few at a time, which bounds reordering.
+/// `at-least-once`: the oldest refused letter is retried first, and the others follow in order.
 #[test]
 fn refused_dead_letter_is_retried() {
     let mut sender = Sender::new([Q], at_least_once());
@@ -496,13 +497,9 @@ fn refused_dead_letter_is_retried() {
     for seq in 1..101 {
         assert_eq!(sender.refuse(), (seq, false));
     }
-    sender.tick(RETRY_MS - 1);
-    assert!(sender.under_way.is_empty());
-    sender.tick(1);
-    assert_eq!(sender.under_way.len(), 32);
-    for seq in 1..33 {
-        assert_eq!(sender.refuse(), (seq, true));
-    }
+    sender.tick(RETRY_MS);
+    assert_eq!(sender.under_way.len(), 1);
+    assert_eq!(sender.refuse(), (1, true));
     sender.tick(RETRY_MS);
     sender.settle_down();
     assert_eq!(sender.arrived, ids(Q, 0..100));
@@ -587,7 +584,7 @@ fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
     assert_eq!(sender.under_way.len(), 1);
 }
 
-/// Letters that wait behind refused ones are not redelivered after a restart.
+/// Letters that wait for their first attempt are not redelivered after a restart.
 #[test]
 fn waiting_dead_letter_survives_a_restart() {
     let limited = Settings {
@@ -602,26 +599,21 @@ fn waiting_dead_letter_survives_a_restart() {
         sender.publish(Q, 0..40, 8);
         let link = FakeLink::new(usize::MAX >> 8);
         let slot = sender.attach(&link);
-        sender.reject_all(slot, 32);
-        for _ in 0..32 {
-            sender.refuse();
-        }
         let next = [UnackedRange {
             slot,
             first: 33,
             count: 2,
         }];
-        let ((), effects) = sender
-            .node
-            .call(|m, now, s, e| m.reject(Q, &next, requeue, now, s, e));
+        let ((), effects) = sender.node.call(|m, now, s, e| {
+            let _pause = e.pause_dead_letters();
+            m.reject(Q, &next, requeue, now, s, e);
+        });
         sender.take(effects);
         assert!(sender.under_way.is_empty(), "they wait");
         let effects = sender.node.crash(false, true);
         sender.take(effects);
-        assert_eq!(sender.ready(Q), 6);
-        let letters = sender.under_way.iter().map(|d| (d.seq, d.reason, d.again));
-        let letters: Vec<_> = letters.skip(32).collect();
-        assert_eq!(letters, [(33, reason, true), (34, reason, true)]);
+        let letters = sender.under_way.iter().map(|d| (d.seq, d.reason));
+        assert!(letters.take(2).eq([(33, reason), (34, reason)]));
     }
 }
 

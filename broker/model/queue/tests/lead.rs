@@ -1169,7 +1169,8 @@ fn next_leader_retries_a_refused_dead_letter() {
         count: 2,
     };
     group.call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Drop, now, s, e));
-    group.call(|m, now, s, e| m.dead_refused(Q, 2, Vec::new(), now, s, e));
+    let full = vec![leveret_queue::Obstacle::Refused(7)];
+    group.call(|m, now, s, e| m.dead_stuck((Q, 2), Default::default(), full, now, s, e));
     for _ in 0..2 {
         link.take();
         group.next_leader();

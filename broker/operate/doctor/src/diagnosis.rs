@@ -88,6 +88,8 @@ pub enum Kind {
     FinalizeDue,
     /// Dead letters or due messages cannot enter their targets.
     DeadLettersStuck,
+    /// A queue drops messages that it will keep after the finalize.
+    QueueWillKeep,
     /// A shovel or an upstream that an earlier release stored does not verify its server.
     UnverifiedLink,
     /// A node runs, and handshakes with it fail.

@@ -334,6 +334,17 @@ pub struct Unroutable {
     pub returned: u64,
 }
 
+/// Messages that cannot move on.
+#[derive(Debug, Clone, Copy)]
+pub enum Dropped {
+    /// Dead letters that are unroutable or refused.
+    DeadLetters,
+    /// Messages over the default delivery limit, in a queue without a dead-letter exchange.
+    Exhausted,
+    /// Mandatory delayed messages that are unroutable when they are due.
+    DueMessages,
+}
+
 /// The key of a queue that a failing message has blocked for the longest time.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -358,6 +369,8 @@ pub struct MoreFacts {
     pub tls: crate::TlsFacts,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    /// By queue id: the messages that a queue drops until the upgrade is finalized.
+    pub will_keep: BTreeMap<u64, Dropped>,
     /// The keys that failing messages block, by queue id.
     pub failing_keys: BTreeMap<u64, FailingKey>,
     /// By queue id: the keys in a full index, and the messages that it lacks.

@@ -50,6 +50,7 @@ impl Node {
         group: GroupId,
         lead: impl FnOnce(GroupMetadata) -> R,
     ) -> R {
-        self.base.topology.with_group_metadata(group, lead)
+        let version = || self.base.store.data_version();
+        self.base.topology.with_group_metadata(group, version, lead)
     }
 }

@@ -4,6 +4,7 @@
 
 mod breakdown;
 mod budget;
+mod give_way;
 mod idle;
 mod locators;
 mod moved;
@@ -20,6 +21,7 @@ use leveret_queue::Store;
 use parking_lot::Mutex;
 
 use self::budget::{Evictor, SHRINK_INTERVAL, Sampler};
+use self::give_way::GiveWay;
 use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
 use crate::base::resources::allocator::release_thread_pages;
@@ -27,7 +29,7 @@ use crate::base::resources::incoming::IncomingBodies;
 use crate::base::rest::{REST_INTERVAL, RestWatch};
 use crate::queues::KeySweeper;
 use crate::recovery::local_damage::{Damage, Scrubber};
-use crate::{Base, ResourceMonitor, Storage};
+use crate::{Base, QueueReports, ResourceMonitor, Storage, VhostBytes};
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
 /// one that writes locator files, and one each for the memory and disk alarms.
@@ -112,6 +114,8 @@ impl Maintenance {
         incoming: &Arc<IncomingBodies>,
         scrubber: &Arc<Scrubber>,
         damage: &Arc<Damage>,
+        reports: &Arc<QueueReports>,
+        vhost_bytes: &Arc<VhostBytes>,
     ) -> std::io::Result<Maintenance> {
         leveret_storage::set_writer_sleep_hook(release_thread_pages);
         // Tokio rotates work among its blocking threads, so they rarely exit and free their pages.
@@ -167,10 +171,11 @@ impl Maintenance {
                 !shared.stop.load(Ordering::Acquire)
             })
         })?;
+        let give_way = GiveWay::new(storage, monitor, reports, vhost_bytes);
         let (storage, monitor, damage) = (storage.clone(), monitor.clone(), damage.clone());
         started.spawn("maintenance", move |shared| {
             let reclaimer = Reclaimer::new(&storage, &monitor, &damage);
-            maintain(&storage, reclaimer, shared)
+            maintain(&storage, reclaimer, give_way, shared)
         })?;
         Ok(started)
     }
@@ -220,8 +225,8 @@ fn alarm_interval(base: &Base) -> Duration {
 }
 
 /// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired
-/// deduplication keys and writes checkpoints.
-fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
+/// deduplication keys, makes dead letters give way and writes checkpoints.
+fn maintain(storage: &Storage, mut reclaimer: Reclaimer, mut give_way: GiveWay, shared: &Shared) {
     let Storage { base, queues, .. } = storage;
     let mut sweeper = KeySweeper::default();
     while !shared.stop.load(Ordering::Acquire) {
@@ -233,6 +238,7 @@ fn maintain(storage: &Storage, mut reclaimer: Reclaimer, shared: &Shared) {
         storage.trim_pager();
         base.tracing().tick(base.now_ms());
         sweeper.run_if_due(queues);
+        give_way.run();
         reclaimer.run_if_due();
         shared.await_poll(POLL_INTERVAL);
     }

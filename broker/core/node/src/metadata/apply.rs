@@ -2,6 +2,7 @@
 //! connections. Queue machines are updated under the metadata lock, so they change in command
 //! order.
 
+use leveret_cluster::version::Version;
 use leveret_queue::history;
 use leveret_replication::internal::Tenants;
 use leveret_topology::internal::{Command, RestoreHold};
@@ -70,17 +71,38 @@ impl MetadataLog {
         });
     }
 
+    /// Gives the queue machines the settings of the data version, which was `before` until now.
+    pub(crate) fn follow_data_version(&self, before: Version) {
+        let metadata = self.base.topology.lock_metadata();
+        let version = self.base.store.data_version();
+        let now_ms = self.base.now_ms();
+        let queues = Vec::from_iter(self.base.topology().queues().cloned());
+        let mut follow_up = FollowUp::default();
+        for queue in queues {
+            let new = settings(&queue, version);
+            if new != settings(&queue, before)
+                && let Some(group) = self.queues.group_handle(queue.group)
+            {
+                group.update(queue.id.0, new, now_ms, &mut follow_up);
+            }
+        }
+        drop(metadata);
+        self.queues.run_follow_up(follow_up, now_ms);
+    }
+
     /// Creates, updates and removes queue machines to match a metadata change.
     pub(super) fn follow(&self, outcome: &Outcome, follow_up: &mut FollowUp, now_ms: u64) {
+        let version = self.base.store.data_version();
         for queue in &outcome.queues_created {
             let (vhost, name) = (&queue.vhost, &queue.name);
             history::report(queue.id.0, || history::Event::Declared { vhost, name });
             if let Some(group) = self.queues.group_handle(queue.group) {
-                group.create(queue.id.0, settings(queue), now_ms, follow_up);
+                group.create(queue.id.0, settings(queue, version), now_ms, follow_up);
             }
         }
         for change in &outcome.queues_changed {
-            let (old, new) = (settings(&change.before), settings(&change.after));
+            let old = settings(&change.before, version);
+            let new = settings(&change.after, version);
             if old == new && !self.base.bodies.dispatch().was_used() {
                 continue;
             }

@@ -148,7 +148,7 @@ impl DeadLetters {
             .is_standalone_or(|cluster| cluster.leases.has_metadata_lease(self.base.now_ms()))
     }
 
-    /// Moves the letters that the pacer has kept. It never returns.
+    /// Moves the letters that the pacer has kept, and watches the stuck ones. It never returns.
     pub(super) async fn run(&self, groups: &Arc<Queues>) {
         let route = |letter: Letter| match groups.cluster() {
             Some(cluster) => self.resume_replicated(groups, &cluster.groups, letter),
@@ -157,7 +157,10 @@ impl DeadLetters {
                 groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
             }
         };
-        self.pacer.run(|| self.has_lease(groups), route).await;
+        tokio::join!(
+            self.pacer.run(|| self.has_lease(groups), route),
+            self.stuck.watch(groups)
+        );
     }
 
     /// Moves a letter that has waited, unless a later leader of its source has the message.
@@ -205,7 +208,7 @@ impl DeadLetters {
             follow_up.merge(match attempt.finish(groups) {
                 Some(stuck) => {
                     group
-                        .with(|m, store, effects| stuck.apply(m, now_ms, store, effects))
+                        .with(|m, store, effects| stuck.apply(groups, m, now_ms, store, effects))
                         .1
                 }
                 None => group.dead_lettered(dead.queue, dead.seq, dead.reason, now_ms),
@@ -249,6 +252,9 @@ impl DeadLetters {
         now_ms: u64,
     ) {
         let Some(exchange) = source.settings.dead_letter_exchange.clone() else {
+            if dead.sure && !attempt.is_postponed() {
+                attempt.postpone(Obstacle::Unroutable, &[]);
+            }
             return self.count_dead(source, dead, false);
         };
         let (_, routing_key, _, body) = dead.message.content();
@@ -317,8 +323,9 @@ impl DeadLetters {
         };
         let has_replied = !dead.refused && replies::send(groups, &key_refs, &message);
         if queues.is_empty() && !attempt.is_postponed() {
-            // A direct reply is not stored, so it is no target for at-least-once.
-            if attempt.hand_on == HandOn::AtLeastOnce {
+            // A direct reply is not stored, so it is no target if the owner has asked for at-least-once.
+            let is_asked = source.settings.dead_letter_strategy.is_some();
+            if attempt.hand_on == HandOn::AtLeastOnce && (is_asked || !has_replied) {
                 attempt.postpone(Obstacle::Unroutable, &[]);
             } else if !has_replied {
                 self.unroutable.fetch_add(1, Ordering::Relaxed);
@@ -328,7 +335,8 @@ impl DeadLetters {
             self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
         }
         let checks = checks.as_deref();
-        let Some(delayed) = Delayed::split(&queues, &properties, &[]) else {
+        let is_kept = attempt.hand_on == HandOn::AtLeastOnce;
+        let Some(delayed) = Delayed::split(&self.base, &queues, &properties, &[], is_kept) else {
             return attempt.add(groups, queues, checks, &message, deaths);
         };
         let waiting = delayed.message(&message, self.base.now_ms());

@@ -6,15 +6,19 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
-use leveret_queue::{DeadLetter, NewMessage};
+use leveret_queue::{DeadLetter, NewMessage, Obstacle};
 use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
 use super::dead_letter::DeadLetters;
 use super::dead_letter::attempt::Attempt;
 use super::routing_keys::{all_keys, hide_bcc};
-use crate::{Attributes, Counts, Queues};
+use crate::{Attributes, Base, Counts, Queues};
+
+/// Marks a message that must reach a queue, while it is in a delay queue.
+const MANDATORY_HEADER: &str = "x-leveret-mandatory";
 
 /// The part of a route that ends at delay queues.
 #[derive(Debug)]
@@ -29,11 +33,14 @@ pub struct Delayed<'a> {
 
 impl<'a> Delayed<'a> {
     /// Splits a route. Returns `None` if it has no delay queue. `extra_keys` are the routing keys
-    /// that `properties` lack: those of BCC, below cluster version 9.
+    /// that `properties` lack: those of BCC, below cluster version 9. A message that `is_mandatory`
+    /// stays in the delay queue if it has no route when it is due.
     pub fn split(
+        base: &Base,
         route: &[Arc<QueueInfo>],
         properties: &'a [u8],
         extra_keys: &[&[u8]],
+        is_mandatory: bool,
     ) -> Option<Delayed<'a>> {
         let is_delay_queue = |queue: &Arc<QueueInfo>| queue.delayed_exchange().is_some();
         if !route.iter().any(is_delay_queue) {
@@ -43,12 +50,18 @@ impl<'a> Delayed<'a> {
         let encoded = PropertiesRef::new(properties);
         let delay_ms = Attributes::new(&encoded).delay_ms().unwrap_or(0);
         let mut stored = Cow::Borrowed(properties);
-        if !extra_keys.is_empty() {
+        let is_kept = is_mandatory && ClusterFeature::KeptMessages.is_in(base.store.data_version());
+        if is_kept || !extra_keys.is_empty() {
             let mut headers = encoded.decode_headers().unwrap_or_default();
-            let keys = extra_keys
-                .iter()
-                .map(|key| FieldValue::LongStr(key.to_vec()));
-            headers.insert("BCC", FieldValue::Array(keys.collect()));
+            if is_kept {
+                headers.insert(MANDATORY_HEADER, FieldValue::Bool(true));
+            }
+            if !extra_keys.is_empty() {
+                let keys = extra_keys
+                    .iter()
+                    .map(|key| FieldValue::LongStr(key.to_vec()));
+                headers.insert("BCC", FieldValue::Array(keys.collect()));
+            }
             stored = PropertiesEdit::new(properties)
                 .headers(&headers)
                 .to_bytes()
@@ -100,6 +113,7 @@ impl DeadLetters {
         let raw = hidden.as_deref().unwrap_or(raw);
         let stored = PropertiesRef::new(raw);
         let mut headers = stored.decode_headers().unwrap_or_default();
+        let is_mandatory = headers.remove(MANDATORY_HEADER).is_some();
         // As in RabbitMQ's plugin, the negative value tells consumers of the delay and prevents
         // another.
         if let Some(delay_ms) = headers.get(DELAY_HEADER).and_then(delay_ms) {
@@ -110,9 +124,13 @@ impl DeadLetters {
         let encoded = PropertiesRef::new(&properties);
         let (queues, checks) = attempt.route(groups, exchange, &keys, &Attributes::new(&encoded));
         if queues.is_empty() && !attempt.is_postponed() {
-            let mut counts = Counts::default();
-            counts.unroutable(false);
-            self.base.counters().add(&mut counts);
+            if is_mandatory {
+                attempt.postpone(Obstacle::Unroutable, &[]);
+            } else {
+                let mut counts = Counts::default();
+                counts.unroutable(false);
+                self.base.counters().add(&mut counts);
+            }
         }
         if self.base.tracing().has_watches() && !dead.refused {
             self.trace_dead(source, dead, exchange, &queues, now_ms);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_cluster::version::NEWEST;
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::entry::Overflowed;
 use leveret_queue::{Machine, Settings, checkpoint};
@@ -61,10 +62,10 @@ impl Recovery {
 
     fn follow(&mut self, outcome: &Outcome) -> Result<(), ReplayError> {
         for queue in &outcome.queues_created {
-            self.create(queue.group, queue.id.0, settings(queue))?;
+            self.create(queue.group, queue.id.0, settings(queue, NEWEST))?;
         }
         for change in &outcome.queues_changed {
-            let new = settings(&change.after);
+            let new = settings(&change.after, NEWEST);
             self.machine(change.after.group)?
                 .update(change.after.id.0, new, 0);
         }
@@ -84,7 +85,7 @@ impl Replica for Recovery {
                 .metadata
                 .topology
                 .queues()
-                .map(|q| (q.group, q.id.0, settings(q)))
+                .map(|q| (q.group, q.id.0, settings(q, NEWEST)))
                 .collect();
             for (group, id, settings) in queues {
                 self.missing.insert(group);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::version::NEWEST;
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::internal::Configuration;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
@@ -16,8 +17,8 @@ use crate::base::alarms::Blocker;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
 use crate::base::long_work::LongWork;
-use crate::base::topology::SharedTopology;
 use crate::base::topology::log::{Metadata, Replayed};
+use crate::base::topology::{SharedTopology, settings};
 use crate::queues::local::QueueGroup;
 use crate::recovery::journal_replay::Recovery;
 use crate::recovery::local_damage::ledger::has_losses;
@@ -80,6 +81,14 @@ pub(super) fn open(
     for queue in topology.drop_transient().queues_deleted {
         if let Some(machine) = machines.get_mut(&queue.group) {
             machine.remove(queue.id.0, &leveret_queue::NoStore);
+        }
+    }
+    if store.data_version() < NEWEST {
+        // The replay has not known the data version.
+        for queue in topology.queues() {
+            if let Some(machine) = machines.get_mut(&queue.group) {
+                machine.update(queue.id.0, settings(queue, store.data_version()), 0);
+            }
         }
     }
     let on_failure = Arc::clone(&stop);

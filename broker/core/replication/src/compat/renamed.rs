@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::Notify;
-use leveret_queue::{ConsumerSlot, EntryBuilder, QueueId, Replica, Seq, SettleRange};
+use leveret_queue::{ConsumerSlot, EntryBuilder, QueueId, Replica, SettleRange};
 
 use crate::digests::{CheckId, ReplicaDigest};
 use crate::leader::{LeaderInit, ReplicatedGroup};
@@ -77,12 +77,6 @@ impl ReplicatedGroup {
     #[deprecated(note = "renamed to `digest_at`")]
     pub fn noted(&self, id: CheckId) -> Option<ReplicaDigest> {
         self.digest_at(id)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `dead_letter_refused`")]
-    pub fn dead_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
-        self.dead_letter_refused(queue, seq, done, now_ms)
     }
 
     #[doc(hidden)]

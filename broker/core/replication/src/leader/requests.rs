@@ -28,17 +28,6 @@ impl ReplicatedGroup {
         true
     }
 
-    /// Reports that an at-least-once dead letter reached only the target queues in `done`. If this
-    /// node has stopped leading, the next leader finds the message in its source queue.
-    pub fn dead_letter_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
-        let mut guard = self.state.lock();
-        if let Some(leading) = guard.leading.as_mut() {
-            let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-            machine.dead_refused(queue, seq, done, now_ms, &*self.store, effects);
-        }
-        self.unlock_and_flush(guard, now_ms);
-    }
-
     /// Dispatches an accepted message. A request waits here for delivery to resume, and for the
     /// session's earlier publishes.
     pub(super) fn handle(

@@ -4,11 +4,14 @@
 use std::sync::Arc;
 
 use super::{Effects, Machine, QueueRef};
+use crate::queue::Queue;
 use crate::{Obstacle, QueueId, Seq, Store, TargetFilter};
 
 impl Machine {
     /// Takes back a dead letter that has met `obstacles`, to retry it. `done` are the queues that
     /// have it. The log records `lacking`, which must be the default below cluster version 6.
+    ///
+    /// Returns the number of stuck letters that the queue has dropped for its length limit.
     pub fn dead_stuck(
         &mut self,
         (id, seq): (QueueId, Seq),
@@ -17,12 +20,42 @@ impl Machine {
         now_ms: u64,
         store: &dyn Store,
         effects: &mut Effects,
-    ) {
+    ) -> u64 {
         obstacles.sort_unstable();
         obstacles.dedup();
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.dead_stuck(seq, done, lacking, &obstacles, ctx);
-        });
+            queue.limit_stuck(ctx)
+        })
+        .unwrap_or(0)
+    }
+
+    /// Retries a queue's unroutable letters, because their routes may have changed. They have no
+    /// timer.
+    pub fn routes_changed(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, Queue::routes_changed);
+    }
+
+    /// Drops a slice of a queue's oldest [expendable](QueueRef::expendable_bytes) letters, while
+    /// they have more than `keep_bytes`. Returns their number.
+    pub fn give_way(
+        &mut self,
+        id: QueueId,
+        keep_bytes: u64,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> u64 {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.give_way(keep_bytes, ctx)
+        })
+        .unwrap_or(0)
     }
 
     /// Prepares the deletion of an unused queue, and returns whether it would lose no dead letter.
@@ -97,5 +130,12 @@ impl QueueRef<'_> {
     /// The number of those dead letters that have met an [`Obstacle`].
     pub fn stuck_dead_letters(&self) -> u64 {
         self.0.dead.as_ref().map_or(0, |dead| dead.stuck().0)
+    }
+
+    /// The stored size of the stuck letters that a TTL or the length limit has removed, and that no
+    /// target takes.
+    pub fn expendable_bytes(&self) -> u64 {
+        let dead = self.0.dead.as_ref();
+        dead.map_or(0, |dead| dead.expendable_bytes())
     }
 }

@@ -324,22 +324,6 @@ impl Machine {
         });
     }
 
-    /// Schedules a retry of an at-least-once dead letter ([`super::DeadLetter::sure`]) that did not
-    /// reach every target. `done` lists the queues that have it.
-    pub fn dead_refused(
-        &mut self,
-        id: QueueId,
-        seq: Seq,
-        done: Vec<QueueId>,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.dead_stuck(seq, done, Default::default(), &[], ctx);
-        });
-    }
-
     /// When [`Machine::tick`] has something to do next.
     pub fn next_timer_ms(&self) -> Option<u64> {
         self.timers.peek().map(|Reverse((at, _))| *at)

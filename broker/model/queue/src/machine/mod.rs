@@ -74,7 +74,7 @@ pub struct DeadLetter {
     /// Always `true`: it is still live at the source. Call [`Machine::dead_lettered`] once it is
     /// enqueued at its targets.
     pub held: bool,
-    /// At-least-once: call [`Machine::dead_refused`] instead if a target refuses it or none exists.
+    /// At-least-once: call [`Machine::dead_stuck`] instead if a target refuses it or none exists.
     pub sure: bool,
     /// It was refused before.
     pub refused: bool,

@@ -30,7 +30,12 @@ impl QueueRef<'_> {
             .filter_map(|(_, consumer)| consumer.held().next())
             .chain(queue.parked.iter().filter_map(|it| it.hot().next()))
             .chain(queue.reserved.iter().filter_map(|it| it.hot().next()))
-            .chain(queue.dead.iter().flat_map(|it| it.unsorted_stuck()));
+            .chain(
+                queue
+                    .dead
+                    .iter()
+                    .filter_map(|dead| dead.stuck_from(0).next()),
+            );
         let all = queue
             .ready
             .firsts()

@@ -111,7 +111,7 @@ impl Machine {
             }
             queue.amendments = amendments.live(id, &state);
             queue.adopt(state, notes, now_ms);
-            if clean && !queue.settings.sure_dead_letters {
+            if clean && !(queue.settings.dead_letter && queue.settings.sure_dead_letters) {
                 // A clean shutdown settled every dead letter that was sent.
                 queue.restored_below = 0;
                 if queue.planned.is_none() && queue.bounds.is_none() {

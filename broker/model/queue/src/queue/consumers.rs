@@ -209,7 +209,7 @@ impl Queue {
             }
             hot.returns = hot.returns.saturating_add(1);
             let over = limit.is_some_and(|limit| hot.returns > limit);
-            let lives_on = !over || self.settings.dead_letter;
+            let lives_on = !over || self.settings.discards_to_letter(DeadReason::DeliveryLimit);
             if lives_on && hot.location.is_journaled() {
                 counted.push((hot.seq, hot.returns));
             }

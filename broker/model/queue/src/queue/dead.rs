@@ -6,44 +6,49 @@
 //! or have expired and block a delivery, wait here without their bodies. They are sent in FIFO
 //! order.
 
+mod claims;
 mod end;
 mod horizon;
 mod mark;
 mod passed_on;
 mod restored;
 mod stuck;
+mod sweep;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustc_hash::FxHashMap;
-
+use self::claims::{Claim, Claims};
 use self::end::End;
 pub use self::mark::TargetFilter;
 use self::mark::mark;
 pub(crate) use self::mark::marked;
 pub use self::stuck::Obstacle;
 use self::stuck::{LineKey, Lines};
+use super::length::Length;
 use super::{Ctx, Queue};
 use crate::history::{Event, report};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
+use crate::seq_map::SeqMap;
 use crate::tenant::{Budget, Budgets, Tenant, TenantCharge};
-use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
+use crate::{DeadReason, HandOn, Message, Overflow, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// The default limit on the bytes of one queue's in-flight dead letters.
 const BYTES_MAX: u64 = 8 << 20;
 /// The default limit on their number.
 const MESSAGES_MAX: usize = 8 * 1024;
-/// Limit on pending dead letters, in flight or not; each costs about 150 bytes. At the limit,
+/// Limit on the dead letters that are in flight or wait for their first attempt. At the limit,
 /// deliveries wait behind further expired messages.
 const LETTERS_MAX: usize = 256 * 1024;
-/// The memory of a queue's stuck letters at which it sends no others.
+/// The memory of a queue's stuck letters from which their transient bodies are paged out. While
+/// the node exceeds its memory budget, expired and overflowing messages then stay in the ready list.
 const STUCK_BYTES_MAX: u64 = 16 << 20;
-/// The same while the node exceeds its memory budget.
-const STUCK_BYTES_MAX_TIGHT: u64 = 256 << 10;
+/// The memory of a pending letter without its body, with its share of the indexes.
+const LETTER_BYTES: usize = size_of::<Letter>() + 48;
 /// The most letters that one read serves.
 const READ_MAX: usize = 512;
 /// The poll interval of a queue that hit the node-wide limit and has no letters in flight itself.
@@ -138,20 +143,30 @@ struct Letter {
     /// The position in send order.
     place: u64,
     /// The number of its attempt among those of the queue, while it is in flight.
-    attempt: Option<u64>,
-    /// Its line and the memory that it counts for, once it has met an obstacle.
-    stuck: Option<(LineKey, u64)>,
+    attempt: Option<NonZeroU64>,
+    /// Set once it has met an obstacle.
+    stuck: Option<Stuck>,
+    /// Another queue has promised to keep it, and this one passes it on.
+    is_taken_over: bool,
     /// The targets that have it, and a marker if the outcome of an attempt is unknown.
-    done: Vec<QueueId>,
+    done: Box<[QueueId]>,
     /// The targets that lacked it under an earlier leader.
     inherited: TargetFilter,
+}
+
+#[derive(Debug)]
+struct Stuck {
+    line: LineKey,
+    claim: Claim,
+    /// The memory that the letter counts for.
+    memory: u32,
 }
 
 /// A queue's pending dead letters.
 #[derive(Debug, Default)]
 pub(crate) struct Dead {
     /// All letters that are still live in the source queue.
-    letters: FxHashMap<Seq, Letter>,
+    letters: SeqMap<Letter>,
     /// Bytes of their bodies.
     bodies: u64,
     /// The number of letters in flight.
@@ -162,10 +177,10 @@ pub(crate) struct Dead {
     waiting: BTreeMap<u64, Seq>,
     /// The retries of the stuck letters.
     lines: Lines,
-    /// The number of stuck letters, the bytes of their bodies, and their memory.
-    stuck: u64,
-    stuck_bodies: u64,
+    stuck: Length,
     stuck_memory: u64,
+    /// The stuck letters that may have to give way.
+    claims: Claims,
     attempts: u64,
     horizon: horizon::Horizon,
     last: u64,
@@ -176,6 +191,8 @@ pub(crate) struct Dead {
     ending_since_ms: u64,
     /// Work was held back, and resumes when fewer letters are in flight.
     holds: bool,
+    /// The settings have changed since the letters were compared with them.
+    may_have_unkept: bool,
     /// Restored messages that an earlier leader or process marked as dead letters, each with its
     /// position and mark, in reverse send order.
     marked: Vec<(u64, Seq, u32)>,
@@ -213,10 +230,16 @@ impl Dead {
         Some(letter.hot)
     }
 
-    /// Permanently removes up to `max` letters that are not in flight.
-    pub(super) fn take_unsent(&mut self, max: usize) -> Vec<(Hot, DeadReason)> {
-        let unsent = self.lines.waiting().chain(self.waiting.values().copied());
-        let unsent: Vec<Seq> = unsent.take(max).collect();
+    /// Permanently removes up to `max` letters that are not in flight and whose reason is `wanted`,
+    /// in the order of their numbers.
+    pub(super) fn take_unsent(
+        &mut self,
+        max: usize,
+        wanted: impl Fn(DeadReason) -> bool,
+    ) -> Vec<(Hot, DeadReason)> {
+        let letters = self.letters.values();
+        let unsent = letters.filter(|letter| letter.attempt.is_none() && wanted(letter.reason));
+        let unsent: Vec<Seq> = unsent.take(max).map(|letter| letter.hot.seq).collect();
         let take = |seq| {
             let letter = self.remove(seq)?;
             self.forget(&letter);
@@ -240,49 +263,53 @@ impl Dead {
 
     /// The number of stuck letters, and the bytes of their bodies.
     pub fn stuck(&self) -> (u64, u64) {
-        (self.stuck, self.stuck_bodies)
+        (self.stuck.messages, self.stuck.bytes)
     }
 
-    /// The stuck letters, oldest first.
-    pub(super) fn stuck_hot(&self) -> impl Iterator<Item = &Hot> {
-        let mut stuck: Vec<_> = self
-            .letters
-            .values()
-            .filter(|it| it.stuck.is_some())
-            .collect();
-        stuck.sort_unstable_by_key(|letter| letter.place);
-        stuck.into_iter().map(|letter| &letter.hot)
-    }
-
-    pub fn unsorted_stuck(&self) -> impl Iterator<Item = &Hot> {
-        let stuck = self.letters.values().filter(|it| it.stuck.is_some());
+    /// The stuck letters from number `first` on, in the order of their numbers.
+    pub fn stuck_from(&self, first: Seq) -> impl Iterator<Item = &Hot> {
+        let letters = self.letters.values_from(first);
+        let stuck = letters.filter(|letter| letter.stuck.is_some());
         stuck
-            .take(self.stuck().0 as usize)
+            .take(self.stuck.messages as usize)
             .map(|letter| &letter.hot)
     }
 
+    /// The memory of the stuck letters.
+    pub fn memory_bytes(&self) -> u64 {
+        self.stuck_memory
+    }
+
+    /// See [`crate::QueueRef::expendable_bytes`].
+    pub fn expendable_bytes(&self) -> u64 {
+        self.claims.expendable.stored_bytes()
+    }
+
+    /// Makes the next run look for letters that the new settings do not keep.
+    pub(super) fn settings_changed(&mut self) {
+        self.may_have_unkept = true;
+    }
+
     pub(super) fn is_stuck(&self, seq: Seq) -> bool {
-        self.letters.get(&seq).is_some_and(|it| it.stuck.is_some())
+        self.letters.get(seq).is_some_and(|it| it.stuck.is_some())
     }
 
     pub(super) fn is_in_flight(&self, seq: Seq) -> bool {
-        self.letters
-            .get(&seq)
-            .is_some_and(|it| it.attempt.is_some())
+        self.letters.get(seq).is_some_and(|it| it.attempt.is_some())
     }
 
     /// See [`crate::Machine::dead_letter_state`].
     pub fn state_of(&self, seq: Seq) -> Option<(Vec<Obstacle>, TargetFilter)> {
-        let letter = self.letters.get(&seq)?;
+        let letter = self.letters.get(seq)?;
         Some((
-            self.lines.ahead_of(letter.place, letter.attempt?),
+            self.lines.ahead_of(letter.place, letter.attempt?.get()),
             letter.inherited,
         ))
     }
 
     /// Updates the location of a relocated message.
     pub fn relocate(&mut self, seq: Seq, to: crate::Location) -> bool {
-        let found = self.letters.get_mut(&seq);
+        let found = self.letters.get_mut(seq);
         found.map(|letter| letter.hot.moved(to)).is_some()
     }
 
@@ -292,18 +319,16 @@ impl Dead {
         self.sent >= messages_max || self.bytes >= bytes_max || is_paused(queue, ctx)
     }
 
-    /// Whether so many letters are stuck that no further one is tried.
+    /// Whether the node lacks the memory for further stuck letters. A ready message needs less.
     fn is_jammed(&self, ctx: &Ctx<'_>) -> bool {
-        self.stuck_memory >= STUCK_BYTES_MAX
-            || self.stuck_memory >= STUCK_BYTES_MAX_TIGHT && ctx.store.memory_tight()
-            || self.lines.has_many_unexplained()
+        self.stuck_memory >= STUCK_BYTES_MAX && ctx.store.memory_tight()
     }
 
     /// The run of up to `max` letters from `first` on that lie in one record.
     fn run_from(&self, first: &Hot, max: usize) -> Run {
         let is_beside = |seq: &Seq| {
             self.letters
-                .get(seq)
+                .get(*seq)
                 .is_some_and(|it| it.hot.location == first.location)
         };
         let others = (first.seq + 1..).take(max - 1).take_while(is_beside);
@@ -318,7 +343,7 @@ impl Dead {
     /// Whether a new letter has to wait for its first attempt.
     fn holds_back(&mut self, queue: QueueId, ctx: &Ctx<'_>) -> bool {
         let has_older = !self.waiting.is_empty() || !self.marked.is_empty();
-        let holds = has_older || self.is_full(queue, ctx) || self.is_jammed(ctx);
+        let holds = has_older || self.is_full(queue, ctx);
         self.holds |= holds;
         holds
     }
@@ -331,32 +356,39 @@ impl Dead {
 
     /// Removes a letter that is waiting or whose attempt has ended.
     fn remove(&mut self, seq: Seq) -> Option<Letter> {
-        let letter = self.letters.remove(&seq)?;
+        let letter = self.letters.remove(seq)?;
         self.waiting.remove(&letter.place);
         if letter.attempt.is_some() {
             self.sent -= 1;
             self.bytes -= weight(&letter.hot);
         }
-        if self.letters.is_empty() && self.letters.capacity() > 1024 {
-            self.letters = FxHashMap::default();
-        }
         Some(letter)
     }
 
     fn remove_sent(&mut self, seq: Seq) -> Option<Letter> {
-        self.letters.get(&seq)?.attempt?;
+        self.letters.get(seq)?.attempt?;
         self.remove(seq)
     }
 
     /// Removes a letter from the counters before it is settled.
     fn forget(&mut self, letter: &Letter) {
         self.bodies -= u64::from(letter.hot.size);
-        if let Some((line, memory)) = &letter.stuck {
-            self.lines.leave(line, letter.place, &[]);
-            self.stuck -= 1;
-            self.stuck_bodies -= u64::from(letter.hot.size);
-            self.stuck_memory -= memory;
+        if let Some(stuck) = &letter.stuck {
+            self.lines.remove(&stuck.line, letter.place);
+            self.uncount_stuck(&letter.hot, stuck);
         }
+    }
+
+    fn count_stuck(&mut self, hot: &Hot, stuck: &Stuck) {
+        self.stuck = self.stuck.plus(Length::of((1, hot.size.into())));
+        self.stuck_memory += u64::from(stuck.memory);
+        self.claims.add(stuck.claim, hot);
+    }
+
+    fn uncount_stuck(&mut self, hot: &Hot, stuck: &Stuck) {
+        self.stuck = self.stuck.minus(Length::of((1, hot.size.into())));
+        self.stuck_memory -= u64::from(stuck.memory);
+        self.claims.remove(stuck.claim, hot);
     }
 }
 
@@ -401,7 +433,8 @@ impl Queue {
         report(self.id, || Event::Discarded(hot.seq, reason.into()));
         let is_settled = matches!(reason, DeadReason::Rejected | DeadReason::DeliveryLimit);
         let holds_key = self.release_key(hot.seq, is_settled && marked(hot.returns).is_none(), ctx);
-        if !self.settings.dead_letter {
+        let was_kept = marked(hot.returns).is_some() && self.settings.keeps(reason);
+        if !self.settings.discards_to_letter(reason) && !was_kept {
             return self.leave(&hot, reason.into(), ctx);
         }
         if let Some(keys) = &mut self.keys {
@@ -415,7 +448,8 @@ impl Queue {
             place: 0,
             attempt: None,
             stuck: None,
-            done: Vec::new(),
+            is_taken_over: false,
+            done: Box::default(),
         };
         // The mark frees the key, even if the letter's target is unavailable. Without it, the next
         // leader would also take the letter for a ready message, and delete it with the queue.
@@ -442,8 +476,9 @@ impl Queue {
         }
         let is_closed = self.is_closed();
         let dead = self.dead.get_or_insert_default();
-        dead.holds |= is_closed;
-        is_closed || dead.holds_back(self.id, ctx)
+        let stays = is_closed || dead.is_jammed(ctx);
+        dead.holds |= stays;
+        stays || dead.holds_back(self.id, ctx)
     }
 
     /// Whether a later leader may delete the queue as unused, together with its ready messages.
@@ -475,7 +510,7 @@ impl Queue {
 
     /// Makes a letter wait, dropping its body if that can be read again.
     fn wait(&mut self, mut letter: Letter) {
-        if letter.hot.location.is_journaled() {
+        if letter.hot.location.is_some() {
             letter.hot.message = None;
         }
         let dead = self.dead.get_or_insert_default();
@@ -497,6 +532,11 @@ impl Queue {
             self.wait(letter);
             return false;
         };
+        letter.is_taken_over = letter.reason == DeadReason::MaxLen
+            && matches!(
+                message.hand_on(),
+                Some(HandOn::WhenRoom | HandOn::AtLeastOnce)
+            );
         ctx.effects.dead.push(DeadLetter {
             again: message.may_be_again() || self.may_be_sent(hot, letter.reason, ctx),
             share: Share::of(self.id, &message, ctx.store),
@@ -505,20 +545,20 @@ impl Queue {
             message: self.amended(hot.seq, message),
             reason: letter.reason,
             held: true,
-            sure: self.settings.sure_dead_letters,
+            sure: self.settings.keeps(letter.reason),
             refused: letter.stuck.is_some() || letter.inherited.is_set(),
-            done: std::mem::take(&mut letter.done),
+            done: std::mem::take(&mut letter.done).into(),
         });
-        if hot.location.is_journaled() {
+        if hot.location.is_some() {
             hot.message = None;
         }
         let dead = self.dead.get_or_insert_default();
         dead.sent += 1;
         dead.bytes += weight(&letter.hot);
         dead.attempts += 1;
-        letter.attempt = Some(dead.attempts);
-        if let Some((line, _)) = &letter.stuck {
-            dead.lines.sent(line, letter.place, dead.attempts);
+        letter.attempt = NonZeroU64::new(dead.attempts);
+        if let Some(stuck) = &letter.stuck {
+            dead.lines.sent(&stuck.line, letter.place, dead.attempts);
         }
         dead.letters.insert(letter.hot.seq, letter);
         true
@@ -558,16 +598,17 @@ impl Queue {
             return Ok(());
         };
         dead.holds = false;
-        if !self.settings.dead_letter {
-            // The queue no longer has a dead-letter exchange.
-            let left = dead.take_unsent(MESSAGES_MAX);
-            if left.len() == MESSAGES_MAX {
+        let settings = self.settings;
+        if !settings.dead_letter && !settings.sure_dead_letters && dead.may_have_unkept {
+            // The queue has lost its dead-letter exchange, and has not promised to keep its letters.
+            let left = dead.take_unsent(MESSAGES_MAX, |reason| !settings.keeps(reason));
+            dead.may_have_unkept = left.len() == MESSAGES_MAX;
+            if dead.may_have_unkept {
                 self.ring(ctx.now_ms.saturating_add(1), ctx);
             }
             for (hot, reason) in left {
                 self.leave(&hot, reason.into(), ctx);
             }
-            return Ok(());
         }
         let (mut read, mut sent) = (Vec::<Stored>::new(), 0);
         while let Some(dead) = &mut self.dead {
@@ -575,7 +616,7 @@ impl Queue {
             let Some(seq) = retry.or_else(|| dead.waiting.values().next().copied()) else {
                 break;
             };
-            if dead.is_full(self.id, ctx) || retry.is_none() && dead.is_jammed(ctx) {
+            if dead.is_full(self.id, ctx) {
                 dead.holds = true;
                 break;
             }
@@ -601,11 +642,10 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether `LETTERS_MAX` is reached. At-least-once letters may stay forever, so they never
-    /// block consumers.
+    /// Whether `LETTERS_MAX` is reached. Stuck letters may stay forever, so they do not count.
     pub(super) fn has_many_letters(&self) -> bool {
         let dead = self.dead.as_ref();
-        !self.settings.sure_dead_letters && dead.is_some_and(|d| d.letters.len() >= LETTERS_MAX)
+        dead.is_some_and(|dead| dead.len() - dead.stuck.messages >= LETTERS_MAX as u64)
     }
 
     /// Whether deliveries pause, because their rejection would add to very many dead letters or retries
@@ -636,8 +676,10 @@ impl Queue {
             at_ms if at_ms <= now_ms => now_ms + NODE_WAIT_MS,
             at_ms => at_ms,
         };
-        match dead.holds && dead.stuck_memory < STUCK_BYTES_MAX {
-            true if dead.sent == 0 => retry_at.min(now_ms + NODE_WAIT_MS),
+        match dead.holds {
+            true if dead.sent == 0 && dead.stuck_memory < STUCK_BYTES_MAX => {
+                retry_at.min(now_ms + NODE_WAIT_MS)
+            }
             true => retry_at.min(now_ms + IN_FLIGHT_WAIT_MS),
             false => retry_at,
         }
@@ -655,8 +697,12 @@ impl Queue {
         }) else {
             return self.arrived_before(seq, reason, ctx);
         };
+        if let Some(stuck) = &letter.stuck {
+            dead.lines.pass(&stuck.line, &[]);
+        }
         dead.forget(&letter);
-        let goes_on = dead.holds && dead.has_room(ctx) || letter.stuck.is_some() && dead.stuck > 0;
+        let frees_line = letter.stuck.is_some() && dead.stuck.messages > 0;
+        let goes_on = dead.holds && dead.has_room(ctx) || frees_line;
         let was_last = dead.letters.is_empty();
         if self.settings.sure_dead_letters {
             self.count_discard(None, ctx);
@@ -699,31 +745,52 @@ impl Queue {
         let Some(mut letter) = dead.remove_sent(seq) else {
             return;
         };
-        if !self.settings.dead_letter {
+        if !self.settings.dead_letter && !self.settings.keeps(letter.reason) {
             dead.forget(&letter);
             return self.leave(&letter.hot, letter.reason.into(), ctx);
         }
-        let body = u64::from(letter.hot.size);
-        let (from, counted) = letter.stuck.take().unzip();
-        if from.is_none() {
-            dead.stuck += 1;
-            dead.stuck_bodies += body;
+        let before = letter.stuck.take();
+        if let Some(before) = &before {
+            dead.uncount_stuck(&letter.hot, before);
         }
-        let on_disk = u64::from(letter.hot.location.is_journaled()) * body;
-        let memory = weight(&letter.hot) - on_disk + size_of_val(&done[..]) as u64;
-        dead.stuck_memory = dead.stuck_memory + memory - counted.unwrap_or(0);
-        let line = dead
-            .lines
-            .join(from.as_ref(), obstacles, (letter.place, seq), ctx.now_ms);
-        letter.stuck = Some((line, memory));
-        let at_ms = match dead.holds && dead.has_room(ctx) && !dead.is_jammed(ctx) {
-            true => ctx.now_ms,
-            false => dead.lines.retry_at_ms().max(ctx.now_ms),
+        let hot = &mut letter.hot;
+        if !hot.location.is_some()
+            && (dead.stuck_memory >= STUCK_BYTES_MAX || ctx.store.memory_tight())
+            && let Some(message) = &hot.message
+            && let Ok(location) = ctx.store.page_out(self.id, seq, message)
+        {
+            hot.location = location;
+        }
+        let body = if hot.location.is_some() { 0 } else { hot.size };
+        let memory = LETTER_BYTES + size_of_val(&done[..]) + body as usize;
+        let from = before.as_ref().map(|before| &before.line);
+        let stuck = Stuck {
+            line: dead
+                .lines
+                .join(from, obstacles, (letter.place, seq), ctx.now_ms),
+            claim: Claim::of(&letter, obstacles, &self.settings),
+            memory: u32::try_from(memory).unwrap_or(u32::MAX),
+        };
+        dead.count_stuck(&letter.hot, &stuck);
+        letter.stuck = Some(stuck);
+        let at_ms = if dead.holds && dead.has_room(ctx) {
+            ctx.now_ms
+        } else {
+            dead.lines.retry_at_ms().max(ctx.now_ms)
         };
         self.note(&mut letter, lacking, ctx);
-        letter.done = done;
+        letter.done = done.into();
         self.wait(letter);
         self.ring(at_ms, ctx);
+    }
+
+    /// See [`crate::Machine::routes_changed`].
+    pub fn routes_changed(&mut self, ctx: &mut Ctx<'_>) {
+        if let Some(dead) = &mut self.dead {
+            dead.lines.unroutable.request();
+            let at_ms = dead.lines.retry_at_ms().max(ctx.now_ms);
+            self.ring(at_ms, ctx);
+        }
     }
 
     /// Sets the timer to `at_ms`, unless it is set to an earlier time.
@@ -760,7 +827,7 @@ impl Queue {
     /// they do not count towards a limit, and an upper bound on their bytes.
     pub(super) fn uncounted_marks(&self, first: Seq) -> (u64, u64) {
         match &self.dead {
-            Some(dead) if self.has_marks() && !self.settings.sure_dead_letters => {
+            Some(dead) if self.has_marks() && !self.counts_all_stuck() => {
                 let count = dead.marked.partition_point(|it| it.1 >= first);
                 (count as u64, dead.marked_bytes_max.min(self.ready.bytes()))
             }
@@ -768,11 +835,19 @@ impl Queue {
         }
     }
 
-    /// The pending at-least-once dead letters, and the bytes of their bodies.
-    pub(super) fn at_least_once_letters(&self) -> (u64, u64) {
+    fn counts_all_stuck(&self) -> bool {
+        self.settings.sure_dead_letters && self.settings.overflow == Overflow::RejectPublish
+    }
+
+    /// The stuck letters that make a queue refuse publishes. [`Queue::limit_stuck`] bounds the
+    /// others.
+    pub(super) fn letters_in_length(&self) -> Length {
         match &self.dead {
-            Some(dead) if self.settings.sure_dead_letters => (dead.len(), dead.bodies),
-            _ => (0, 0),
+            Some(dead) if self.counts_all_stuck() => dead.stuck,
+            Some(dead) if self.settings.overflow != Overflow::DropHead => {
+                dead.claims.backlog.length
+            }
+            _ => Length::default(),
         }
     }
 }

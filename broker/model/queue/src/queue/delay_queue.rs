@@ -141,12 +141,8 @@ impl Queue {
             .as_mut()
             .filter(|_| self.settings.is_delay_queue())
         {
-            let mut due: Vec<Hot> = dead
-                .take_unsent(usize::MAX)
-                .into_iter()
-                .map(|it| it.0)
-                .collect();
-            due.sort_unstable_by_key(|hot| hot.seq);
+            let unsent = dead.take_unsent(usize::MAX, |_| true).into_iter();
+            let due: Vec<Hot> = unsent.map(|(hot, _)| hot).collect();
             self.ready.put_all_back(due);
         }
     }
@@ -162,7 +158,7 @@ impl Queue {
         let (count, _) = self.parked_ready();
         let parked = self.parked.iter().filter(|_| count > 0);
         let dead = self.dead.iter().filter(|_| count > 0);
-        let stuck = dead.flat_map(|dead| dead.stuck_hot());
+        let stuck = dead.flat_map(|dead| dead.stuck_from(0));
         let parked = (1..).zip(stuck.chain(parked.flat_map(|parked| parked.by_due_time())));
         let mut found = Vec::new();
         for (position, hot) in parked.skip(usize::try_from(skip).unwrap_or(usize::MAX)) {

@@ -11,18 +11,22 @@ pub(crate) struct Length {
 }
 
 impl Length {
-    fn of((messages, bytes): (u64, u64)) -> Length {
+    pub(super) fn of((messages, bytes): (u64, u64)) -> Length {
         Length { messages, bytes }
     }
 
-    fn plus(self, other: Length) -> Length {
+    pub(super) fn exceeds(self, limit: Length) -> bool {
+        self.messages > limit.messages || self.bytes > limit.bytes
+    }
+
+    pub(super) fn plus(self, other: Length) -> Length {
         Length {
             messages: self.messages.saturating_add(other.messages),
             bytes: self.bytes.saturating_add(other.bytes),
         }
     }
 
-    fn minus(self, other: Length) -> Length {
+    pub(super) fn minus(self, other: Length) -> Length {
         Length {
             messages: self.messages.saturating_sub(other.messages),
             bytes: self.bytes.saturating_sub(other.bytes),
@@ -74,7 +78,7 @@ impl Queue {
         self.settings.overflow != Overflow::DropHead && self.has_length_limit()
     }
 
-    fn limit(&self) -> Length {
+    pub(super) fn limit(&self) -> Length {
         Length {
             messages: self.settings.max_length.unwrap_or(u64::MAX),
             bytes: self.settings.max_length_bytes.unwrap_or(u64::MAX),
@@ -95,16 +99,13 @@ impl Queue {
             .plus(Length::of((0, overhead)))
             .plus(Length::of(self.retrying()))
             .plus(Length::of(self.reserved_depth()))
-            .plus(Length::of(self.at_least_once_letters()))
+            .plus(self.letters_in_length())
     }
 
     /// Whether the length exceeds a limit.
     #[inline]
     pub(super) fn is_over_limit(&self) -> bool {
-        self.has_length_limit() && {
-            let (length, limit) = (self.length(), self.limit());
-            length.messages > limit.messages || length.bytes > limit.bytes
-        }
+        self.has_length_limit() && self.length().exceeds(self.limit())
     }
 
     /// Whether a rate or `key-concurrency` can keep a message from a consumer that has room.

@@ -384,6 +384,9 @@ impl Queue {
         let (settings, is_paused) = settings.split_pause();
         self.is_paused = is_paused;
         self.has_stale_rules = true;
+        if let Some(dead) = &mut self.dead {
+            dead.settings_changed();
+        }
         if settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some() {
             self.mark_counts_stale();
         }

@@ -81,8 +81,8 @@ impl Queue {
             let items = reserved.items.range(listing.seqs());
             listing.add_ascending(items.map(|(_, item)| &item.hot), State::Ready);
         }
-        for hot in self.dead.iter().flat_map(|dead| dead.unsorted_stuck()) {
-            listing.add_hot(hot, State::Stuck);
+        if let Some(dead) = &self.dead {
+            listing.add_ascending(dead.stuck_from(listing.seqs().start), State::Stuck);
         }
     }
 

@@ -196,7 +196,8 @@ impl Queue {
         let holders = || self.consumers.iter().filter(|_| self.stream.is_none());
         let ready_in_memory = in_memory(ready());
         let unacked_in_memory = in_memory(holders().flat_map(|(_, it)| it.held()));
-        let bodies = ready_in_memory.1 + unacked_in_memory.1 + in_memory(self.aside()).1;
+        let bodies = ready_in_memory.1 + unacked_in_memory.1 + in_memory(self.parked_hot()).1;
+        let bodies = bodies + self.dead.as_ref().map_or(0, |dead| dead.memory_bytes());
         let oldest = holders().filter_map(|(_, it)| it.held().next());
         let oldest = oldest.min_by_key(|hot| hot.seq);
         let heads = [

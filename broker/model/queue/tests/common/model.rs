@@ -35,6 +35,8 @@ pub struct Msg {
     pub returns: u32,
     pub redelivered: bool,
     pub place: Place,
+    /// It is a dead letter that has met an obstacle since the last restart.
+    pub is_stuck: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -134,13 +136,13 @@ impl Model {
         self.place_count(|p| p == Place::Ready)
     }
 
-    /// The messages and bytes that count towards the length limit, including at-least-once dead
-    /// letters.
+    /// The messages and bytes that count towards the length limit, including stuck
+    /// at-least-once dead letters.
     pub fn length(&self) -> (u64, u64) {
         let at_least_once = self.settings.sure_dead_letters;
-        let counts =
-            |p| p == Place::Ready || at_least_once && matches!(p, Place::Limbo | Place::Refused);
-        self.place_count(counts)
+        let all = self.msgs.values();
+        let counted = all.filter(|m| m.place == Place::Ready || at_least_once && m.is_stuck);
+        counted.fold((0, 0), |(n, b), m| (n + 1, b + u64::from(m.size)))
     }
 
     /// The ready sequence numbers in delivery order.
@@ -232,6 +234,7 @@ impl Model {
         }
         let message = self.msgs.get_mut(&seq).expect("there");
         message.place = Place::Refused;
+        message.is_stuck = true;
         // Only the mark identifies the message as a dead letter after a restart.
         if message.journaled && matches!(reason, DeadReason::Rejected | DeadReason::DeliveryLimit) {
             message.returns = mark(reason);
@@ -384,6 +387,7 @@ impl Model {
         for (seq, m) in &mut self.msgs {
             m.returns += u32::from(is_limited && matches!(m.place, Place::Held(..)));
             m.place = Place::Ready;
+            m.is_stuck = false;
             m.redelivered = !clean || *seq < self.delivered_end;
         }
         self.last_seq = if self.settings.durable {

@@ -1,6 +1,6 @@
 //! Dead letters that meet an obstacle, and the pause before a planned change of leader.
 
-use leveret_queue::{Obstacle, TargetFilter};
+use leveret_queue::TargetFilter;
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn overflowing(count: u64) -> Sender {
 
 fn stick(sender: &mut Sender, obstacles: Vec<Obstacle>, lacking: TargetFilter) {
     let seq = sender.under_way.pop_front().expect("a letter").seq;
-    let ((), effects) = sender
+    let (_, effects) = sender
         .node
         .call(|m, now, s, e| m.dead_stuck((Q, seq), (Vec::new(), lacking), obstacles, now, s, e));
     sender.take(effects);
@@ -53,17 +53,126 @@ fn one_letter_probes_a_full_target_and_others_pass() {
     assert_eq!(sender.arrived, [ids(Q, 200..201), ids(Q, 0..200)].concat());
 }
 
+fn change_routes(sender: &mut Sender) {
+    let ((), effects) = sender
+        .node
+        .call(|m, now, s, e| m.routes_changed(Q, now, s, e));
+    sender.take(effects);
+}
+
+/// Lets `ms` pass, and returns the number of letters that were routed in that time.
+fn route_for(sender: &mut Sender, ms: u64, obstacle: impl Fn(u64) -> Option<Obstacle>) -> usize {
+    let step = |_| {
+        sender.tick(10);
+        route(sender, &obstacle)
+    };
+    (0..ms / 10).map(step).sum()
+}
+
+fn stuck(sender: &Sender) -> u64 {
+    let queue = sender.node.machine.queue(Q).expect("there");
+    queue.stuck_dead_letters()
+}
+
 #[test]
-fn unroutable_letters_take_turns() {
+fn unroutable_letters_are_retried_once_for_each_change_of_routes() {
     let mut sender = overflowing(1100);
-    route(&mut sender, |_| Some(Obstacle::Unroutable));
-    for _ in 0..2 {
-        sender.tick(RETRY_MS);
-        route(&mut sender, |id| {
-            (id != 1099).then_some(Obstacle::Unroutable)
-        });
-    }
+    let unroutable = |_| Some(Obstacle::Unroutable);
+    assert_eq!(route_for(&mut sender, 10_000, unroutable), 1100);
+    change_routes(&mut sender);
+    let last_passes = |id| (id != 1099).then_some(Obstacle::Unroutable);
+    assert_eq!(route_for(&mut sender, 10_000, last_passes), 1100);
     assert_eq!(sender.arrived, [(Q, 1099)]);
+    change_routes(&mut sender);
+    route_for(&mut sender, 100, |_| None);
+    assert_eq!(sender.arrived[1..], ids(Q, 0..1099));
+}
+
+#[test]
+fn frequent_changes_of_routes_cause_few_retries() {
+    let mut sender = overflowing(1);
+    let mut attempts = 0;
+    for _ in 0..1000 {
+        change_routes(&mut sender);
+        attempts += route_for(&mut sender, 10, |_| Some(Obstacle::Unroutable));
+    }
+    assert!((10..20).contains(&attempts), "{attempts}");
+}
+
+fn limited(max_length: u64, overflow: Overflow) -> Sender {
+    let settings = Settings {
+        max_length: Some(max_length),
+        overflow,
+        sure_dead_letters: true,
+        ..dead_lettering()
+    };
+    Sender::new([Q], settings)
+}
+
+#[test]
+fn length_limit_drops_the_oldest_stuck_letters_and_no_ready_message() {
+    let mut sender = limited(3, Overflow::DropHead);
+    sender.publish(Q, 0..10, 8);
+    route(&mut sender, |_| Some(Obstacle::Unroutable));
+    assert_eq!((sender.ready(Q), stuck(&sender)), (3, 3));
+    change_routes(&mut sender);
+    route_for(&mut sender, 100, |_| None);
+    assert_eq!(sender.arrived, ids(Q, 4..7));
+}
+
+#[test]
+fn length_limit_drops_overflowed_letters_before_rejected_ones() {
+    let mut sender = limited(3, Overflow::DropHead);
+    sender.publish(Q, 0..2, 8);
+    let link = FakeLink::new(usize::MAX >> 8);
+    let slot = sender.attach(&link);
+    sender.reject_all(slot, 2);
+    let (_, effects) = sender
+        .node
+        .call(|m, now, s, e| m.release(Q, slot, now, s, e));
+    sender.take(effects);
+    sender.publish(Q, 2..10, 8);
+    route(&mut sender, |_| Some(FULL));
+    route_for(&mut sender, 100, |_| None);
+    assert_eq!(sender.arrived, [(Q, 0), (Q, 1), (Q, 6)]);
+}
+
+#[test]
+fn length_limit_drops_no_letter_that_waits_for_an_unavailable_target() {
+    let mut sender = limited(3, Overflow::DropHead);
+    sender.publish(Q, 0..10, 8);
+    route(&mut sender, |_| Some(Obstacle::Unavailable(1)));
+    assert_eq!(stuck(&sender), 7);
+}
+
+#[test]
+fn only_expired_letters_give_way_and_the_oldest_first() {
+    let settings = Settings {
+        message_ttl_ms: Some(5),
+        sure_dead_letters: true,
+        ..dead_lettering()
+    };
+    let mut sender = Sender::new([Q], settings);
+    sender.publish(Q, 0..2, 8);
+    let link = FakeLink::new(usize::MAX >> 8);
+    let slot = sender.attach(&link);
+    sender.reject_all(slot, 2);
+    let (_, effects) = sender
+        .node
+        .call(|m, now, s, e| m.release(Q, slot, now, s, e));
+    sender.take(effects);
+    sender.publish(Q, 2..10, 8);
+    route_for(&mut sender, 100, |_| Some(Obstacle::Unroutable));
+    let queue = sender.node.machine.queue(Q).expect("there");
+    let keep_bytes = queue.expendable_bytes() / 4;
+    let (dropped, effects) = sender
+        .node
+        .call(|m, now, s, e| m.give_way(Q, keep_bytes, now, s, e));
+    sender.take(effects);
+    assert_eq!(dropped, 6);
+    change_routes(&mut sender);
+    route_for(&mut sender, 100, |_| None);
+    assert_eq!(sender.arrived, [ids(Q, 0..2), ids(Q, 8..10)].concat());
 }
 
 /// Each letter is for one or both of two groups, which fail and return at arbitrary moments.

@@ -292,6 +292,7 @@ impl World {
                 model.msgs.insert(
                     *seq,
                     Msg {
+                        is_stuck: false,
                         id,
                         size: u32::from(m.size),
                         level: m.priority.min(s.max_priority),
@@ -656,9 +657,10 @@ impl World {
                 let at = usize::from(at) % self.limbo.len();
                 let (id, seq, reason) = self.limbo.swap_remove(at);
                 self.model(id).refuse(seq, reason);
-                let ((), effects) = self
-                    .node
-                    .call(|m, now, s, e| m.dead_refused(id, seq, Vec::new(), now, s, e));
+                let down = vec![leveret_queue::Obstacle::Unavailable(7)];
+                let (_, effects) = self.node.call(|m, now, s, e| {
+                    m.dead_stuck((id, seq), Default::default(), down, now, s, e)
+                });
                 self.step(&[], effects)
             }
             Command::Unpin => {

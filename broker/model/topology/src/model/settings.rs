@@ -1,6 +1,8 @@
 //! A queue's effective settings, merged from its arguments and policies.
 
-use super::{Key, Name};
+use leveret_bytes::internal::ClusterFeature;
+
+use super::{Key, Name, QueueInfo};
 
 /// The handling of a publish when the queue is at its limit (`x-overflow`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -38,10 +40,9 @@ impl Overflow {
 
 /// The handling of a dead letter that is rejected or unroutable (`x-dead-letter-strategy`). Neither
 /// strategy loses a dead letter in flight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DeadLetterStrategy {
     /// The dead letter is dropped.
-    #[default]
     AtMostOnce,
     /// The dead letter is kept and retried.
     AtLeastOnce,
@@ -103,12 +104,14 @@ pub struct EffectiveQueueSettings {
     pub dead_letter_exchange: Option<Name>,
     /// `dead-letter-routing-key`. If unset, a message keeps its own routing keys.
     pub dead_letter_routing_key: Option<Key>,
-    /// `dead-letter-strategy`.
-    pub dead_letter_strategy: DeadLetterStrategy,
+    /// `dead-letter-strategy`. If unset, a durable queue keeps its dead letters.
+    pub dead_letter_strategy: Option<DeadLetterStrategy>,
     /// `max-priority`: the highest distinct priority, 1 to 255.
     pub max_priority: Option<u8>,
     /// `delivery-limit`: how often a message may be requeued before it is dead-lettered.
     pub delivery_limit: Option<u64>,
+    /// No argument or policy has asked for `delivery_limit`.
+    pub has_default_delivery_limit: bool,
     /// `single-active-consumer`.
     pub single_active_consumer: bool,
     /// `consumer-timeout`: milliseconds a delivery may stay unacknowledged.
@@ -120,12 +123,29 @@ pub struct EffectiveQueueSettings {
 }
 
 impl EffectiveQueueSettings {
-    /// Whether dead letters are kept until every target has accepted them. As in RabbitMQ's quorum
-    /// queues, this requires `overflow: reject-publish`. Otherwise a target that stays full could
-    /// not push back on this queue's publishers.
-    pub fn keeps_dead_letters(&self) -> bool {
-        self.dead_letter_exchange.is_some()
-            && self.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
+    /// Whether the owner has asked to hold publishers back instead of ever dropping a dead letter.
+    pub fn prefers_backpressure(&self) -> bool {
+        self.dead_letter_strategy == Some(DeadLetterStrategy::AtLeastOnce)
             && self.overflow == Overflow::RejectPublish
+    }
+}
+
+impl QueueInfo {
+    /// Whether, at cluster version `version`, dead letters stay until every target has accepted them.
+    pub fn keeps_dead_letters(&self, version: u16) -> bool {
+        let settings = &self.settings;
+        if !ClusterFeature::KeptMessages.is_in(version) {
+            return settings.dead_letter_exchange.is_some() && settings.prefers_backpressure();
+        }
+        match settings.dead_letter_strategy {
+            Some(strategy) => strategy == DeadLetterStrategy::AtLeastOnce,
+            None => self.durable && !self.is_exclusive(),
+        }
+    }
+
+    /// Whether, at cluster version `version`, a message over the delivery limit stays even without a
+    /// dead-letter exchange.
+    pub fn keeps_exhausted(&self, version: u16) -> bool {
+        self.settings.has_default_delivery_limit && ClusterFeature::KeptMessages.is_in(version)
     }
 }

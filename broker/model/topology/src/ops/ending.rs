@@ -9,10 +9,10 @@
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding. Its deletion
 //!   takes the exchange along, unless a declare or a new binding has come first.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::internal::{ClusterFeature, HasClusterVersion};
 use leveret_protocol::FieldValue;
 
-use crate::model::{Arguments, ExchangeInfo, Marks, OwnerId, QueueInfo};
+use crate::model::{Arguments, DeadLetterStrategy, ExchangeInfo, Marks, OwnerId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::setting;
@@ -43,14 +43,16 @@ impl QueueInfo {
 
     /// The arguments of the ownerless queue. They include the settings that decide on its dead
     /// letters, because its policies do not match the new name.
-    fn ownerless_arguments(&self) -> Arguments {
+    fn ownerless_arguments(&self, version: u16) -> Arguments {
         let (s, mut arguments) = (&self.settings, Arguments::new());
         arguments.insert(ARGUMENT, self.name.as_str());
         arguments.insert(setting::OVERFLOW.argument, s.overflow.as_str());
-        arguments.insert(
-            setting::DEAD_LETTER_STRATEGY.argument,
-            s.dead_letter_strategy.as_str(),
-        );
+        let strategy = if self.keeps_dead_letters(version) {
+            DeadLetterStrategy::AtLeastOnce
+        } else {
+            (s.dead_letter_strategy).unwrap_or(DeadLetterStrategy::AtMostOnce)
+        };
+        arguments.insert(setting::DEAD_LETTER_STRATEGY.argument, strategy.as_str());
         if let Some(exchange) = &s.dead_letter_exchange {
             arguments.insert(setting::DEAD_LETTER_EXCHANGE.argument, exchange.as_str());
         }
@@ -79,9 +81,18 @@ impl QueueInfo {
 }
 
 impl Topology {
-    /// Whether queues may be marked as ending. A standalone node has no version in its metadata.
+    /// Whether queues may be marked as ending.
     pub(crate) fn has_ending_queues(&self) -> bool {
-        self.nodes.is_empty() || ClusterFeature::EndingQueues.is_on(self)
+        ClusterFeature::EndingQueues.is_in(self.ending_version())
+    }
+
+    /// The cluster version by whose rules queues end. A standalone node has none in its metadata.
+    pub(crate) fn ending_version(&self) -> u16 {
+        if self.nodes.is_empty() {
+            u16::MAX
+        } else {
+            HasClusterVersion::cluster_version(self)
+        }
     }
 
     /// Whether `exchange` is a delayed exchange that only waits for its messages to become due.
@@ -97,7 +108,7 @@ impl Topology {
         owner: OwnerId,
         outcome: &mut Outcome,
     ) -> Result<(), Refusal> {
-        let may_outlive = self.has_ending_queues();
+        let version = self.ending_version();
         for id in self.queues_of_owner(owner).to_vec() {
             let Some(queue) = self
                 .queue_by_id(id)
@@ -107,16 +118,17 @@ impl Topology {
                 continue;
             };
             let vhost = self.expect_vhost_mut(&queue.vhost)?;
-            vhost.end_queue(&queue.name, may_outlive, outcome);
+            vhost.end_queue(&queue.name, version, outcome);
         }
         Ok(())
     }
 }
 
 impl VHost {
-    /// Removes a queue whose owner has gone. If it `may_outlive` that owner and has a dead-letter
-    /// exchange, it stays as an ending queue.
-    pub(crate) fn end_queue(&mut self, name: &str, may_outlive: bool, outcome: &mut Outcome) {
+    /// Removes a queue whose owner has gone. If it has a dead-letter exchange, it stays as an
+    /// ending queue. `version` is [`Topology::ending_version`].
+    pub(crate) fn end_queue(&mut self, name: &str, version: u16, outcome: &mut Outcome) {
+        let may_outlive = ClusterFeature::EndingQueues.is_in(version);
         let queue = self.queues.get(name).cloned();
         self.remove_queue(name, outcome);
         let Some(queue) = queue.filter(|queue| may_outlive && queue.passes_messages_on()) else {
@@ -131,7 +143,7 @@ impl VHost {
             .retain(|deleted| deleted.id != queue.id);
         let ownerless = self.with_policies(&QueueInfo {
             name: name.into(),
-            arguments: queue.ownerless_arguments(),
+            arguments: queue.ownerless_arguments(version),
             ..QueueInfo::clone(&queue)
         });
         self.replace_queue(queue, ownerless, outcome);

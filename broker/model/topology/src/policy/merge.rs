@@ -76,10 +76,10 @@ impl<'a> Effective<'a> {
                 .map(Key::from),
             dead_letter_strategy: queue
                 .text(setting::DEAD_LETTER_STRATEGY)
-                .and_then(DeadLetterStrategy::from_name)
-                .unwrap_or_default(),
+                .and_then(DeadLetterStrategy::from_name),
             max_priority: self.max_priority(arguments),
             delivery_limit: queue.delivery_limit(),
+            has_default_delivery_limit: queue.has_default_delivery_limit(),
             single_active_consumer: queue.flag(setting::SINGLE_ACTIVE_CONSUMER),
             consumer_timeout_ms: queue.number(setting::CONSUMER_TIMEOUT),
             lazy: queue.text(setting::QUEUE_MODE) == Some("lazy"),
@@ -141,15 +141,19 @@ impl Queue<'_> {
         )
     }
 
+    fn has_default_delivery_limit(&self) -> bool {
+        let row = setting::DELIVERY_LIMIT;
+        self.arguments.is_rabbitmq_4()
+            && !self.arguments.contains(row.argument)
+            && self.policies.get(row).is_none()
+    }
+
     fn delivery_limit(&self) -> Option<u64> {
         const RABBITMQ_4_DEFAULT: u64 = 20;
-        let row = setting::DELIVERY_LIMIT;
-        let is_unset =
-            || !self.arguments.contains(row.argument) && self.policies.get(row).is_none();
-        if self.arguments.is_rabbitmq_4() && is_unset() {
+        if self.has_default_delivery_limit() {
             return Some(RABBITMQ_4_DEFAULT);
         }
-        self.number(row)
+        self.number(setting::DELIVERY_LIMIT)
     }
 
     /// An argument that is no string still takes part in the merge, and then gives `None`.

@@ -131,8 +131,8 @@ struct Applying<'a> {
     vhost: &'a mut VHost,
     id: &'a Name,
     now_ms: u64,
-    /// See [`Topology::has_ending_queues`].
-    has_ending_queues: bool,
+    /// See [`Topology::ending_version`].
+    ending_version: u16,
     /// The size of the sessions of all virtual hosts.
     session_bytes: u64,
     /// The number and size of the retained messages of the other virtual hosts.
@@ -146,14 +146,14 @@ impl Topology {
         &mut self,
         command: &ChangeSession,
     ) -> Result<Outcome, Refusal> {
-        let (has_ending_queues, session_bytes) = (self.has_ending_queues(), self.session_bytes());
+        let (ending_version, session_bytes) = (self.ending_version(), self.session_bytes());
         if let Some(vhost) = self.vhosts.get(&command.vhost) {
             self.stored.subtract(vhost);
         }
         let mut applying = Applying {
             id: &command.client_id,
             now_ms: command.now_ms,
-            has_ending_queues,
+            ending_version,
             session_bytes,
             retained_elsewhere: (self.stored.retained_messages, self.stored.retained_bytes),
             vhost: self.expect_vhost_mut(&command.vhost)?,
@@ -284,7 +284,7 @@ impl Applying<'_> {
             .collect();
         for queue in self.vhost.stored.set_session(self.id, session) {
             self.vhost
-                .end_queue(&queue, self.has_ending_queues, &mut self.outcome);
+                .end_queue(&queue, self.ending_version, &mut self.outcome);
         }
         // The session's expiry replaces the `x-expires` of an imported queue.
         for before in adopted {
@@ -311,7 +311,7 @@ impl Applying<'_> {
                 match is_clean {
                     true => self
                         .vhost
-                        .end_queue(queue, self.has_ending_queues, &mut self.outcome),
+                        .end_queue(queue, self.ending_version, &mut self.outcome),
                     false => new.is_resumed |= self.vhost.queues.get(queue).is_some(),
                 }
             }

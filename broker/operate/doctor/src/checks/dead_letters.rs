@@ -1,26 +1,57 @@
 //! Findings about dead letters and due messages that cannot enter their targets.
 
 use super::queues::{about, within};
-use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Facts, MoreFacts};
+use crate::facts::{Dropped, Facts, MoreFacts, Queue};
 
 pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
-        let Some((count, cause)) = more.stuck_dead_letters.get(&queue.id) else {
-            continue;
-        };
-        let predicate = "has stuck dead letters or due messages";
-        let finding = about(queue, Kind::DeadLettersStuck, Warning, predicate)
-            .because(format!("It keeps and retries {count}. Cause: {cause}."))
-            .fix(
-                "Bind a queue for them, make room in their target, or start its nodes.",
-                within(
-                    queue,
-                    "list_queues",
-                    &["name", "state", "messages", "messages_dlx"],
-                ),
-            );
-        findings.push(finding.weighing(*count));
+        if let Some((count, cause)) = more.stuck_dead_letters.get(&queue.id) {
+            findings.push(stuck(queue, *count, cause));
+        }
+        if let Some(dropped) = more.will_keep.get(&queue.id) {
+            findings.push(will_keep(queue, *dropped));
+        }
     }
+}
+
+fn stuck(queue: &Queue, count: u64, cause: &str) -> Finding {
+    let predicate = "has stuck dead letters or due messages";
+    let columns = ["name", "state", "messages", "messages_dlx"];
+    about(queue, Kind::DeadLettersStuck, Warning, predicate)
+        .because(format!("It keeps and retries {count}. Cause: {cause}."))
+        .fix(
+            "Give them a dead-letter exchange and a binding, make room in their target, or start \
+             its nodes. `leveret messages` shows, replays and deletes them.",
+            within(queue, "list_queues", &columns),
+        )
+        .weighing(count)
+}
+
+fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
+    let (what, to_drop) = match dropped {
+        Dropped::DeadLetters => (
+            "dead letters that are unroutable or refused",
+            "give it `dead-letter-strategy: at-most-once`",
+        ),
+        Dropped::Exhausted => (
+            "messages over the default delivery limit",
+            "give it a `delivery-limit`",
+        ),
+        Dropped::DueMessages => (
+            "mandatory messages that are unroutable when they are due",
+            "publish them without `mandatory`",
+        ),
+    };
+    let predicate = "can drop messages today, and will keep them after the finalize";
+    let columns = ["name", "arguments", "effective_policy_definition"];
+    about(queue, Kind::QueueWillKeep, Notice, predicate)
+        .because(format!("It drops {what}."))
+        .fix(
+            format!(
+                "Kept messages use disk space until they move on. If you rely on the drop, {to_drop}."
+            ),
+            within(queue, "list_queues", &columns),
+        )
 }

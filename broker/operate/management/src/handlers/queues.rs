@@ -248,11 +248,11 @@ fn put_stuck(
     queue: &QueueInfo,
     reports: &FxHashMap<u64, StuckReport>,
 ) {
+    let report = reports.get(&queue.id.0);
     let messages = out.get("messages").and_then(Value::as_u64);
-    let Some(messages) = messages.filter(|_| has_dead_letters(queue)) else {
+    let Some(messages) = messages.filter(|_| report.is_some() || has_dead_letters(queue)) else {
         return;
     };
-    let report = reports.get(&queue.id.0);
     set(
         out,
         "messages_dlx",
@@ -432,7 +432,8 @@ pub fn get(call: &Call) -> Result {
             &mut call.api.samples(),
             ranges,
         );
-        let stuck = if queue.passes_messages_on() {
+        // A durable queue keeps its stuck letters when it loses its dead-letter exchange.
+        let stuck = if queue.durable || queue.passes_messages_on() {
             call.api.queues.stuck_reports(Reach::Everywhere)
         } else {
             FxHashMap::default()

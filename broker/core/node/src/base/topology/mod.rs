@@ -10,6 +10,7 @@ mod shovels;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
+use leveret_cluster::version::Version;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
@@ -154,10 +155,13 @@ impl SharedTopology {
     pub(crate) fn with_group_metadata<R>(
         &self,
         group: GroupId,
+        data_version: impl FnOnce() -> Version,
         lead: impl FnOnce(GroupMetadata) -> R,
     ) -> R {
         let metadata = self.lock_metadata();
         let topology = self.read();
+        // A finalize raises the version, and then takes this lock to update the queues.
+        let version = data_version();
         let queues = topology.queues().filter(|q| q.group == group);
         // An inherited log still says which auto-delete queues have had a consumer. Counting all as
         // used would delete the others with their messages.
@@ -167,7 +171,7 @@ impl SharedTopology {
         let emptied = topology.formed(group).filter(|_| !is_inherited);
         let group_metadata = GroupMetadata {
             index: metadata.next_index.saturating_sub(1),
-            queues: queues.map(|q| (q.id.0, settings(q))).collect(),
+            queues: queues.map(|q| (q.id.0, settings(q, version))).collect(),
             formed: emptied.map_or(0, |formed| formed.index),
             lives: topology.nodes().map(session_id).collect(),
             up: lives_up(&topology),

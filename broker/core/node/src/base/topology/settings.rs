@@ -1,11 +1,13 @@
 //! Derives the settings of a queue's state machine from its metadata.
 
+use leveret_cluster::version::Version;
 use leveret_queue::{Overflow, Settings};
 use leveret_topology::internal::{QuorumRules, RestoreHold};
 use leveret_topology::{QueueInfo, QueueType};
 
-/// Converts a queue's metadata into the settings of its state machine.
-pub(crate) fn settings(queue: &QueueInfo) -> Settings {
+/// Converts a queue's metadata into the settings of its state machine, on a node with this data
+/// version. Only a queue's leader acts on them, so the replicas need not change together.
+pub(crate) fn settings(queue: &QueueInfo, version: Version) -> Settings {
     let s = &queue.settings;
     let is_stream = queue.kind == QueueType::Stream;
     let settings = Settings {
@@ -26,7 +28,8 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
             leveret_topology::Overflow::RejectPublishDlx => Overflow::RejectPublishDlx,
         },
         dead_letter: s.dead_letter_exchange.is_some(),
-        sure_dead_letters: s.keeps_dead_letters(),
+        sure_dead_letters: queue.keeps_dead_letters(version),
+        keeps_exhausted: queue.keeps_exhausted(version),
         max_priority: s.max_priority.unwrap_or(0),
         // Limits from 2^31 on are reserved for `Settings::rabbitmq_4`.
         delivery_limit: s

@@ -215,8 +215,10 @@ impl Upgrade {
 
     /// Stores a higher data version. Blocks.
     fn raise_data_version(&self, version: Version) -> Result<(), UpgradeError> {
-        if version > self.base.store.data_version() {
+        let before = self.base.store.data_version();
+        if version > before {
             self.base.store.raise_data_version(version)?;
+            self.metadata.follow_data_version(before);
             tracing::info!(
                 version,
                 "raised the data version; older builds refuse this data directory"

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{
-    DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Overflow,
-    QueueId, Seq, Store, TargetFilter,
+    DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, QueueId,
+    Seq, Store, TargetFilter,
 };
 use leveret_replication::session::OUTCOME_UNKNOWN;
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{Publication, QueueInfo};
+use leveret_topology::internal::{Budget, RestoreHold, Routing};
+use leveret_topology::{Overflow, Publication, QueueInfo};
 
 use super::stuck::OVER_BUDGET;
-use crate::base::topology::settings;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::route_entries::SeparateEntries;
 use crate::{Attributes, DuplicateChecks, Queues, enqueue_route, groups_of};
@@ -55,6 +54,8 @@ pub(crate) struct Attempt {
     pub(super) passes: Passes,
     /// The message waits for a bind to a recent-history exchange, which is no cause for a report.
     waits_for_bind: bool,
+    /// The version of the topology before the message was routed.
+    topology_version: u64,
 }
 
 /// The queues of one entry.
@@ -76,10 +77,7 @@ pub(super) enum OnRefusal {
 
 /// The result of an attempt after which the message stays in its source.
 pub(super) struct Stuck {
-    queue: QueueId,
-    seq: Seq,
-    done: Vec<QueueId>,
-    obstacles: Vec<Obstacle>,
+    attempt: Attempt,
     lacking: TargetFilter,
 }
 
@@ -87,28 +85,45 @@ impl Stuck {
     /// Returns the message to its source queue, which retries it.
     pub fn apply(
         self,
+        groups: &Queues,
         machine: &mut Machine,
         now_ms: u64,
         store: &dyn Store,
         effects: &mut Effects,
     ) {
-        let (letter, targets) = ((self.queue, self.seq), (self.done, self.lacking));
-        machine.dead_stuck(letter, targets, self.obstacles, now_ms, store, effects);
+        let Attempt {
+            source,
+            seq,
+            done,
+            obstacles,
+            waits_for_bind,
+            topology_version,
+            ..
+        } = self.attempt;
+        let cause = obstacles.first().copied().filter(|_| !waits_for_bind);
+        let is_unroutable = obstacles.contains(&Obstacle::Unroutable);
+        let letter = (source.id.0, seq);
+        let targets = (done, self.lacking);
+        let dropped = machine.dead_stuck(letter, targets, obstacles, now_ms, store, effects);
+        if let Some(cause) = cause {
+            let unroutable_in = is_unroutable.then_some(topology_version);
+            (groups.dead_letters.stuck).note(&source, cause, unroutable_in, dropped);
+        }
     }
 }
 
 /// Whether the queue dead-letters the messages that it refuses for its length limit.
 fn passes_on(queue: &QueueInfo) -> bool {
     let settings = &queue.settings;
-    settings.overflow == leveret_topology::Overflow::RejectPublishDlx
-        && settings.dead_letter_exchange.is_some()
+    settings.overflow == Overflow::RejectPublishDlx && settings.dead_letter_exchange.is_some()
 }
 
 /// Whether the queue refuses messages at a length limit.
 fn refuses_at_limit(queue: &QueueInfo) -> bool {
-    let target = settings(queue);
+    let target = &queue.settings;
     let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
-    has_limit && target.overflow != Overflow::DropHead
+    let is_held = RestoreHold::of_queue(queue) == Some(RestoreHold::Held);
+    has_limit && target.overflow != Overflow::DropHead || is_held
 }
 
 /// How long `source` keeps a letter. One that it passes on is kept as its previous queue kept it:
@@ -154,6 +169,7 @@ impl Attempt {
             charge: None,
             passes: Passes::default(),
             waits_for_bind: false,
+            topology_version: groups.base.topology.version(),
         }
     }
 
@@ -224,7 +240,7 @@ impl Attempt {
     }
 
     /// Keeps the message in its source for `queues`, or for all targets if they are not known.
-    pub(super) fn postpone(&mut self, obstacle: Obstacle, queues: &[QueueId]) {
+    pub(in crate::queues) fn postpone(&mut self, obstacle: Obstacle, queues: &[QueueId]) {
         self.obstacles.push(obstacle);
         self.missed.extend(queues);
     }
@@ -313,7 +329,7 @@ impl Attempt {
             let (id, bytes_max) = (queue.id.0, queue.settings.max_length_bytes);
             // A `drop-head` queue refuses only duplicates. It accepts a message of any size.
             if bytes_max.is_some_and(|max| body_bytes as u64 > max)
-                && settings(&queue).overflow != Overflow::DropHead
+                && queue.settings.overflow != Overflow::DropHead
                 && !self.is_passed_on_by(&queue)
             {
                 // The message never fits, and must not hold back those that do.
@@ -418,12 +434,13 @@ impl Attempt {
     }
 
     /// Ends the attempt. Returns `None` if the source is to settle it.
-    pub(super) fn finish(self, groups: &Queues) -> Option<Stuck> {
-        let obstacle = *self.obstacles.first()?;
-        if !self.waits_for_bind {
-            let stuck = &groups.dead_letters.stuck;
-            stuck.note(groups, &self.source, obstacle);
+    pub(super) fn finish(mut self, groups: &Queues) -> Option<Stuck> {
+        if !self.is_postponed() {
+            return None;
         }
+        // Releasing these takes other locks, so it must not wait until the source's group is locked.
+        self.charge = None;
+        self.passes = Passes::default();
         let mut lacking = TargetFilter::default();
         if self.has_reached_a_target() && ClusterFeature::DeadLetterTargets.is_on(&groups.base) {
             let topology = groups.base.topology();
@@ -433,10 +450,7 @@ impl Attempt {
             }
         }
         Some(Stuck {
-            queue: self.source.id.0,
-            seq: self.seq,
-            done: self.done,
-            obstacles: self.obstacles,
+            attempt: self,
             lacking,
         })
     }

@@ -137,7 +137,7 @@ impl InFlight {
             queues
                 .dead_letters
                 .stuck
-                .note(queues, &source, Obstacle::Unavailable(group));
+                .note(&source, Obstacle::Unavailable(group), None, 0);
         }
     }
 }
@@ -193,7 +193,7 @@ impl Notify for Pending {
         let (queue, seq, reason) = (attempt.source.id.0, attempt.seq, attempt.reason);
         if let Some(stuck) = attempt.finish(&queues) {
             group.with_leading_machine(now_ms, |machine, effects| {
-                stuck.apply(machine, now_ms, &**queues.base.bodies(), effects);
+                stuck.apply(&queues, machine, now_ms, &**queues.base.bodies(), effects);
             });
         } else if !group.dead_lettered(queue, seq, reason, now_ms) {
             // This node is not the leader any more, so the settlement goes through the session.

@@ -125,12 +125,6 @@ impl QueueGroup {
             .1
     }
 
-    /// Records that an at-least-once dead letter reached only the queues in `done`.
-    pub fn dead_refused(&self, id: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) -> FollowUp {
-        self.with(|m, store, effects| m.dead_refused(id, seq, done, now_ms, store, effects))
-            .1
-    }
-
     /// Runs the timers that are due.
     pub fn tick(&self, now_ms: u64) -> FollowUp {
         /// The maximum number of queues handled per lock acquisition.

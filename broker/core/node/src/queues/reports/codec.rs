@@ -213,7 +213,14 @@ mod tests {
         );
         check(FxHashMap::from_iter([(7, 60_u64)]), "[[7,60]]");
         check(
-            BTreeMap::from([(7, leveret_stats::StuckReport::new(2, "full".into()))]),
+            BTreeMap::from([(
+                7,
+                leveret_stats::StuckReport {
+                    messages: 2,
+                    cause: "full".into(),
+                    expendable_bytes: 0,
+                },
+            )]),
             r#"{"7":{"messages":2,"cause":"full"}}"#,
         );
         check(

@@ -174,6 +174,12 @@ impl QueueReports {
         self.queues.dead_letters().stuck.reports(&self.queues)
     }
 
+    /// Handles a peer's request to drop `share` thousandths of a group's expendable dead letters.
+    pub(crate) fn give_way(&self, group: GroupId, share: u16) {
+        let stuck = &self.queues.dead_letters().stuck;
+        stuck.give_way(&self.queues, super::Yielding::Group(group), share);
+    }
+
     /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {

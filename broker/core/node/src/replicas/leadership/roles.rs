@@ -242,7 +242,9 @@ impl Roles {
 
     fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
         let id = mirrored.group.id();
-        let leader = self.base.topology.with_group_metadata(id, |known| {
+        let version = || self.base.store.data_version();
+        let topology = &self.base.topology;
+        let leader = topology.with_group_metadata(id, version, |known| {
             if known.index < mirrored.group.required_metadata() || mirrored.group.is_fenced() {
                 leveret_host::reached("a leader waits for the outcome of a move");
                 return None;

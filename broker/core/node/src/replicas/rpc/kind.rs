@@ -54,3 +54,6 @@ pub(crate) const VHOST_BYTES: u8 = 38;
 /// The sender's stream listeners in JSON, from data version 9 on. `session/stream_addresses` has the
 /// fields.
 pub(crate) const STREAM_ENDPOINT: u8 = 48;
+/// The sender's disk is short, so the frame's group is to drop this share of its expendable dead
+/// letters: `thousandths u16`. From data version 10 on.
+pub(crate) const GIVE_WAY: u8 = 49;

@@ -349,7 +349,16 @@ impl SessionChannel {
             return Ok(());
         }
         let unstored = keys.get(special.stored_keys..).unwrap_or_default();
-        if may_delay && let Some(delayed) = Delayed::split(&route, message.properties, unstored) {
+        let split = || {
+            Delayed::split(
+                &client.base,
+                &route,
+                message.properties,
+                unstored,
+                mode.is_mandatory,
+            )
+        };
+        if may_delay && let Some(delayed) = split() {
             let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, mode, out);
             return run_blocking(publish.body.len(), enqueue);
         }

@@ -21,7 +21,9 @@ use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
-use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
+use crate::{
+    Attributes, Base, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route,
+};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,7 +102,7 @@ impl EntrySink for Batch {
 }
 
 impl Batch {
-    fn add(&mut self, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
+    fn add(&mut self, base: &Base, routed: Routed, receipt: Option<Receipt>, now_ms: u64) {
         let content = &routed.content;
         let checks = routed.checks.as_deref();
         let with_receipt = receipt.map(|receipt| DuplicateChecks::with_receipt(checks, receipt));
@@ -116,7 +118,7 @@ impl Batch {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        let delayed = Delayed::split(&routed.queues, message.properties, &[]);
+        let delayed = Delayed::split(base, &routed.queues, message.properties, &[], true);
         if let Some(delayed) = &delayed {
             enqueue_route(
                 self,
@@ -320,7 +322,7 @@ impl Publisher<'_> {
                     .receipts
                     .and_then(|all| all.of_messages.get(at).copied());
                 let routed = self.route_past_gates(content, &mut batch.passes)?;
-                batch.add(routed, receipt, self.tools.base.now_ms());
+                batch.add(&self.tools.base, routed, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;
                 }

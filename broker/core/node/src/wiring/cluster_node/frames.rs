@@ -161,6 +161,10 @@ pub(super) fn dispatch(
             base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
         kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
+        kind::GIVE_WAY => {
+            let share = input.u16().or(Err(SHORT))?;
+            parts.reports.give_way(group, share);
+        }
         kind::STREAM_ENDPOINT => {
             let received = parts.sessions.stream_addresses.receive(session, body);
             received.ok_or("malformed addresses of a peer's stream listeners")?;

@@ -193,6 +193,8 @@ impl Node {
             &self.incoming,
             &self.scrubber,
             &self.damage,
+            &self.queue_reports,
+            &self.vhost_bytes,
         )
     }
 

@@ -71,7 +71,8 @@ impl Queue {
 
     /// See [`crate::Machine::close`].
     pub fn close(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        if !self.settings.dead_letter && !self.is_ending() {
+        let has_letters = self.dead.as_ref().is_some_and(|dead| dead.len() > 0) || self.has_marks();
+        if !self.settings.dead_letter && !has_letters && !self.is_ending() {
             return true;
         }
         let has_due = match self.settings.is_delay_queue() {
@@ -91,7 +92,8 @@ impl Queue {
             End::Closed => 0,
             End::Final => return true,
         };
-        let has_backlog = dead.letters.len() > dead.sent || dead.stuck > 0 || dead.admitted > 0;
+        let has_backlog =
+            dead.letters.len() > dead.sent || dead.stuck.messages > 0 || dead.admitted > 0;
         let waits = has_due
             || has_backlog
             || !dead.marked.is_empty()

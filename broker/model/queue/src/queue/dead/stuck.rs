@@ -3,11 +3,13 @@
 //! Letters with the same obstacles form a *line*, in the order in which they left the queue. A line
 //! probes its obstacles with its first letter, with exponential backoff, and sends one more letter
 //! at a time for each that gets through. So the cost of an obstacle does not depend on the number
-//! of letters behind it, and letters for other targets pass.
+//! of letters behind it, and letters for other targets pass. Letters that only lack a route are in
+//! no line, and wait for a [sweep](super::sweep).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use super::sweep::Sweep;
 use crate::{QueueId, Seq};
 
 /// The first and the longest backoff.
@@ -15,12 +17,10 @@ const RETRY_MS_MIN: u64 = 20;
 const RETRY_MS_MAX: u64 = 3000;
 /// The longest backoff for obstacles that the node checks without a write.
 const POLL_MS_MAX: u64 = 250;
-/// The lines of one queue. Letters with further obstacles join the unroutable ones.
+/// The lines of one queue. Letters with further obstacles share the line with the empty key.
 const LINES_MAX: usize = 256;
-/// Unroutable letters that are retried together. They take turns, because each has its own route.
-const UNROUTABLE_WINDOW: usize = 1024;
-/// Letters without a known obstacle that are retried together. As many hold back all others.
-const UNEXPLAINED_MAX: usize = 32;
+/// The letters that are retried together in a line where they take turns.
+const TURNS_WINDOW: usize = 256;
 
 /// The reason why a dead letter or a due message cannot enter a target now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,15 @@ pub enum Obstacle {
 /// The sorted obstacles of a line.
 pub(super) type LineKey = Arc<[Obstacle]>;
 
+fn is_unroutable(obstacles: &[Obstacle]) -> bool {
+    obstacles == [Obstacle::Unroutable]
+}
+
+/// Whether the letters of a line may differ in their obstacles, so that none can probe for all.
+fn takes_turns(key: &[Obstacle]) -> bool {
+    matches!(key.first(), None | Some(Obstacle::Unroutable))
+}
+
 #[derive(Debug, Default)]
 struct Line {
     /// The letters that wait, by place.
@@ -48,15 +57,14 @@ struct Line {
     window: usize,
     backoff_ms: u64,
     retry_at_ms: u64,
-    /// The place at which the next retry starts. Only unroutable letters move it.
+    /// The place at which the next retry starts. Only letters that take turns move it.
     cursor: u64,
 }
 
 impl Line {
     fn back_off(&mut self, key: &[Obstacle], now_ms: u64) {
         let (window, min_ms, max_ms) = match key.first() {
-            None => (UNEXPLAINED_MAX, RETRY_MS_MAX, RETRY_MS_MAX),
-            Some(Obstacle::Unroutable) => (UNROUTABLE_WINDOW, RETRY_MS_MAX, RETRY_MS_MAX),
+            None | Some(Obstacle::Unroutable) => (TURNS_WINDOW, RETRY_MS_MAX, RETRY_MS_MAX),
             Some(Obstacle::Refused(_)) => (1, RETRY_MS_MIN, RETRY_MS_MAX),
             Some(Obstacle::Unavailable(_) | Obstacle::Node) => (1, RETRY_MS_MIN, POLL_MS_MAX),
         };
@@ -75,9 +83,13 @@ impl Line {
     }
 }
 
-/// A queue's lines. None is empty.
+/// The retries of a queue's stuck letters.
 #[derive(Debug, Default)]
-pub(super) struct Lines(BTreeMap<LineKey, Line>);
+pub(super) struct Lines {
+    /// No line is empty.
+    lines: BTreeMap<LineKey, Line>,
+    pub unroutable: Sweep,
+}
 
 impl Lines {
     /// Puts a letter into the line of `obstacles`, and returns that line's key. `from` is the line
@@ -85,20 +97,29 @@ impl Lines {
     pub fn join(
         &mut self,
         from: Option<&LineKey>,
-        mut obstacles: &[Obstacle],
+        obstacles: &[Obstacle],
         (place, seq): (u64, Seq),
         now_ms: u64,
     ) -> LineKey {
-        if self.0.len() >= LINES_MAX && !self.0.contains_key(obstacles) {
-            obstacles = &[Obstacle::Unroutable];
-        }
-        let known = self.0.get_key_value(obstacles).map(|(key, _)| key.clone());
+        static UNROUTABLE: LazyLock<LineKey> = LazyLock::new(|| Arc::new([Obstacle::Unroutable]));
+        let has_room = self.lines.len() < LINES_MAX || self.lines.contains_key(obstacles);
+        let wanted = if has_room { obstacles } else { &[] };
+        let known = self.lines.get_key_value(wanted).map(|(key, _)| key.clone());
         let backs_off = known.is_none() || known.as_ref() == from;
-        let key = known.unwrap_or_else(|| obstacles.into());
+        let key = if is_unroutable(obstacles) {
+            UNROUTABLE.clone()
+        } else {
+            known.unwrap_or_else(|| wanted.into())
+        };
         if let Some(from) = from.filter(|from| **from != key) {
-            self.leave(from, place, obstacles);
+            self.pass(from, obstacles);
+            self.remove(from, place);
         }
-        let line = self.0.entry(key.clone()).or_default();
+        if is_unroutable(&key) {
+            self.unroutable.add(place, seq);
+            return key;
+        }
+        let line = self.lines.entry(key.clone()).or_default();
         line.in_flight.remove(&place);
         line.waiting.insert(place, seq);
         if backs_off {
@@ -107,37 +128,53 @@ impl Lines {
         key
     }
 
-    /// Removes a letter that has passed the obstacles of its line, except `remaining`. The lines
+    /// Records that a letter has passed the obstacles of its line, except `remaining`. The lines
     /// with one of the passed obstacles retry at once.
-    pub fn leave(&mut self, key: &LineKey, place: u64, remaining: &[Obstacle]) {
-        let is_passed = |it| key.binary_search(it).is_ok() && remaining.binary_search(it).is_err();
-        for (other, line) in &mut self.0 {
+    pub fn pass(&mut self, key: &LineKey, remaining: &[Obstacle]) {
+        if is_unroutable(key) {
+            self.unroutable.pass();
+        }
+        let is_passed = |obstacle| {
+            key.binary_search(obstacle).is_ok() && remaining.binary_search(obstacle).is_err()
+        };
+        for (other, line) in &mut self.lines {
             if other == key || other.iter().any(is_passed) {
                 line.window += 1;
                 (line.backoff_ms, line.retry_at_ms) = (0, 0);
             }
         }
-        if let Some(line) = self.0.get_mut(key) {
+    }
+
+    /// Takes a letter out of its line.
+    pub fn remove(&mut self, key: &LineKey, place: u64) {
+        if is_unroutable(key) {
+            self.unroutable.remove(place);
+        } else if let Some(line) = self.lines.get_mut(key) {
             line.in_flight.remove(&place);
             line.waiting.remove(&place);
             if line.waiting.is_empty() && line.in_flight.is_empty() {
-                self.0.remove(key);
+                self.lines.remove(key);
             }
         }
     }
 
     /// The oldest letter whose retry is due.
-    pub fn due(&self, now_ms: u64) -> Option<Seq> {
-        let due = self.0.values().filter(|line| line.retry_at_ms <= now_ms);
-        due.filter_map(Line::next).min().map(|(_, seq)| seq)
+    pub fn due(&mut self, now_ms: u64) -> Option<Seq> {
+        let lines = self.lines.values();
+        let due = lines.filter(|line| line.retry_at_ms <= now_ms);
+        let due = due.filter_map(Line::next);
+        let (_, seq) = due.chain(self.unroutable.due(now_ms)).min()?;
+        Some(seq)
     }
 
     /// Records that a letter is in flight.
     pub fn sent(&mut self, key: &LineKey, place: u64, attempt: u64) {
-        if let Some(line) = self.0.get_mut(key) {
+        if is_unroutable(key) {
+            self.unroutable.sent(place);
+        } else if let Some(line) = self.lines.get_mut(key) {
             line.waiting.remove(&place);
             line.in_flight.insert(place, attempt);
-            if key.first() == Some(&Obstacle::Unroutable) {
+            if takes_turns(key) {
                 line.cursor = if line.waiting.is_empty() { 0 } else { place };
             }
         }
@@ -145,14 +182,15 @@ impl Lines {
 
     /// When the next retry is due, or `u64::MAX`.
     pub fn retry_at_ms(&self) -> u64 {
-        let open = self.0.values().filter(|line| line.next().is_some());
-        open.map(|line| line.retry_at_ms).min().unwrap_or(u64::MAX)
+        let open = self.lines.values().filter(|line| line.next().is_some());
+        let times = open.map(|line| line.retry_at_ms);
+        times.fold(self.unroutable.retry_at_ms(), u64::min)
     }
 
     /// The sorted obstacles at which the letter at `place` would overtake an older one. The node
     /// routes letters in the order of their attempt numbers.
     pub fn ahead_of(&self, place: u64, attempt: u64) -> Vec<Obstacle> {
-        let lines = self.0.iter().filter(|(_, line)| {
+        let lines = self.lines.iter().filter(|(_, line)| {
             let in_flight = line.in_flight.range(..place).next_back();
             line.waiting.range(..place).next().is_some()
                 || in_flight.is_some_and(|(_, other)| *other > attempt)
@@ -160,18 +198,5 @@ impl Lines {
         let mut obstacles: Vec<_> = lines.flat_map(|(key, _)| key.iter().copied()).collect();
         obstacles.sort_unstable();
         obstacles
-    }
-
-    /// The letters that are not in flight.
-    pub fn waiting(&self) -> impl Iterator<Item = Seq> {
-        self.0
-            .values()
-            .flat_map(|line| line.waiting.values().copied())
-    }
-
-    /// Whether so many letters were refused without an obstacle that others would be too.
-    pub fn has_many_unexplained(&self) -> bool {
-        let line = self.0.get(&[][..]);
-        line.is_some_and(|line| line.waiting.len() + line.in_flight.len() >= UNEXPLAINED_MAX)
     }
 }

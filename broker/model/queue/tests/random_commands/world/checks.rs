@@ -189,8 +189,11 @@ impl World {
             }
         }
         // Refused letters are retried after a few seconds, or as soon as one of them arrives.
-        for _ in 0..2 {
+        for _ in 0..100 {
             self.apply(Command::Tick(3000))?;
+            if self.limbo.is_empty() {
+                break;
+            }
             while let Some((id, seq, reason)) = self.limbo.pop() {
                 self.model(id).msgs.remove(&seq);
                 let ((), effects) = self

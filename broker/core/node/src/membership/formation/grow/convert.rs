@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::name::NodeName;
+use leveret_cluster::version::NEWEST;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
@@ -150,7 +151,7 @@ fn queue_states(
             cluster.choose_group(*count - 1, queue.durable, false)
         });
         let moved = moves.entry((queue.group, group)).or_default();
-        moved.insert(queue.id.0, settings(queue).max_priority);
+        moved.insert(queue.id.0, settings(queue, NEWEST).max_priority);
         group
     });
     let mut replicas: LiteMap<GroupId, Replica> = LiteMap::new();
