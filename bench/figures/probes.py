@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import wire
-from harness.cluster import name_of, rows
+from harness.cluster import ctl, name_of, rows
 from harness.paths import ROOT, TARGET
 from harness.programs import provide
 from harness.servers import Server
@@ -119,6 +119,31 @@ def stored_stream(line: str, count: int) -> Probe:
         before = written_bytes(folder)
         messages = command(f"{line} --keep", count)(trial)["publish"]["messages"]
         return {"bytes": (written_bytes(folder) - before) / messages}
+
+    return probe
+
+
+def dead_letters(count: int) -> Probe:
+    """The rate at which a durable queue dead-letters a backlog of 1 KiB messages that exceeds a new length limit."""
+
+    def probe(trial: Trial) -> Report:
+        node, total = trial.broker.nodes[0], trial.count(count)
+        command("backlog --messages {count} --size 1024 --durable --persistent --confirm-window 1000 --settle 0 --keep --prefix dying", count)(trial)
+        (source,) = (row["name"] for row in rows(node, "list_queues", "name") if row["name"].startswith("dying"))
+        channel = connect(node).channel()
+        channel.declare("dead", durable=True)
+        ctl(node, "set_policy", "dying", "^dying", json.dumps({"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "dead"}))
+        began, first = time.monotonic(), channel.declare("dead", passive=True).message_count
+        while channel.declare("dead", passive=True).message_count < total:
+            if time.monotonic() > began + LOAD_TIMEOUT_S:
+                raise TimeoutError(f"the dead letters have not arrived after {LOAD_TIMEOUT_S} s")
+            time.sleep(0.005)
+        seconds = time.monotonic() - began
+        ctl(node, "clear_policy", "dying")
+        for queue in source, "dead":
+            channel.delete(queue)
+        channel.wire.close()
+        return {"rate_per_s": (total - first) / seconds}
 
     return probe
 

@@ -427,6 +427,19 @@ def test_data_of_an_earlier_release(node):
     cure(node, "unverified_link", by_hand=lambda: set_upstream(f"{uri}?verify=verify_peer"), client=client)
 
 
+def test_dead_letters_are_kept_from_the_finalize_on(node):
+    arguments = {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    connect(node).declare("source", durable=True, arguments=arguments)
+    node.stop()
+    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+    client = connect(node.start())
+    client.put("source", b"dropped")
+    assert cure(node, "queue_will_keep", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)["queue"] == "source"
+    client.put("source", b"kept")
+    cure(node, "dead_letters_stuck", "retries 1.", by_hand=lambda: client.declare("dead", durable=True), client=client)
+    assert client.bodies("dead") == [b"kept"]
+
+
 def test_limit_before_the_finalize(node):
     connect(node).declare("meters", durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1000})
     node.stop()

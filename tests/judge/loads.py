@@ -132,6 +132,8 @@ def dead_letters(clients: Clients) -> None:
     for kind, strategy in (("classic", "disabled"), ("classic", "at-most-once"), ("quorum", "disabled"), ("quorum", "at-most-once")):
         queue = f"{kind}-{strategy}"
         target = {} if strategy == "disabled" else {"dead_letter_exchange": "", "dead_letter_routing_key": "classic-dead"}
+        if target and kind == "quorum":
+            target["dead_letter_strategy"] = strategy
         declare(channel, queue, kind, max_length=3, **target)
         clients.fill(channel, "", queue, count := random.randint(5, 9))
         await_ready(channel, queue, 3)

@@ -52,7 +52,7 @@ def test_dead_letter_without_its_exchange_counts_as_dropped(counted, kind):
         series = 'messages_dead_lettered_expired_total{{queue_type="rabbit_{}_queue",dead_letter_strategy="{}"}}'
         return [read(series.format(kind, strategy)) for strategy in ("disabled", "at_most_once")]
 
-    client.fill(client.queue(queue_type=kind, message_ttl=0, dead_letter_exchange="missing"), "a", "b")
-    client.fill(client.queue(queue_type=kind, message_ttl=0, dead_letter_exchange="amq.fanout"), "c")
+    client.fill(client.queue(queue_type=kind, message_ttl=0, dead_letter_exchange="missing", dead_letter_strategy="at-most-once"), "a", "b")
+    client.fill(client.queue(queue_type=kind, message_ttl=0, dead_letter_exchange="amq.fanout", dead_letter_strategy="at-most-once"), "c")
     until(lambda: sum(counts()) == 3, "the messages have expired")
     assert counts() == [2, 1]

@@ -299,18 +299,17 @@ def test_at_least_once_holds_publishers_back(ch, sure, names):
     assert count(ch, name) < 9
 
 
-def test_at_least_once_takes_reject_publish(ch, sure, names):
-    """With the default overflow a dead letter without a route is dropped."""
+@pytest.mark.leveret_only
+def test_at_least_once_needs_no_overflow(ch, sure, names):
+    """With the default overflow, RabbitMQ drops a dead letter that has no route."""
     target = names.queue()
     name = sure(target, overflow="drop-head")
-    ch.put(name, b"lost")
-    reject(ch, name, b"lost")
+    ch.put(name, b"first")
+    reject(ch, name, b"first")
     # Its confirm comes behind the rejection.
-    ch.put(name, b"found")
+    ch.put(name, b"second")
     ch.declare(target)
-    reject(ch, name, b"found")
-    assert fetch(ch, target).body == b"found"
-    assert ch.get(target) is None
+    assert fetch(ch, target).body == b"first"
 
 
 # -- routing -------------------------------------------------------------------------------------

@@ -114,16 +114,17 @@ impl GiveWay {
     fn plan(&self) -> Option<(Vec<GroupId>, u16)> {
         let limit_bytes = self.monitor.limits().disk_bytes();
         let available = self.base.store.journal().space().ok()?.available_bytes;
-        let wanted = (limit_bytes.saturating_add(self.margin_bytes())).checked_sub(available)?;
-        if limit_bytes == 0 {
+        if limit_bytes == 0 || available >= limit_bytes.saturating_add(self.margin_bytes()) {
             return None;
         }
         let reports = self.reports.stuck_reports_everywhere();
         let mut groups = self.expendable_by(reports, |queue| queue.group);
         groups.retain(|group, _| self.storage.has_replica(*group));
         let all: u64 = groups.values().sum();
-        let useful = self.base.config.journal.segment_size_bytes / 2;
-        let helps = all >= useful && available.saturating_add(all) > limit_bytes;
+        // The letters may always use half of the space that there would be without them.
+        let room = available.saturating_add(all).checked_sub(limit_bytes)?;
+        let wanted = (limit_bytes + self.margin_bytes().min(room / 2)).checked_sub(available)?;
+        let helps = all >= self.base.config.journal.segment_size_bytes / 2;
         helps.then(|| (groups.into_keys().collect(), share(wanted, all)))
     }
 

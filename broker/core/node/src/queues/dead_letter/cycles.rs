@@ -46,8 +46,8 @@ impl Cycles {
             target = target.name.as_str(),
             total,
             "dead-letter cycle: the target has dead-lettered this message before and does not get \
-             it again. The message is dropped, unless dead-lettering is at-least-once. Check the \
-             dead-letter exchanges of these queues"
+             it again. Without another target, a durable queue keeps the message as stuck unless it \
+             says at-most-once. Check the dead-letter exchanges of these queues"
         );
     }
 }

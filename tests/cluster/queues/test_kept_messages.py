@@ -1,0 +1,199 @@
+"""What cannot move on is kept as stuck, within the bounds that its owner has set."""
+
+import json
+import shutil
+
+import pytest
+from harness import management
+from harness.cluster import ctl
+from harness.federation import until
+from test_dead_letters import WAITING, cell, channel_of, leader_of, receive, send, wait_for
+from test_space import mounted
+
+pytestmark = pytest.mark.leveret_only
+
+MIB = 1 << 20
+DROPPED = "dropped the oldest stuck dead letters"
+
+
+@pytest.fixture(scope="module")
+def node(launch):
+    with launch("kept", **{"leveret.compatibility": "rabbitmq-4"}).start() as server:
+        yield server
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    with mounted(tmp_path / "disk"):
+        yield tmp_path / "disk"
+
+
+def source(channel, name, **arguments):
+    """Declares a durable queue whose dead letters go to the missing queue NAME.dead."""
+    arguments = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items()}
+    channel.declare(name, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{name}.dead", **arguments})
+
+
+def reject(channel, queue, count, requeue=False):
+    for _ in range(count):
+        channel.reject(until(lambda: channel.get(queue, no_ack=False), f"{queue} has a message").delivery_tag, requeue=requeue)
+
+
+def release(node, name):
+    """Declares the target of a `source`, and returns the numbers that it gets."""
+    channel_of(node).declare(f"{name}.dead", durable=True)
+    wait_for(node, name, "messages_dlx", 0)
+    return receive(node, f"{name}.dead", cell(node, f"{name}.dead", "messages"))
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+@pytest.mark.parametrize("strategy", [{}, {"dead_letter_strategy": "at-least-once"}], ids=["default", "at-least-once"])
+@pytest.mark.parametrize("is_full", [False, True], ids=["unroutable", "refused"])
+def test_dead_letter_waits_for_its_target(node, name, kind, strategy, is_full):
+    channel = channel_of(node)
+    source(channel, name, queue_type=kind, **strategy)
+    if is_full:
+        channel.declare(f"{name}.dead", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    send(channel, "", name, range(5))
+    reject(channel, name, 5)
+    wait_for(node, name, "messages_dlx", 5 - is_full)
+    assert (receive(node, f"{name}.dead", 5) if is_full else release(node, name)) == list(range(5))
+
+
+def test_at_most_once_drops_an_unroutable_dead_letter(node, name):
+    channel = channel_of(node)
+    source(channel, name, dead_letter_strategy="at-most-once")
+    send(channel, "", name, range(2))
+    reject(channel, name, 1)
+    channel.declare(f"{name}.dead", durable=True)
+    reject(channel, name, 1)
+    assert receive(node, f"{name}.dead", 1) == [1]
+    assert cell(node, name, "messages") == 0
+
+
+def test_stuck_letters_outlast_their_policy(node, name):
+    channel = channel_of(node)
+    policy = ("set_policy", name, f"^{name}$", json.dumps({"dead-letter-exchange": "", "dead-letter-routing-key": f"{name}.dead"}))
+    channel.declare(name, durable=True)
+    ctl(node, *policy)
+    send(channel, "", name, range(3))
+    reject(channel, name, 3)
+    wait_for(node, name, "messages_dlx", 3)
+    ctl(node, "clear_policy", name)
+    until(lambda: "the queue has no dead-letter exchange" in ctl(node, "doctor", code=None), "doctor names the cause")
+    ctl(node, *policy)
+    assert release(node, name) == [0, 1, 2]
+
+
+def test_cycle_keeps_its_message(node, name):
+    channel = channel_of(node)
+    source(channel, name, message_ttl=1, dead_letter_routing_key=name)
+    send(channel, "", name, range(1))
+    wait_for(node, name, "messages_dlx", 1)
+
+
+def test_default_delivery_limit_keeps_its_messages_across_a_restart_and_a_new_limit(node, name):
+    channel = channel_of(node)
+    channel.declare(name, durable=True, arguments={"x-queue-type": "quorum"})
+    send(channel, "", name, range(1))
+    reject(channel, name, 21, requeue=True)
+    wait_for(node, name, "messages_dlx", 1)
+    assert "default delivery limit" in ctl(node, "doctor", code=None)
+    ctl(node, "set_policy", name, f"^{name}$", '{"delivery-limit": -1}')
+    node.restart()
+    wait_for(node, name, "messages_dlx", 1)
+    ctl(node, "set_policy", name, f"^{name}$", json.dumps({"dead-letter-exchange": "", "dead-letter-routing-key": f"{name}.dead"}))
+    assert release(node, name) == [0]
+
+
+def test_delivery_limit_of_the_owner_drops(node, name):
+    channel = channel_of(node)
+    channel.declare(name, durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
+    send(channel, "", name, range(1))
+    reject(channel, name, 2, requeue=True)
+    wait_for(node, name, "messages", 0)
+
+
+def test_mandatory_delayed_message_waits_for_a_binding(node, name):
+    channel = channel_of(node)
+    channel.exchange("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    send(channel, "later", "", [0], headers={"x-delay": 1})
+    send(channel, "later", "", [1], headers={"x-delay": 1}, mandatory=True)
+    until(lambda: (cell(node, WAITING, "messages"), cell(node, WAITING, "messages_dlx")) == (1, 1), "only the mandatory one stays")
+    channel.declare(name, durable=True)
+    channel.bind(name, "later")
+    message = until(lambda: channel.get(name), "it arrives")
+    assert (message.body, message.headers) == (b"1 ", {"x-delay": -1})
+
+
+def test_length_limit_bounds_the_stuck_letters_and_keeps_the_ready_messages(node, name):
+    channel = channel_of(node)
+    source(channel, name, max_length=10)
+    send(channel, "", name, range(100))
+    until(lambda: any(DROPPED in line and name in line and "ERROR" in line for line in node.log().splitlines()), "the error")
+    assert release(node, name) == list(range(80, 90))
+    assert receive(node, name, 10) == list(range(90, 100))
+
+
+def test_other_dead_letters_pass_any_number_of_stuck_ones(launch):
+    """The transient bodies of the stuck letters exceed 16 MiB, so they are paged out."""
+    count = 70_000
+    with launch("many").start() as node:
+        channel = channel_of(node)
+        channel.declare("source", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": ""})
+        channel.bind("source", "amq.fanout")
+        channel.declare("alive", durable=True)
+        for number in range(count):
+            channel.publish("amq.fanout", "missing", b"%d " % number + bytes(200))
+        channel.publish("amq.fanout", "alive", b"7 ")
+        assert receive(node, "alive", 1) == [7]
+        wait_for(node, "source", "messages_dlx", count)
+        channel_of(node).declare("missing", durable=True)
+        assert receive(node, "missing", count) == list(range(count))
+
+
+def fill_with_expired_letters(node, count):
+    """Publishes `count` messages of 100 kB that expire and are unroutable, beside a rejected one."""
+    channel = channel_of(node)
+    source(channel, "rejecting")
+    send(channel, "", "rejecting", range(1))
+    reject(channel, "rejecting", 1)
+    source(channel, "expiring", message_ttl=0)
+    for number in range(count):
+        send(channel, "", "expiring", [number], padding=100_000)
+
+
+def check_the_newest_are_left(node, count):
+    assert release(node, "rejecting") == [0]
+    left = release(node, "expiring")
+    assert 0 < len(left) < count and left == list(range(count - len(left), count))
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_expired_letters_give_way_before_a_disk_alarm(small_disk, launch, cluster_of, nodes):
+    """In the cluster, only a follower's disk is short."""
+    count, settings = 1200, {"journal.segment_size_bytes": MIB, "memory_monitor_interval": 50, "disk_free_limit.absolute": 4 * MIB}
+    if nodes == 1:
+        short = node = launch("short", small_disk / "data", **settings).start()
+    else:
+        cluster = cluster_of({**settings, "cluster.queue_groups": 1})
+        source(channel_of(cluster.nodes[0]), "expiring", message_ttl=0)
+        node = leader_of(cluster.nodes, "expiring")
+        short = next(other for other in cluster.nodes if other is not node)
+        short.stop()
+        short.data_dir.symlink_to(shutil.move(short.data_dir, small_disk))
+        short.start()
+    fill_with_expired_letters(node, count)
+    assert "publishers are blocked" not in short.log() and "resource alarm" not in short.log()
+    check_the_newest_are_left(node, count)
+    if nodes == 1:
+        node.stop()
+
+
+def test_expired_letters_give_way_before_their_virtual_host_is_full(launch):
+    managed = management.start(launch)
+    with managed.server as node:
+        managed.api.put("/vhost-limits/%2F/max-bytes", {"value": 5_000_000})
+        fill_with_expired_letters(node, 100)
+        check_the_newest_are_left(node, 100)
+        assert DROPPED in node.log()
