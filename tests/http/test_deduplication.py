@@ -96,6 +96,19 @@ def test_duplicates_are_dropped_counted_and_known_after_a_kill(own):
         assert [count(channel, queue) for queue in ("cached", "unique", "window")] == [0, 4, 1]
 
 
+def test_persistent_resend_of_a_transient_message_is_stored(own):
+    channel = confirming(own.server)
+    channel.declare("window", durable=True)
+    assert own.api.put("/policies/%2F/once", {"pattern": "^window$", "definition": {"deduplication-window": HOUR_MS}}).status == 201
+    for mode in 1, 1, 2, 2, 1:
+        channel.put("window", b"%d" % mode, message_id="id", delivery_mode=mode)
+    assert count(channel, "window") == 2
+    own.server.kill()
+    channel = confirming(own.server.start())
+    assert is_acked(channel, "", "window", message_id="id")
+    assert channel.bodies("window") == [b"2"]
+
+
 def test_keys_expire_and_leave_with_their_exchange(own):
     server, channel = own.server, confirming(own.server)
 

@@ -64,9 +64,15 @@ impl KeySet {
         self.charge.set(self.table.memory_bytes());
     }
 
-    fn find_original(&mut self, key: Key, clock: &crate::QueueClock, now_ms: u64) -> Option<Seq> {
+    fn find_original(
+        &mut self,
+        key: Key,
+        is_journaled: bool,
+        clock: &crate::QueueClock,
+        now_ms: u64,
+    ) -> Option<Seq> {
         let seen = self.log.get(self.table.get(key)?)?;
-        if clock.to_steady(seen.expires_ms()) <= now_ms {
+        if clock.to_steady(seen.expires_ms()) <= now_ms || is_journaled && seen.is_transient() {
             return None;
         }
         self.duplicates += 1;
@@ -160,9 +166,12 @@ impl QueueKeys {
 
     /// Returns the message of which the checked one is a duplicate, and counts the duplicate. Unless
     /// every key is indexed, the checked key must have been passed to [`QueueKeys::index`].
+    ///
+    /// A transient message is no original of one whose confirm promises that it is on disk.
     pub fn find_original(
         &mut self,
         check: &KeyRecord,
+        is_queue_durable: bool,
         clock: &crate::QueueClock,
         now_ms: u64,
     ) -> Option<Seq> {
@@ -173,7 +182,9 @@ impl QueueKeys {
                 .find(|seen| check.key.is_below(seen.key))
                 .map(|seen| seen.seq);
         }
-        set.find_original(check.key, clock, now_ms)
+        // A duplicate of a queued message is refused, and so gets no confirm.
+        let is_journaled = is_queue_durable && !check.is_transient && check.scope != Scope::QUEUED;
+        set.find_original(check.key, is_journaled, clock, now_ms)
     }
 
     /// Adds the key of an Insert record. If `is_full`, the set does not grow: this lowers the

@@ -39,7 +39,8 @@ impl Admission<'_> {
             .iter()
             .filter(|check| !is_restore || check.scope.has_receipts());
         checks.find_map(|check| {
-            let original = keys.find_original(check, &self.clock, self.now_ms)?;
+            let original =
+                keys.find_original(check, queue.settings.durable, &self.clock, self.now_ms)?;
             if check.scope == Scope::QUEUED {
                 return Some(Verdict::Refuse);
             }
@@ -58,7 +59,8 @@ impl Admission<'_> {
     /// Adds a key of a backup under a sequence number of its own, unless the queue has it.
     fn insert_without_message(&mut self, queue: &mut Queue, check: &KeyRecord) {
         let keys = queue.keys.as_mut();
-        let known = keys.and_then(|keys| keys.find_original(check, &self.clock, self.now_ms));
+        let known =
+            keys.and_then(|keys| keys.find_original(check, false, &self.clock, self.now_ms));
         if known.is_none() && queue.stream.is_none() {
             let seq = queue.next_seq;
             queue.next_seq += 1;
