@@ -67,7 +67,7 @@ def test_open_and_begin(peers):
     peers.same("open", lambda peer: nameless({"open": peer.opened, "begin": peer.begun}), excuses)
 
 
-@shows("terminus", "malformed-addresses", "further-links", "browser")
+@shows("terminus", "malformed-addresses", "further-links", "browser", "unknown-filter")
 def test_attaches(peers):
     peers.each(lambda peer: peer.request("PUT", "/exchanges/internal", {"type": "fanout", "internal": True}))
     addresses = ["/queues/classic", "/queues/quorum", "/queues/stream", "/queues/missing", "/queues/", "/queues/a/b", "/queues/%zz", "/exchanges/amq.topic"]
@@ -104,11 +104,12 @@ def test_attaches(peers):
         "from dynamic without capability": ("further-links", "attach, detach not-implemented", "attach"),
         "second": ("further-links", "attach, detach not-implemented", "attach"),
         "browser": ("browser", "attach", "attach, detach not-implemented"),
+        "selector": ("unknown-filter", "attach", "attach, detach not-implemented"),
     }
     for role in "to", "from":
         for address in "/queues/a/b", "/queues/%zz":
             listed[f"{role} {address}"] = ("malformed-addresses", "attach, detach invalid-field", "attach, detach not-found")
-    repeated = ["/* durable/0/source/*", "/* durable/0/target/*", "*/node-properties/*", "/selector/*/filter", "/outcomes/*/outcomes/*", "/reply queue/*outcome*"]
+    repeated = ["/* durable/0/source/*", "/* durable/0/target/*", "*/node-properties/*", "/outcomes/*/outcomes/*", "/reply queue/*outcome*"]
     excuses = {"amqp10.terminus": EXCUSES["amqp10.terminus"] + repeated, "amqp10.windows": [*EXCUSES["amqp10.windows"], "*/credit"]}
     run_cases(peers, cases, listed, EXCUSES | excuses)
     peers.same("the text for a missing queue", lambda peer: peer.attach(5, True, "/queues/missing")[-1])

@@ -50,8 +50,7 @@ DESTINATIONS = """ / q /queue /queue/ /queue/a/b /queue/a%2Fb /queues/a /topic /
 OF_SEND = r"""message-id:1 priority:x priority:300 persistent:yes persistent:True expiration:x expiration: timestamp:x user-id:other
 transaction:no reply-to:x reply-to:/other/x content-length:x a:b\tc novalue x-max-length:x durable:x :v CC:a""".split()
 OF_SUBSCRIBE = """ack:none ack: prefetch-count:x prefetch-count:-1 prefetch-count:70000 id:/temp-queue/a id: durable:true persistent:true
-x-priority:x x-queue-type:other x-queue-type:stream x-message-ttl:-1 x-max-length:x x-stream-offset:first
-selector:a=1""".split()
+x-priority:x x-queue-type:other x-queue-type:stream x-message-ttl:-1 x-max-length:x x-stream-offset:first""".split()
 OTHERS = """SUBSCRIBE|id:1 SEND UNSUBSCRIBE UNSUBSCRIBE|id:/temp-queue/a ACK NACK ACK|message-id:x BEGIN COMMIT ABORT COMMIT|transaction:t
 ABORT|transaction:t BEGIN|transaction: FOO send CONNECT DISCONNECT ACK|id:x ACK|id:T_1@@s@@1""".replace("|", "\0").split()
 
@@ -125,10 +124,14 @@ def queues_after(side, client, destination, **headers):
 
 def test_queues_of_subscriptions(both):
     clients = both.each(lambda side: (side, Client(side)))
-    cases = [(f"/queue/{number}", it) for number, it in enumerate([{}, {"durable": "false"}, {"exclusive": "true"}, {"x_max_length": 5}])]
-    cases += [("/topic/k", it) for it in ({"durable": "true"}, {"persistent": "true", "auto_delete": "false"}, {"x_queue_name": "own"})]
+    cases = [(f"/queue/{number}", it) for number, it in enumerate([{}, {"exclusive": "true"}, {"x_max_length": 5}])]
+    cases += [("/topic/k", it) for it in ({"durable": "true", "auto_delete": "true"}, {"persistent": "true", "auto_delete": "false"}, {"x_queue_name": "own"})]
     for destination, headers in [*cases, ("/exchange/amq.direct/k", {})]:
         clients.same(f"{destination} {headers}", lambda it, to=destination, headers=headers: queues_after(*it, to, **headers))
+
+
+def subscription_with_a_selector(_, client):
+    return client.call("SUBSCRIBE", destination="/queue/q", id="s", selector="a=1")["name"]
 
 
 def heartbeat(side, _):
@@ -211,8 +214,10 @@ def transient_message_to_a_new_queue(side, client):
                 "queue-headers",
                 partial(queues_after, destination="/exchange/amq.direct/k", durable="true", x_queue_name="q", x_overflow="drop-head"),
                 "auto_delete exclusive",
-                "q durable auto_delete x-overflow",
+                "q durable x-overflow",
             ),
+            ("lasting-queues", partial(queues_after, destination="/topic/k", durable="true", x_queue_name="q"), "q durable auto_delete", "q durable"),
+            ("selector", subscription_with_a_selector, "RECEIPT", "ERROR"),
         ]
     ],
 )

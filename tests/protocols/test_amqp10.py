@@ -8,7 +8,7 @@ from harness.amqp10 import Client
 from harness.cluster import Cluster, balance_leaders, ctl, name_of
 from harness.federation import until
 from proton import UNDESCRIBED, Array, Data, Delivery, Described, Link, Message, int32, symbol, ulong
-from proton.reactor import AtMostOnce, Filter, LinkOption
+from proton.reactor import AtMostOnce, DurableSubscription, Filter, LinkOption, Selector
 from proton.utils import LinkDetached
 
 
@@ -91,6 +91,28 @@ def test_old_addresses_declare_their_queues(client, name):
     client.fill(name, "direct")
     client.fill(f"/topic/{name}.a", "topic")
     assert bodies(client.drain(client.receiver(f"/queue/{name}")) + client.drain(subscription)) == ["direct", "topic"]
+
+
+@pytest.mark.parametrize("nodes", ["one"], indirect=True)
+def test_queue_of_an_address_is_durable_or_a_durable_terminus_is_refused(client, name):
+    client.fill(f"/queue/{name}-target", "durable")
+    client.receiver(f"{name}-source")
+    assert [client.request("GET", f"/queues/{name}-{end}")[1]["durable"] for end in ("target", "source")] == [True, True]
+    assert refusal(lambda: client.receiver(f"/topic/{name}", options=DurableSubscription())) == "amqp:not-implemented"
+    assert refusal(lambda: client.receiver(None, dynamic=True, options=DurableSubscription())) == "amqp:not-implemented"
+
+
+@pytest.mark.parametrize("nodes", ["one"], indirect=True)
+def test_filter_that_is_not_applied_is_refused(client):
+    queue, stream = client.queue(), client.queue(queue_type="stream")
+    client.fill(queue, "blue")
+    for address in queue, stream:
+        for option in Selector("colour = 'red'"), filters({"apache.org:no-local-filter:list": []}):
+            assert refusal(lambda address=address, option=option: client.receiver(address, options=option)) == "amqp:not-implemented"
+    for address, value in (queue, "red"), (stream, 5):
+        option = filters({"rabbitmq:stream-filter": value})
+        assert refusal(lambda address=address, option=option: client.receiver(address, options=option)) == "amqp:precondition-failed"
+    assert bodies(client.drain(client.receiver(queue, options=Selector("")))) == ["blue"]
 
 
 def test_conversion_to_and_from_0_9_1(client, channel):

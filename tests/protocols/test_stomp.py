@@ -170,13 +170,28 @@ def test_request_and_reply(port, wire, name):
 
 
 def test_durable_subscription_has_rabbitmqs_queue_name(node, port, wire):
-    options = {"id": "mine", "destination": "/topic/news.*", "durable": "true", "auto_delete": "false"}
+    options = {"id": "mine", "destination": "/topic/news.*", "durable": "true"}
     path = "/queues/%2F/stomp-subscription-SK88PPFKEAQt-_V2UgISYw"
     StompWire(port).connect().call("SUBSCRIBE", **options).call("DISCONNECT")
     assert node.api.get(path).status == 200
     assert wire.call("SEND", b"kept", destination="/topic/news.a").call("SUBSCRIBE", **options).receive().body == b"kept"
     wire.call("UNSUBSCRIBE", **options)
     assert node.api.get(path).status == 404
+
+
+def test_non_durable_queue_outlasts_its_sender(port, channel, name):
+    with StompWire(port).connect() as sender:
+        sender.call("SEND", b"kept", destination=f"/queue/{name}", durable="false").call("DISCONNECT")
+    assert bodies(channel, name) == [b"kept"]
+
+
+@pytest.mark.parametrize("header", ["selector:colour = 'red'", "x-stream-filter:red", "browser:true", "no-local:true"])
+def test_filter_that_is_not_applied_is_refused(port, wire, name, header):
+    wire.call("SEND", b"blue", destination=f"/queue/{name}")
+    key, value = header.split(":")
+    with StompWire(port).connect() as reader, pytest.raises(StompError, match=key):
+        reader.call("SUBSCRIBE", id="s", destination=f"/queue/{name}", **{key: value})
+    assert wire.call("SUBSCRIBE", id="s", destination=f"/queue/{name}", selector="").receive().body == b"blue"
 
 
 def test_stream_offsets_and_filters(wire, name):

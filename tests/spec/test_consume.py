@@ -145,6 +145,16 @@ def test_arguments_that_are_taken(ch, queue, arguments):
     ch.consume(queue, arguments=arguments)
 
 
+@pytest.mark.leveret_only
+@pytest.mark.parametrize(
+    "argument, why",
+    [("x-stream-filter", " of queue type rabbit_classic_queue"), ("x-filter-jms-selector", ": selectors are not supported")],
+)
+def test_filter_that_is_not_applied_is_refused(ch, queue, argument, why):
+    with refused(406, f"PRECONDITION_FAILED - invalid arg '{argument}' for queue '{queue}' in vhost '/'{why}", "basic.consume"):
+        ch.consume(queue, arguments={argument: "red"})
+
+
 def test_no_local_is_ignored(ch, queue):
     ch.consume(queue, no_local=True, no_ack=True)
     ch.publish("", queue, b"own")

@@ -131,14 +131,14 @@ impl Destination {
             None if durable => durable_name(&self.key, frame.required("id", "Missing Header")?),
             None => random_name(SUBSCRIPTION_PREFIX),
         });
-        let is_shared = durable || self.kind == Kind::Topic && given.is_some();
+        // Only the queue of a plain subscription ends by itself. Others may hold messages for later.
+        let is_temporary = self.is_bound() && !durable;
+        let is_shared = !is_temporary || self.kind == Kind::Topic && given.is_some();
         let spec = QueueSpec {
             name: Some(name.clone()),
             durable,
             exclusive: frame.flag("exclusive").unwrap_or(!is_shared),
-            auto_delete: frame
-                .flag("auto-delete")
-                .unwrap_or(self.is_bound() || !durable),
+            auto_delete: frame.flag("auto-delete").unwrap_or(is_temporary),
             arguments: queue_arguments(frame)?,
         };
         Ok((name, spec))

@@ -158,7 +158,24 @@ pub(crate) fn queue_arguments(frame: &Frame) -> Result<FieldTable> {
     Ok(arguments)
 }
 
+/// Refuses the headers with which a subscriber of another broker leaves messages in the queue.
+fn check_filters(frame: &Frame) -> Result {
+    let selector = frame.get("selector").map(<[u8]>::trim_ascii);
+    if selector.is_some_and(|text| !text.is_empty()) {
+        return Err(invalid_header(
+            "selector",
+            "empty, because selectors are not supported",
+        ));
+    }
+    let mut flags = ["browser", "no-local", "activemq.noLocal"].into_iter();
+    match flags.find(|name| frame.flag(name) == Some(true)) {
+        Some(name) => Err(invalid_header(name, "false, because it is not supported")),
+        None => Ok(()),
+    }
+}
+
 pub(crate) fn consumer_arguments(frame: &Frame) -> Result<FieldTable> {
+    check_filters(frame)?;
     let mut arguments = FieldTable::new();
     if let Some(offset) = frame.get("x-stream-offset") {
         let number = offset

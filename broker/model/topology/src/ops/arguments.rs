@@ -162,7 +162,10 @@ pub fn check_consumer_of(
 ) -> Result<(), Refusal> {
     let is_stream = kind == QueueType::Stream;
     let checks: &[(&str, Check)] = match is_stream {
-        true => &[("x-stream-offset", stream_offset)],
+        true => &[
+            ("x-stream-offset", stream_offset),
+            ("x-stream-filter", filter_values),
+        ],
         false => &[
             ("x-priority", |value| number(value).map(drop)),
             ("x-cancel-on-ha-failover", boolean),
@@ -173,9 +176,15 @@ pub fn check_consumer_of(
             check(value).map_err(|error| invalid(name, resource, &error))?;
         }
     }
+    for name in SELECTOR_ARGUMENTS {
+        let selector = arguments.get(name).and_then(FieldValue::as_longstr);
+        if selector.is_some_and(|text| !text.trim_ascii().is_empty()) {
+            return Err(invalid(name, resource, "selectors are not supported"));
+        }
+    }
     let misplaced: &[&[u8]] = match is_stream {
         true => &[b"x-priority", b"x-cancel-on-ha-failover"],
-        false => &[b"x-stream-offset"],
+        false => &[b"x-stream-offset", b"x-stream-filter"],
     };
     for (name, _) in arguments {
         if misplaced.contains(&name.as_bytes()) {
@@ -185,6 +194,16 @@ pub fn check_consumer_of(
         }
     }
     Ok(())
+}
+
+/// The consumer arguments in which the clients of other brokers send a JMS selector.
+const SELECTOR_ARGUMENTS: [&str; 2] = ["x-filter-jms-selector", "x-apache-selector"];
+
+/// Accepts a string or an array of strings.
+fn filter_values(value: &FieldValue) -> Result<(), String> {
+    let values = value.as_array().unwrap_or(std::slice::from_ref(value));
+    let other = values.iter().find(|value| value.as_longstr().is_none());
+    other.map_or(Ok(()), |value| Err(unacceptable(value)))
 }
 
 fn invalid(name: &str, queue: Resource<'_>, error: &str) -> Refusal {

@@ -68,10 +68,7 @@ impl Consumer<'_> {
     /// The consumer's arguments. Fails if the link asks for a feature that its queue lacks.
     fn arguments(self, is_stream: bool) -> Result<FieldTable> {
         if !is_stream && (self.browses || self.filters.conditions.is_some()) {
-            return Err(Error::link(
-                NOT_IMPLEMENTED,
-                "only a stream can be filtered or browsed",
-            ));
+            return Err(not_a_stream());
         }
         let mut arguments = self.filters.arguments.clone();
         let priority = self.attach.properties.get("rabbitmq:priority");
@@ -84,6 +81,20 @@ impl Consumer<'_> {
         }
         Ok(arguments)
     }
+}
+
+fn not_a_stream() -> Error {
+    Error::link(NOT_IMPLEMENTED, "only a stream can be filtered or browsed")
+}
+
+/// Refuses a durable terminus whose queue would end with its link.
+fn check_temporary(durable: Value<'_>) -> Result {
+    if durable.number_or(0_u32)? == 0 {
+        return Ok(());
+    }
+    let text = "the queue of this address ends with its link, so the terminus cannot be durable; \
+                declare and bind a durable queue, and attach to /queues/QUEUE";
+    Err(Error::link(NOT_IMPLEMENTED, text))
 }
 
 fn request<'a>(queue: Name, tag: &'a [u8], arguments: &'a FieldTable) -> Subscribe<'a> {
@@ -320,17 +331,15 @@ impl Connection {
             };
             self.client.name_dynamic_queue(&prefix, needed)?;
         }
-        self.ensure_queue(None, false, usage)
+        self.ensure_queue(None, usage)
     }
 
     /// Declares the queue of an address unless it exists, or without a name a temporary queue.
     /// The rest of the link is checked first, so that a refused link leaves no queue.
-    fn ensure_queue(
-        &mut self,
-        name: Option<&str>,
-        durable: bool,
-        usage: Usage<'_>,
-    ) -> Result<Name> {
+    ///
+    /// A named queue is durable whatever the terminus says, because any link may send it durable
+    /// messages.
+    fn ensure_queue(&mut self, name: Option<&str>, usage: Usage<'_>) -> Result<Name> {
         if let Some(queue) = &self.steps().queue {
             return Ok(queue.clone());
         }
@@ -341,7 +350,7 @@ impl Connection {
             _ => {
                 let spec = QueueSpec {
                     name: name.map(Name::from),
-                    durable,
+                    durable: name.is_some(),
                     exclusive: name.is_none(),
                     ..QueueSpec::default()
                 };
@@ -380,8 +389,11 @@ impl Connection {
     /// Returns an incoming link and its encoded target.
     fn attach_target(&mut self, attach: &Attach<'_>, target: Value<'_>) -> Result<(Link, Vec<u8>)> {
         let [given, durable, _, _, dynamic] = terminus(target, TARGET)?;
-        let created = dynamic
-            .flag()?
+        let is_dynamic = dynamic.flag()?;
+        if is_dynamic {
+            check_temporary(durable)?;
+        }
+        let created = is_dynamic
             .then(|| self.dynamic_queue(attach, Usage::Target))
             .transpose()?;
         let created = created.map(|queue| address::of_queue(queue.as_bytes()));
@@ -398,7 +410,7 @@ impl Connection {
                     .queue()
                     .filter(|it| !address::is_reply_queue(it.as_bytes()));
                 if queue.is_some() && address.declares {
-                    self.ensure_queue(queue, durable.number_or(0_u32)? > 0, Usage::Target)?;
+                    self.ensure_queue(queue, Usage::Target)?;
                 }
                 self.client.check_exchange(&address.exchange)?;
                 let mode = self.client.configuration().compatibility();
@@ -460,9 +472,17 @@ impl Connection {
         ] = terminus(source, SOURCE)?;
         let (is_dynamic, mut parsed) = (dynamic.flag()?, Filters::parse(filters)?);
         let (mut created, mut is_stream) = (None, false);
-        let source = if given.text() == Some(MANAGEMENT) {
+        if is_dynamic {
+            check_temporary(durable)?;
+        }
+        let is_management = given.text() == Some(MANAGEMENT);
+        let is_volatile = is_dynamic && has_capability(capabilities, VOLATILE_QUEUE);
+        if (is_management || is_volatile) && !parsed.is_empty() {
+            return Err(not_a_stream());
+        }
+        let source = if is_management {
             Source::Management(attach.name.into())
-        } else if is_dynamic && has_capability(capabilities, VOLATILE_QUEUE) {
+        } else if is_volatile {
             let open = channel_of(&mut self.channels, attach.channel)?;
             let name =
                 open.subscribe_reply_queue(&mut self.client, &consumer_tag(attach.handle))?;
@@ -477,7 +497,7 @@ impl Connection {
             };
             let queue = match is_dynamic {
                 true => self.dynamic_queue(attach, Usage::Source(consumer, None))?,
-                false => self.source_queue(consumer, given, durable.number_or(0_u32)? > 0)?,
+                false => self.source_queue(consumer, given, durable)?,
             };
             created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));
             is_stream = self.subscribe(attach, queue, &mut parsed, browses)?;
@@ -509,18 +529,16 @@ impl Connection {
         &mut self,
         consumer: Consumer<'_>,
         given: Value<'_>,
-        durable: bool,
+        durable: Value<'_>,
     ) -> Result<Name> {
         let address = self.parse_address(given)?;
         match (address.queue(), address.declares) {
             (Some(queue), false) => Ok(queue.into()),
-            (Some(queue), true) => {
-                self.ensure_queue(Some(queue), durable, Usage::Source(consumer, None))
-            }
+            (Some(queue), true) => self.ensure_queue(Some(queue), Usage::Source(consumer, None)),
             (None, false) => Err(address::invalid(given.text().unwrap_or_default())),
             (None, true) => {
-                let queue =
-                    self.ensure_queue(None, false, Usage::Source(consumer, Some(&address)))?;
+                check_temporary(durable)?;
+                let queue = self.ensure_queue(None, Usage::Source(consumer, Some(&address)))?;
                 if !self.steps().is_bound {
                     let at = self.client.bind(binding(&address, &queue))?;
                     self.steps().is_bound = true;

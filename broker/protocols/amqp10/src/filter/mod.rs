@@ -13,7 +13,7 @@ use leveret_node::session::MessageFilter;
 use leveret_protocol::FieldTable;
 use leveret_topology::internal::Operator;
 
-use crate::error::{Error, INVALID_FIELD, Result};
+use crate::error::{Error, INVALID_FIELD, NOT_IMPLEMENTED, Result};
 use expression::{Conditions, Expression, scalar_of};
 
 /// The limit on the filters of a source, and on the fields of a property filter.
@@ -21,7 +21,7 @@ const ENTRIES_MAX: usize = 16;
 
 /// The filters that the broker applies.
 pub struct Filters {
-    /// The encoded filter set, without the filters that the broker does not know.
+    /// The encoded filter set, without the unknown filters that are empty.
     pub effective: Vec<u8>,
     /// The consumer's arguments.
     pub arguments: FieldTable,
@@ -32,8 +32,27 @@ fn invalid(text: impl std::fmt::Display) -> Error {
     Error::link(INVALID_FIELD, format!("invalid filter: {text}"))
 }
 
+fn unsupported(name: Value<'_>) -> Error {
+    let name = name.text().unwrap_or_default();
+    let text = format!(
+        "the filter '{name:.100}' is not supported; filter with the bindings of an exchange, or \
+         with amqp:sql-filter on a stream"
+    );
+    Error::link(NOT_IMPLEMENTED, text)
+}
+
 impl Filters {
+    /// Whether the link asks for all messages.
+    pub fn is_empty(&self) -> bool {
+        self.conditions.is_none() && self.arguments.is_empty()
+    }
+
+    /// Refuses an unknown filter. Few clients notice that the broker's attach lacks one, and they
+    /// would consume the messages that they have excluded.
     pub fn parse(set: Value<'_>) -> Result<Filters> {
+        if !matches!(set, Value::Null | Value::Map(_)) {
+            return Err(invalid("the filter set is no map"));
+        }
         if set.pairs().count() > ENTRIES_MAX {
             return Err(invalid(format!(
                 "a source has at most {ENTRIES_MAX} filters"
@@ -63,7 +82,11 @@ impl Filters {
                         conditions.push(property_condition(code, field, reference)?);
                     }
                 }
-                _ => continue,
+                // Some clients send an empty selector in place of none.
+                _ if value.is_null() || value.text().is_some_and(|text| text.trim().is_empty()) => {
+                    continue;
+                }
+                _ => return Err(unsupported(name)),
             }
             effective.push((name, filter));
         }

@@ -153,7 +153,15 @@ impl Connection {
             );
             return Err(fatal("Duplicated subscription identifier", detail));
         }
-        let (queue, spec) = destination.queue(frame)?;
+        let (queue, mut spec) = destination.queue(frame)?;
+        if destination.is_bound()
+            && spec.durable
+            && frame.flag("auto-delete").is_none()
+            && let Some(existing) = self.client.known_queue(&queue)
+        {
+            // RabbitMQ and earlier releases declare this queue as auto-delete.
+            spec.auto_delete = existing.auto_delete;
+        }
         // In RabbitMQ, a subscription without a prefetch count has that of the one before it.
         let inherited = if self.writer.mode.stomp_inherits_prefetch {
             self.prefetch

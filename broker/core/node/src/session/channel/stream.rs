@@ -63,7 +63,7 @@ fn start(arguments: &FieldTable, now_ms: u64, at_wall: impl Fn(u64) -> u64) -> S
 pub(super) struct Filter(StreamFilter);
 
 impl Filter {
-    /// Reads `x-stream-filter`, a string or an array of them. RabbitMQ ignores other types.
+    /// Reads `x-stream-filter`, which has been validated as a string or an array of them.
     pub(super) fn of(arguments: &FieldTable) -> Option<Filter> {
         let values = match arguments.get("x-stream-filter")? {
             one @ FieldValue::LongStr(_) => std::slice::from_ref(one),
