@@ -38,6 +38,7 @@ class Scenario:
         # Each broker's offsets of the messages that the observer has read.
         self.offsets: dict[str, dict[bytes, int]] = {side.name: {} for side in both}
         self.subscriptions: list[dict[int, Subscription]] = [{} for _ in self.clients]
+        self.references: dict[tuple[int, int], str] = {}
 
     def connect(self, node: int) -> Both[Client]:
         return self.both.each(lambda side: Client(side, node).opened())
@@ -55,7 +56,8 @@ class Scenario:
 
     def declare(self) -> None:
         (at, publisher), reference = self.choose(), self.random.choice(["", *REFERENCES])
-        self.clients[at].same(f"{at}: declare {publisher} as {reference!r}", lambda client: client.declare(publisher, reference))
+        if self.clients[at].same(f"{at}: declare {publisher} as {reference!r}", lambda client: client.declare(publisher, reference)) == OK:
+            self.references[at, publisher] = reference
 
     def delete_publisher(self) -> None:
         at, publisher = self.choose()
@@ -72,6 +74,10 @@ class Scenario:
     def publish(self) -> None:
         (at, publisher), value = self.choose(), self.random.choice([None, None, "red", "blue"])
         first = max(0, next(self.numbers) // 4 - self.random.randrange(12))
+        if reference := self.references.get((at, publisher)):
+            # Only Leveret stores an id that a publisher has skipped, so the ids have no gaps.
+            _, reached = self.observer.same(f"sequence of {reference}", lambda client: client.query(Key.QUERY_PUBLISHER_SEQUENCE, reference))
+            first = max(0, reached + 1 - self.random.choice([0, 0, 0, 1, 3, 8]))
         entries = {first + step: self.entry(value) for step in range(self.random.randint(1, 6))}
         step = f"{at}: publisher {publisher} sends {list(entries)} with the value {value}"
         self.clients[at].same(step, lambda client: client.publish(entries.items(), publisher, value))

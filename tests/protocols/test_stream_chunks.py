@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 from harness.management import DEADLINE_S
+from harness.programs import node_modules
 from harness.protocols import start_with_protocols
 from harness.stream_brokers import stream_client
 from harness.stream_wire import Code, Key, StreamWire, batch, data_section, sized, string
@@ -120,6 +121,36 @@ def test_duplicates_are_cut_from_a_chunk_whose_ids_have_gaps(node, wire, name, t
     run(node, "restore", tmp_path / "backup", "--queue", name, "--as", f"{name}-copy")
     for stream in name, f"{name}-copy":
         assert read_all(node, stream, 6) == list(enumerate([b"a", b"b", b"c", b"d", b"e", b"f"]))
+
+
+def test_chunk_with_a_batch_is_joined_with_no_other(wire, name):
+    entries = [batch([b"a", b"b"], GZIP, gzip.compress), batch([b"c"], GZIP, gzip.compress), sized(b"d")] * 10
+    # The frames of one read get the same time.
+    wire.socket.sendall(b"".join(sized(b"\0\2\0\1\0\0\0\0\1" + number.to_bytes(8) + entry) for number, entry in enumerate(entries)))
+    wire.outcomes(30)
+    wire.subscribe(name, credit=100)
+    for expected in [[b"a", b"b"], [b"c"], [b"d"]] * 10:
+        assert wire.chunk().messages == expected
+
+
+def test_javascript_client_reads_every_batch_of_a_frame_with_its_offsets(node, wire, name):
+    messages = [data_section(b"%d" % number) for number in range(10)]
+    send(wire, [sized(messages[0]), sized(messages[1])])
+    send(wire, [batch(messages[2:4], GZIP, gzip.compress), batch(messages[4:6], GZIP, gzip.compress), sized(messages[6])])
+    send(wire, [batch(messages[7:9], GZIP, gzip.compress)])
+    send(wire, [sized(messages[9])])
+    script = """
+        const { connect, Offset } = require("rabbitmq-stream-js-client");
+        const [port, stream] = process.argv.slice(1);
+        connect({ hostname: "127.0.0.1", port: Number(port), username: "guest", password: "guest", vhost: "/" }).then((client) =>
+          client.declareConsumer({ stream, offset: Offset.offset(1n) }, ({ offset, content }) => {
+            console.log(`${offset}:${content}`);
+            if (offset === 9n) process.exit();
+          }));
+    """
+    command, environment = ["node", "-e", script, str(node.server.ports["stream"]), name], {**os.environ, "NODE_PATH": node_modules("stream-js")}
+    printed = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, timeout=DEADLINE_S, check=True).stdout
+    assert printed.split() == [f"{number}:{number}" for number in range(1, 10)]
 
 
 @pytest.mark.parametrize("per_frame", [1, 100])

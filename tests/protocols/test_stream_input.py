@@ -95,6 +95,34 @@ def test_bad_entry_is_refused_alone(wire, name, case):
     assert stored(wire, name) == [b"before", b"after"]
 
 
+@pytest.mark.parametrize("refused", [1, 2])
+def test_refused_id_is_stored_once_when_it_is_resent_after_a_higher_one(node, wire, name, refused):
+    messages = {number: b"%d" % number for number in range(1, 5)}
+    wire.send_entries([batch([]) if number == refused else sized(messages[number]) for number in (1, 2, 3)])
+    assert dict(wire.outcomes(3))[refused] == Code.PRECONDITION_FAILED
+    with dial(node).connect() as again:
+        again.declare_publisher(name, "writer")
+        for publisher in again, again, wire:
+            publisher.publish(*messages.values(), ids=messages)
+    assert stored(wire, name) == [messages[number] for number in (3 - refused, 3, refused, 4)]
+
+
+def test_skipped_ids_survive_a_kill_and_a_stop(launch):
+    with (node := start_with_protocols(launch)).server:
+        for end, ids in (None, [1]), (node.server.kill, [5]), (node.server.stop, [3]), (None, [1, 2, 3, 4, 5]):
+            with dial(node).connect() as wire:
+                if ids == [1]:
+                    wire.create("s")
+                wire.declare_publisher("s", "writer")
+                wire.publish(*(b"%d" % number for number in ids), ids=ids)
+            if end:
+                end()
+                node.server.start()
+        with dial(node).connect() as wire:
+            wire.subscribe("s")
+            assert [message for _, message in wire.receive(5)] == [b"1", b"5", b"3", b"2", b"4"]
+
+
 BAD_FRAMES = {
     "empty": (sized(b""), "UNKNOWN_FRAME"),
     "unknown key": (sized(b"\0\x63\0\1\0\0\0\1"), "UNKNOWN_FRAME"),
@@ -217,13 +245,15 @@ def test_commands_and_statistics_are_those_of_the_announced_version(launch, mode
         assert b'rabbitmq_global_publishers{protocol="stream"} 2\n' in node.metrics.send("GET", "/metrics").body
 
 
-def test_full_stream_names_the_stored_offset_that_it_loses(node, wire, name):
+def test_full_stream_names_the_stored_offset_that_it_refuses(node, wire, name):
     fitting = (16 << 20) // (255 + 128)
     stores = (struct.pack(">HH", Key.STORE_OFFSET, 1) + string(f"{number:0255}") + string(name) + bytes(8) for number in range(fitting + 1))
     wire.socket.sendall(b"".join(map(sized, stores)))
-    assert wire.stored_offset(name, f"{1:0255}") == 0
+    assert wire.stored_offset(name, f"{0:0255}") == 0
+    with pytest.raises(StreamError, match="NO_OFFSET"):
+        wire.stored_offset(name, f"{fitting:0255}")
     line = until(lambda: [line for line in node.server.log().splitlines() if "too many stored offsets" in line], "the node warns")[0]
-    assert name in line and "0" * 255 in line
+    assert name in line and f"{fitting:0255}" in line
 
 
 def test_configured_host_is_advertised(node, wire, name):

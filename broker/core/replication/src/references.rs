@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use leveret_bytes::internal::DataFeature;
 use leveret_host::Age;
 use leveret_queue::Effects;
-use leveret_queue::internal::ForgottenReference;
+use leveret_queue::internal::RefusedReference;
 use parking_lot::Mutex;
 
 use crate::BodyStore;
@@ -14,7 +14,7 @@ use crate::tenants::Tenants;
 /// The shortest time between two warnings of one node.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time of the last warning, and the references that were forgotten since.
+/// The time of the last warning, and the references that were refused since.
 #[derive(Debug, Default)]
 pub(crate) struct ReferenceWarnings(Mutex<(Option<Instant>, u64)>);
 
@@ -22,13 +22,13 @@ impl BodyStore {
     #[inline]
     pub(crate) fn follow_stream_references(&self, effects: &mut Effects) {
         effects.allow_many_references(|| self.has_feature(DataFeature::ManyStreamReferences));
-        if let Some((first, count)) = effects.take_forgotten_references() {
-            self.warn_of_forgotten(&first, count);
+        if let Some((first, count)) = effects.take_refused_references() {
+            self.warn_of_refused(&first, count);
         }
     }
 
     #[cold]
-    fn warn_of_forgotten(&self, first: &ForgottenReference, count: u64) {
+    fn warn_of_refused(&self, first: &RefusedReference, count: u64) {
         let (warned_at, unreported) = &mut *self.reference_warnings.0.lock();
         *unreported += count;
         if warned_at.is_some_and(|at| at.age() < WARNING_INTERVAL) {
@@ -42,9 +42,9 @@ impl BodyStore {
             kind = first.kind,
             reference = ?first.name,
             count = std::mem::take(unreported),
-            "a stream has too many stored offsets or publisher sequences, and has lost the one \
-             that was written longest ago; its consumer starts again, or its publisher can store \
-             duplicates. Make the clients reuse their names"
+            "a stream has too many stored offsets or publisher sequences, and has refused a new \
+             name; its consumer cannot resume, or its publisher cannot publish. Make the clients \
+             reuse their names"
         );
     }
 }

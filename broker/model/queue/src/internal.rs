@@ -5,7 +5,7 @@ pub use crate::activity::{DiscardRun, Totals, WaitTimes};
 pub use crate::dedup::receipt::Receipt;
 pub use crate::entry::chunk::{LastChunk, SavedChunk, read_chunks};
 pub use crate::entry::copies::{find_copies, has_copies};
-pub use crate::entry::tracking::NamedPublish;
+pub use crate::entry::tracking::{NamedPublish, Predecessor};
 pub use crate::fuzzing::chunks::samples as chunk_samples;
 pub use crate::handover::GroupNotes;
 pub use crate::holds::{Hold, observe_holds};
@@ -20,6 +20,6 @@ pub use crate::streams::groups::{GroupRole, MemberLink, Membership};
 pub use crate::streams::query::{
     COUNTED_OFFSETS_MAX, StreamAnswer, StreamQuery, StreamStats, StreamTracking,
 };
-pub use crate::streams::tracking::{ForgottenReference, REFERENCE_BYTES_MAX, tracking_in};
+pub use crate::streams::tracking::{REFERENCE_BYTES_MAX, RefusedReference, tracking_in};
 pub use crate::table::{Changed, Cursor};
 pub use crate::tenant::{Budgets, Tenant};

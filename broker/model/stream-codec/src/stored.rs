@@ -211,6 +211,15 @@ impl<'a> StoredChunk<'a> {
         crc32fast::hash(self.data) == self.crc
     }
 
+    /// Whether an entry is a compressed batch.
+    #[inline]
+    pub fn has_batch(&self) -> bool {
+        let mut reader = Reader(self.data);
+        // A batch of one message does not show in the counts.
+        self.entries != self.records
+            || (0..self.entries).any(|_| matches!(reader.read(), Ok(Entry::Batch(_))))
+    }
+
     /// The distinct filter values of the entries.
     #[inline]
     pub fn filter_values(&self) -> impl Iterator<Item = Option<&'a [u8]>> + use<'a> {

@@ -1,7 +1,8 @@
 //! Puts a stream's stored chunks and single messages into the chunks of a connection's output.
 //!
 //! Clients derive a message's offset and time from its chunk, so a chunk ends at each gap in the
-//! offsets and at each change of the time.
+//! offsets and at each change of the time. A stored chunk with a batch is never joined with another,
+//! because a client may take the kind of a chunk's first entry for that of all.
 
 use leveret_amqp10_codec::internal::restore_verbatim;
 use leveret_node::internal::streams::StreamMessage;
@@ -67,7 +68,8 @@ impl<'a> Chunks<'a> {
     }
 
     fn add_stored(&mut self, next: StreamMessage<'_>, stored: &StoredChunk<'_>) -> bool {
-        if !self.continues_with(next, stored.entries, stored.data.len()) {
+        let has_batch = stored.has_batch();
+        if has_batch || !self.continues_with(next, stored.entries, stored.data.len()) {
             self.begin(next);
         }
         let Some(open) = &mut self.open else {
@@ -78,6 +80,9 @@ impl<'a> Chunks<'a> {
         open.frame.push_stored(output.buffer(), stored, is_copied);
         if !is_copied {
             output.put_body(next.message, stored.data);
+        }
+        if has_batch {
+            self.finish();
         }
         true
     }

@@ -125,6 +125,7 @@ impl Subscription {
             return false;
         }
         let chunk_bytes_max = writer.frame_max.saturating_sub(DELIVER_HEAD_BYTES);
+        reader.unpack_batches(writer.unpacks_batches);
         reader.fill(channel, client, chunk_bytes_max, role.is_some());
         let committed = writer
             .sends_committed_offset

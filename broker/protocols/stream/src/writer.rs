@@ -34,8 +34,12 @@ pub(crate) struct Writer {
     pub frame_max: usize,
     /// The client understands version 2 of Deliver.
     pub sends_committed_offset: bool,
+    /// The client gets the messages of compressed batches unpacked.
+    pub unpacks_batches: bool,
     /// The publishers of which the node has rejected a publish since the last poll.
     pub rejected: BTreeSet<u8>,
+    /// The client has had a PublishError.
+    pub has_refused: bool,
     /// The unanswered publishes, by ascending tags. The bytes in flight bound their number.
     runs: VecDeque<Run>,
     last_tag: u64,
@@ -87,6 +91,7 @@ impl Writer {
 
     /// Sends PublishConfirm for the code OK, and PublishError for any other.
     pub fn send_outcomes(&mut self, publisher: u8, ids: &[u64], code: Code) {
+        self.has_refused |= code != Code::OK;
         let per_frame = self.frame_max.saturating_sub(OUTCOME_HEAD_BYTES) / OUTCOME_BYTES;
         for ids in ids.chunks(per_frame.max(1)) {
             self.send(&match code {

@@ -195,6 +195,9 @@ pub enum StreamError {
     /// The reference is too long.
     #[error("a reference may have at most 255 bytes")]
     InvalidReference,
+    /// The stream has no space for a new reference.
+    #[error("the stream has too many stored offsets or publisher sequences for a new name")]
+    TooManyReferences,
 }
 
 /// An operator's requests to one stream. They block, so runtime threads must not call them. A change
@@ -290,11 +293,10 @@ impl<'a> StreamAdmin<'a> {
 
     /// Stores an offset.
     pub fn store_offset(&self, reference: &str, offset: u64) -> Result<(), StreamError> {
-        self.ask(&StreamQuery::StoreOffset(
+        self.write(&StreamQuery::StoreOffset(
             checked(reference)?.into(),
             offset,
         ))
-        .map(drop)
     }
 
     /// Removes a stored offset. Returns whether there was one.
@@ -307,14 +309,20 @@ impl<'a> StreamAdmin<'a> {
 
     /// Makes the stream drop a publisher's ids up to `id` as duplicates.
     pub fn raise_sequence(&self, reference: &str, id: u64) -> Result<(), StreamError> {
-        self.ask(&StreamQuery::RaiseSequence(checked(reference)?.into(), id))
-            .map(drop)
+        self.write(&StreamQuery::RaiseSequence(checked(reference)?.into(), id))
     }
 
     /// Activates the next member of a consumer group without waiting for the previous one's
     /// deactivation. Returns whether the group exists.
     pub fn activate_consumer(&self, group: &str) -> Result<bool, StreamError> {
         Ok(self.ask(&StreamQuery::Activate(group_digest(group)))? == StreamAnswer::Found(true))
+    }
+
+    fn write(&self, request: &StreamQuery) -> Result<(), StreamError> {
+        match self.ask(request)? {
+            StreamAnswer::Found(false) => Err(StreamError::TooManyReferences),
+            _ => Ok(()),
+        }
     }
 
     fn send(&self, request: &StreamQuery) -> Result<Arc<PendingReply>, StreamError> {

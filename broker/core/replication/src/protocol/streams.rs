@@ -60,6 +60,7 @@ impl Writer<'_> {
             StreamQuery::RaiseSequence(name, id) => self.u8(8).bytes(name.as_bytes()).u64(*id),
             StreamQuery::Activate([low, high]) => self.u8(9).u64(*low).u64(*high),
             StreamQuery::CountFrom(offsets) => self.u8(10).stream_numbers(offsets),
+            StreamQuery::Publisher(name) => self.u8(11).bytes(name.as_bytes()),
         };
     }
 
@@ -135,6 +136,7 @@ impl Reader<'_> {
             8 => StreamQuery::RaiseSequence(self.reference()?, self.u64()?),
             9 => StreamQuery::Activate([self.u64()?, self.u64()?]),
             10 => StreamQuery::CountFrom(self.stream_numbers()?),
+            11 => StreamQuery::Publisher(self.reference()?),
             _ => return self.malformed(),
         })
     }

@@ -17,6 +17,8 @@
 //!    10  NoOffset    the bytes of a reference: removes its offset
 //!    11  Floor       raises the lowest sequence number of a stream's new messages
 //!    12  ByteBound   a stream's references are bounded by their bytes, and not by their number
+//!    13  Skipped     first id, last id, the bytes of a reference: a publisher has skipped these ids
+//!    14  Unskipped   id, the bytes of a reference: the stream has stored this skipped id
 //!    16  Bounds      delivered_below, count, count × the bound of a priority level
 //!                    optionally a gap: its start, its end, and its expected messages as in Marks
 //!    17  Overhead    the first sequence number that counts, the overhead of the live messages
@@ -49,6 +51,8 @@ const OFFSET: u8 = 9;
 const NO_OFFSET: u8 = 10;
 const FLOOR: u8 = 11;
 const BYTE_BOUND: u8 = 12;
+const SKIPPED: u8 = 13;
+const UNSKIPPED: u8 = 14;
 const BOUNDS: u8 = 16;
 const OVERHEAD: u8 = 17;
 
@@ -57,8 +61,8 @@ pub(crate) const NO_TOKENS_RECORD: &[u8] = &[NO_TOKENS, 0];
 
 /// The most keys in one record. Each takes up to 20 bytes.
 const RECORD_KEYS: usize = 3000;
-/// The most references in one piece. Each takes up to 268 bytes.
-const PIECE_REFERENCES: usize = 240;
+/// The most references in one piece. Each takes up to 278 bytes.
+const PIECE_REFERENCES: usize = 230;
 /// Sums of counters up to this value cannot overflow.
 const COUNT_MAX: u64 = 1 << 60;
 
@@ -157,6 +161,8 @@ pub(crate) fn token_pieces(all: &Tokens) -> Vec<Vec<u8>> {
 
 pub(crate) fn tracking(change: Change<'_>) -> Vec<u8> {
     match change {
+        Change::Skipped(name, first, last) => named_record(SKIPPED, [first, last], name),
+        Change::Unskipped(name, id) => named_record(UNSKIPPED, [id], name),
         Change::Sequence(name, id) => named_record(SEQUENCE, [id], name),
         Change::Offset(name, offset) => named_record(OFFSET, [offset], name),
         Change::NoOffset(name) => named_record(NO_OFFSET, [], name),
@@ -181,10 +187,13 @@ fn read_tracking<'a>(tag: u8, body: &mut ByteReader<'a>) -> Result<Change<'a>, E
         NO_OFFSET => 0,
         _ => body.varint()?,
     };
+    let last = if tag == SKIPPED { body.varint()? } else { 0 };
     let name = body.bytes(body.rest().len().min(REFERENCE_BYTES_MAX))?;
     Ok(match tag {
         SEQUENCE => Change::Sequence(name, number),
         OFFSET => Change::Offset(name, number),
+        SKIPPED => Change::Skipped(name, number, last),
+        UNSKIPPED => Change::Unskipped(name, number),
         _ => Change::NoOffset(name),
     })
 }
@@ -340,7 +349,9 @@ impl Notes {
                 }
                 NO_TOKENS => self.tokens = None,
                 BYTE_BOUND => Change::BoundByBytes.apply(&mut self.tracking),
-                SEQUENCE..=FLOOR => read_tracking(tag, body)?.apply(&mut self.tracking),
+                SEQUENCE..=FLOOR | SKIPPED | UNSKIPPED => {
+                    read_tracking(tag, body)?.apply(&mut self.tracking)
+                }
                 _ => return input.malformed(),
             }
             if !body.is_empty() {

@@ -45,8 +45,11 @@ impl Machine {
             if let CommandKind::StoreOffset(offset) = command.kind
                 && let Some(slot) = refused.slots.get(usize::from(command.slot))
                 && let Some(queue) = self.queues.get_mut(&slot.queue)
+                && let Some(stream) = &queue.stream
+                && let change = Change::Offset(&command.reference, offset)
+                && !change.is_refused(queue.id, &stream.tracking, &mut effects.full_tables)
             {
-                queue.track(Change::Offset(&command.reference, offset), effects);
+                queue.track(change, effects);
                 count += 1;
             }
         }

@@ -10,9 +10,9 @@ use super::{Lead, Machine, Outcome};
 use crate::account::Reason;
 use crate::entry::Verdict;
 use crate::entry::keys::KeyRecord;
-use crate::entry::tracking::{CommandKind, Publishes};
+use crate::entry::tracking::{CommandKind, IdRun, Publishes};
 use crate::history::is_observed;
-use crate::streams::tracking::{Change, FullTables, References};
+use crate::streams::tracking::{Change, FullTables, Tracking};
 use crate::{EntryBuilder, QueueId};
 
 /// The records that replace an entry's commands.
@@ -34,10 +34,31 @@ impl Tracked {
     }
 }
 
+impl IdRun {
+    fn last(&self) -> u64 {
+        self.first.saturating_add(self.ids.saturating_sub(1).into())
+    }
+}
+
 impl Publishes {
-    /// Whether the publisher's previous id is missing. A full table may have forgotten it instead.
-    fn leaves_gap(&self, reached: Option<u64>, all: Option<&References>) -> bool {
-        reached < self.after && (reached.is_some() || !all.is_some_and(References::is_full))
+    /// Whether the publisher has skipped any of the ids.
+    fn has_skipped_id(&self, name: &[u8], reached: Option<u64>, all: &Tracking) -> bool {
+        let mut repeated = self
+            .runs
+            .iter()
+            .take_while(|run| Some(run.first) <= reached);
+        repeated.any(|run| all.skipped.has_any(name, run.first..=run.last()))
+    }
+
+    /// The change that records the ids between `reached` and these, if there are any to record.
+    fn skipped<'a>(&self, name: &'a [u8], reached: Option<u64>) -> Option<Change<'a>> {
+        let first = reached.map_or(Some(0), |id| id.checked_add(1))?;
+        let last = self.runs.first()?.first.checked_sub(1)?;
+        (self.may_skip && first <= last).then_some(Change::Skipped(name, first, last))
+    }
+
+    fn has_one_id(&self) -> bool {
+        matches!(self.runs[..], [IdRun { ids: 1, .. }])
     }
 
     /// The number of the messages whose ids are at most `reached`.
@@ -50,10 +71,7 @@ impl Publishes {
     }
 
     fn last_id(&self) -> u64 {
-        let last = self.runs.last();
-        last.map_or(0, |run| {
-            run.first.saturating_add(run.ids.saturating_sub(1).into())
-        })
+        self.runs.last().map_or(0, IdRun::last)
     }
 
     /// The ops of the first `messages`, which follow the op with the reference.
@@ -84,17 +102,32 @@ impl Machine {
             let (Some(stream), name) = (&mut queue.stream, &command.reference[..]) else {
                 continue;
             };
-            let change = match &command.kind {
-                CommandKind::StoreOffset(offset) => Change::Offset(name, *offset),
+            let changes = match &command.kind {
+                CommandKind::StoreOffset(offset) => {
+                    let change = Change::Offset(name, *offset);
+                    if change.is_refused(queue.id, &stream.tracking, full_tables) {
+                        continue;
+                    }
+                    [None, Some(change)]
+                }
                 CommandKind::Publishes(publishes) => {
                     let count = publishes.messages_up_to(Some(u64::MAX));
-                    let all = stream.tracking.as_ref().map(|tracking| &tracking.sequences);
-                    let reached = all.and_then(|all| all.get(name));
-                    if is_closed || publishes.leaves_gap(reached, all) {
+                    let all = stream.tracking.as_deref();
+                    let reached = all.and_then(|all| all.sequences.get(name));
+                    let raise = Change::Sequence(name, publishes.last_id());
+                    // A session sends an id that may be skipped by itself, because duplicates can
+                    // only be cut from the start of a chunk.
+                    let was_skipped =
+                        all.is_some_and(|all| publishes.has_skipped_id(name, reached, all));
+                    if is_closed
+                        || reached < publishes.after
+                        || was_skipped && !publishes.has_one_id()
+                        || raise.is_refused(queue.id, &stream.tracking, full_tables)
+                    {
                         verdicts.push((publishes.ops(command.op, count), Verdict::Refuse));
                         continue;
                     }
-                    let duplicates = publishes.messages_up_to(reached);
+                    let duplicates = publishes.messages_up_to(reached.filter(|_| !was_skipped));
                     if duplicates > 0 {
                         let ops = publishes.ops(command.op, duplicates);
                         if publishes.is_chunk && duplicates < count {
@@ -113,12 +146,18 @@ impl Machine {
                     if duplicates == count {
                         continue;
                     }
-                    raised.insert((command.slot, name));
-                    Change::Sequence(name, publishes.last_id())
+                    if was_skipped {
+                        [None, Some(Change::Unskipped(name, publishes.last_id()))]
+                    } else {
+                        raised.insert((command.slot, name));
+                        [publishes.skipped(name, reached), Some(raise)]
+                    }
                 }
             };
-            let records = change.admit(queue.id, &mut stream.tracking, full_tables);
-            tracked.notes.entry(queue.id).or_default().extend(records);
+            for change in changes.into_iter().flatten() {
+                let records = change.admit(&mut stream.tracking, full_tables);
+                tracked.notes.entry(queue.id).or_default().extend(records);
+            }
         }
         if !partly_repeated.is_empty() {
             entry.drop_from_chunks(&partly_repeated);

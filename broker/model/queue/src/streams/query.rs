@@ -16,6 +16,9 @@ pub enum StreamQuery {
     Offset(String),
     /// Asks for a publisher's highest publishing id.
     Sequence(String),
+    /// Like [`StreamQuery::Sequence`], for a new publisher, whose name the stream may refuse. Needs
+    /// cluster version 10.
+    Publisher(String),
     /// Asks for [`StreamAnswer::Tracking`].
     Tracking,
     /// Stores an offset. The answer has the previous one.
@@ -52,7 +55,8 @@ pub enum StreamAnswer {
     Unfinished,
     /// An offset or a publishing id, if there is one.
     Number(Option<u64>),
-    /// Whether the consumer group exists.
+    /// Whether the consumer group exists. For any other query, `false` refuses a new reference that
+    /// the stream has no space for.
     Found(bool),
     /// The stream's offsets.
     Stats(StreamStats),

@@ -1,7 +1,7 @@
 //! A stream's stored offsets and publisher sequences.
 //!
-//! The leader and the replicas make the same changes in the same order, so they also forget the same
-//! references.
+//! The leader and the replicas make the same changes in the same order. The leader refuses a new
+//! reference that a table has no space for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leveret_bytes::ByteReader;
 
 use super::query::StreamTracking;
+use super::skipped::SkippedIds;
 use crate::handover::{Notes, records};
 use crate::memory::{Area, Charge};
 use crate::{Effects, QueueId, Seq};
@@ -22,7 +23,8 @@ const REFERENCES_MAX: usize = 10_000;
 /// The estimated memory of a reference besides its name.
 const OVERHEAD_BYTES: usize = 128;
 
-/// One number for each reference. A full table forgets the reference that was written longest ago.
+/// One number for each reference. Earlier releases logged changes beyond the bound, and such a change
+/// removes the reference that was written longest ago.
 #[derive(Clone, Debug)]
 pub(crate) struct References {
     /// Each reference's key in `by_age`.
@@ -50,7 +52,7 @@ impl References {
         Some(self.by_age.get(self.by_name.get(name)?)?.1)
     }
 
-    /// Whether a further name of this length makes the table forget another.
+    /// Whether a further name of this length exceeds the bound.
     fn lacks_space_for(&self, name_bytes: usize) -> bool {
         if self.is_bound_by_bytes {
             self.bytes + name_bytes + OVERHEAD_BYTES > TABLE_BYTES_MAX
@@ -59,16 +61,8 @@ impl References {
         }
     }
 
-    /// Whether the table may have forgotten a name for another.
-    pub fn is_full(&self) -> bool {
-        self.lacks_space_for(REFERENCE_BYTES_MAX)
-    }
-
-    /// The first name that a write of `name` makes the table forget.
-    fn displaced_by(&self, name: &[u8]) -> Option<&[u8]> {
-        let displaces = self.lacks_space_for(name.len()) && !self.by_name.contains_key(name);
-        let (oldest, _) = self.by_age.values().next().filter(|_| displaces)?;
-        Some(oldest)
+    fn has_space_for(&self, name: &[u8]) -> bool {
+        !self.lacks_space_for(name.len()) || self.by_name.contains_key(name)
     }
 
     /// The references and their numbers, in the order in which they were last written.
@@ -114,11 +108,15 @@ pub(crate) enum Change<'a> {
     Floor(Seq),
     /// Replaces the limit on the number of references by that on their bytes.
     BoundByBytes,
+    /// Adds the first and the last of a publisher's [`SkippedIds`].
+    Skipped(&'a [u8], u64, u64),
+    /// Removes an id from a publisher's [`SkippedIds`].
+    Unskipped(&'a [u8], u64),
 }
 
-/// A reference that a full stream has forgotten.
+/// A reference that a full stream has refused.
 #[derive(Clone, Debug)]
-pub struct ForgottenReference {
+pub struct RefusedReference {
     /// The stream.
     pub stream: QueueId,
     /// `stored offset` or `publisher sequence`.
@@ -132,8 +130,8 @@ pub struct ForgottenReference {
 pub(crate) struct FullTables {
     /// Every node that may read the log knows [`Change::BoundByBytes`].
     may_grow: bool,
-    /// The first reference that was forgotten since the driver last asked, and the number of all.
-    forgotten: Option<(ForgottenReference, u64)>,
+    /// The first reference that was refused since the driver last asked, and the number of all.
+    refused: Option<(RefusedReference, u64)>,
 }
 
 impl Effects {
@@ -145,11 +143,11 @@ impl Effects {
         self.full_tables.may_grow = self.full_tables.may_grow || has_feature();
     }
 
-    /// Takes the first reference that a stream has forgotten, and the number of all.
+    /// Takes the first reference that a stream has refused, and the number of all.
     #[doc(hidden)]
     #[inline]
-    pub fn take_forgotten_references(&mut self) -> Option<(ForgottenReference, u64)> {
-        self.full_tables.forgotten.take()
+    pub fn take_refused_references(&mut self) -> Option<(RefusedReference, u64)> {
+        self.full_tables.refused.take()
     }
 }
 
@@ -158,6 +156,7 @@ impl Effects {
 pub(crate) struct Tracking {
     pub sequences: References,
     pub offsets: References,
+    pub skipped: SkippedIds,
     /// The lowest number of a new message. A stream that is restored without messages would
     /// otherwise reuse the offsets that its consumers have stored.
     pub floor: Seq,
@@ -168,24 +167,12 @@ pub(crate) type SharedTracking = Option<Arc<Tracking>>;
 
 impl Change<'_> {
     /// Applies a change on the stream's leader, and returns the records that repeat it on a replica.
-    pub fn admit(
-        self,
-        stream: QueueId,
-        tracking: &mut SharedTracking,
-        full: &mut FullTables,
-    ) -> Vec<u8> {
+    pub fn admit(self, tracking: &mut SharedTracking, full: &FullTables) -> Vec<u8> {
         let mut logged = Vec::new();
         // This cannot wait for a full table: replicas apply a restored piece before the leader does.
         if full.may_grow && !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes()) {
             Change::BoundByBytes.apply(tracking);
             logged = records::tracking(Change::BoundByBytes);
-        }
-        if let Some((kind, name)) = self.displaced(tracking) {
-            let first = || {
-                let name = String::from_utf8_lossy(name).into_owned();
-                (ForgottenReference { stream, kind, name }, 0)
-            };
-            full.forgotten.get_or_insert_with(first).1 += 1;
         }
         self.apply(tracking);
         if logged.is_empty() {
@@ -194,22 +181,38 @@ impl Change<'_> {
         [logged, records::tracking(self)].concat()
     }
 
-    /// The kind and the name of the first reference that this change makes the stream forget.
-    fn displaced(self, tracking: &SharedTracking) -> Option<(&'static str, &[u8])> {
-        let all = tracking.as_deref()?;
-        match self {
-            Change::Sequence(name, _) => {
-                Some(("publisher sequence", all.sequences.displaced_by(name)?))
-            }
-            Change::Offset(name, _) => Some(("stored offset", all.offsets.displaced_by(name)?)),
-            _ => None,
+    /// Whether the stream lacks the space for the change's reference. Notes the refusal in `full`.
+    pub fn is_refused(
+        self,
+        stream: QueueId,
+        tracking: &SharedTracking,
+        full: &mut FullTables,
+    ) -> bool {
+        let all = tracking.as_deref();
+        let Some(all) = all.filter(|all| all.is_bound_by_bytes() || !full.may_grow) else {
+            return false;
+        };
+        let (kind, name, table) = match self {
+            Change::Sequence(name, _) => ("publisher sequence", name, &all.sequences),
+            Change::Offset(name, _) => ("stored offset", name, &all.offsets),
+            _ => return false,
+        };
+        if table.has_space_for(name) {
+            return false;
         }
+        let first = || {
+            let name = String::from_utf8_lossy(name).into_owned();
+            (RefusedReference { stream, kind, name }, 0)
+        };
+        full.refused.get_or_insert_with(first).1 += 1;
+        true
     }
 
     pub fn apply(self, tracking: &mut SharedTracking) {
         let Tracking {
             sequences,
             offsets,
+            skipped,
             floor,
         } = Arc::make_mut(tracking.get_or_insert_default());
         match self {
@@ -222,6 +225,8 @@ impl Change<'_> {
             Change::BoundByBytes => {
                 (sequences.is_bound_by_bytes, offsets.is_bound_by_bytes) = (true, true);
             }
+            Change::Skipped(name, first, last) => skipped.add(name, first..=last),
+            Change::Unskipped(name, id) => skipped.remove(name, id),
         }
     }
 }
@@ -254,6 +259,7 @@ impl Tracking {
         let Tracking {
             sequences,
             offsets,
+            skipped,
             floor,
         } = self;
         let sequences = sequences
@@ -262,6 +268,12 @@ impl Tracking {
         let offsets = offsets
             .iter()
             .map(|(name, offset)| Change::Offset(name, offset));
-        sequences.chain(offsets).chain([Change::Floor(*floor)])
+        let skipped = skipped
+            .iter()
+            .map(|(name, ids)| Change::Skipped(name, *ids.start(), *ids.end()));
+        sequences
+            .chain(offsets)
+            .chain(skipped)
+            .chain([Change::Floor(*floor)])
     }
 }

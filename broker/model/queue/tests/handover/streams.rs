@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{NamedPublish, StreamAnswer, StreamQuery, select_queues};
+use leveret_queue::internal::{
+    NamedPublish, Predecessor, StreamAnswer, StreamQuery, select_queues,
+};
 use leveret_queue::{BatchBuilder, EntryBuilder, Location, SessionId, Settings, Start};
 use leveret_stream_codec::internal::{Batch, Compression, Entry, NewChunk, Published};
 
@@ -65,7 +67,7 @@ fn add_chunk(entry: &mut EntryBuilder, name: &str, publishes: &[NamedPublish]) {
             entry: Entry::Batch(Batch::pack(Compression::LZ4, messages, buffer).unwrap()),
         });
     }
-    entry.begin_named_chunk(Q, name.as_bytes(), &chunk, None);
+    entry.begin_named_chunk(Q, name.as_bytes(), &chunk, Predecessor::Id(None));
     entry.enqueue_chunk(Q, b"stream", &chunk, 0);
 }
 
@@ -207,6 +209,10 @@ fn duplicate_is_a_gap_if_raft_has_dropped_its_original() {
 
 /// Publishes `id` and stores it as an offset, under each of the names.
 fn write(broker: &mut Broker, names: impl Iterator<Item = String>, id: u64) {
+    assert!(broker.submit(writes(names, id)));
+}
+
+fn writes(names: impl Iterator<Item = String>, id: u64) -> EntryBuilder {
     let mut entry = EntryBuilder::default();
     for name in names {
         let publish = NamedPublish {
@@ -217,7 +223,7 @@ fn write(broker: &mut Broker, names: impl Iterator<Item = String>, id: u64) {
         add(&mut entry, &name, publish);
         entry.store_offset(Q, name.as_bytes(), id);
     }
-    assert!(broker.submit(entry));
+    entry
 }
 
 fn short(numbers: Range<u64>) -> impl Iterator<Item = String> {
@@ -230,16 +236,20 @@ fn stream_keeps_10_000_references_until_every_node_can_keep_more() {
     write(&mut broker, short(0..10_000), 0);
     write(&mut broker, short(0..1), 1);
     broker.hand_over(Kind::Move);
-    write(&mut broker, short(10_000..10_001), 0);
-    let (first, count) = broker.effects.take_forgotten_references().unwrap();
-    assert_eq!((first.name.as_str(), count), ("1", 2));
+    assert!(!broker.submit(writes(short(10_000..10_001), 0)));
+    let (first, count) = broker.effects.take_refused_references().unwrap();
+    assert_eq!((first.name.as_str(), count), ("10000", 2));
     for table in tables(&mut broker) {
         assert_eq!(
-            (table.len(), table.get("0"), table.get("1")),
-            (10_000, Some(&1), None)
+            (table.len(), table.get("1"), table.get("10000")),
+            (10_000, Some(&0), None)
         );
     }
-    // The forgotten publisher may continue.
+    let query = StreamQuery::Publisher("new".into());
+    let (store, effects) = (&broker.store, &mut broker.effects);
+    let answer = broker.machine.query_stream(Q, &query, 0, store, effects);
+    assert_eq!(answer, StreamAnswer::Found(false));
+    // A known name may continue.
     write(&mut broker, short(1..2), 1);
 }
 
@@ -249,7 +259,7 @@ fn more_than_10_000_references_survive_every_handover_and_a_restore() {
         let mut broker = stream(kind);
         broker.effects.allow_many_references(|| true);
         write(&mut broker, short(0..10_010), 0);
-        assert!(broker.effects.take_forgotten_references().is_none());
+        assert!(broker.effects.take_refused_references().is_none());
         broker.hand_over(kind);
         write(&mut broker, short(10_010..10_020), 0);
         let kept = tables(&mut broker);
@@ -259,7 +269,7 @@ fn more_than_10_000_references_survive_every_handover_and_a_restore() {
 }
 
 #[test]
-fn table_of_16_mib_reports_the_reference_that_it_forgets() {
+fn table_of_16_mib_reports_the_reference_that_it_refuses() {
     const FITTING: u64 = (16 << 20) / (255 + 128);
     let name = |number: u64| format!("{number:0255}");
     let mut broker = stream(Kind::Move);
@@ -268,20 +278,20 @@ fn table_of_16_mib_reports_the_reference_that_it_forgets() {
         let mut entry = EntryBuilder::default();
         numbers.for_each(|number| entry.store_offset(Q, name(number).as_bytes(), 7));
         assert!(broker.submit(entry));
-        broker.effects.take_forgotten_references()
+        broker.effects.take_refused_references()
     };
     assert!(store(&mut broker, 0..FITTING).is_none());
     assert!(store(&mut broker, 0..1).is_none());
     let (first, count) = store(&mut broker, FITTING..FITTING + 1).unwrap();
     assert_eq!(
         (first.kind, first.name, count),
-        ("stored offset", name(1), 1)
+        ("stored offset", name(FITTING), 1)
     );
     broker.hand_over(Kind::Move);
     let [_, offsets] = tables(&mut broker);
     assert_eq!(
         (offsets.len() as u64, offsets.get(&name(1))),
-        (FITTING, None)
+        (FITTING, Some(&7))
     );
 }
 

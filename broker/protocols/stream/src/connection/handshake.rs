@@ -95,6 +95,10 @@ impl Connection {
         match (request, self.handshake.mechanism, self.handshake.tuned) {
             (Request::PeerProperties { properties: given }, None, _) => {
                 self.handshake.client_properties = Value::from_iter(given);
+                // The JavaScript client reads only one batch of a chunk, and numbers its messages
+                // from 0. It then skips those that seem to precede the subscription's start.
+                self.writer.unpacks_batches =
+                    self.handshake.client_properties["platform"] == "javascript";
                 // Clients choose their features by the version.
                 Ok(properties(&[
                     ("cluster_name", &self.client.cluster_name()),

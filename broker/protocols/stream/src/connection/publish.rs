@@ -35,7 +35,11 @@ impl Connection {
                 "cannot declare a publisher during an alarm: {alarm}"
             )));
         }
-        let session = StreamPublisher::declare(&mut self.client, stream, reference)?;
+        let mut session = StreamPublisher::declare(&mut self.client, stream, reference)?;
+        if self.writer.has_refused {
+            // The stream has no sequence for a publisher whose ids were all refused.
+            session.note_refusal(&self.client, 0);
+        }
         let has_name = |other: &Publisher| {
             *other.reference == *reference && other.stream().id == session.stream().id
         };
@@ -68,8 +72,7 @@ impl Connection {
             .ok_or(Error::Routine(Code::PUBLISHER_DOES_NOT_EXIST))
     }
 
-    /// An invalid entry is refused alone. If the valid ones after it were refused too, a named
-    /// publisher's next frame would make their resends count as duplicates.
+    /// An invalid entry is refused alone.
     pub(super) fn publish(&mut self, mut frame: Publish<'_>) -> Result {
         let publisher = frame.publisher;
         while let Err(error) = self.publish_entries(&mut frame) {
@@ -87,8 +90,11 @@ impl Connection {
             };
             self.frame.published += refused.len();
             self.writer.send_outcomes(publisher, &refused, code);
-            if let Some(known) = self.publishers.get(&publisher) {
+            if let Some(known) = self.publishers.get_mut(&publisher) {
                 known.listed.add_errored(refused.len() as u64);
+                if let Some(id) = refused.iter().max() {
+                    known.session.note_refusal(&self.client, *id);
+                }
             }
             let Some((_, rest)) = invalid else {
                 self.writer.rejected.insert(publisher);

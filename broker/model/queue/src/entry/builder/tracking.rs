@@ -7,7 +7,7 @@
 //! PUBLISHES  capacity: the number of consecutive publishing ids; their messages follow the op
 //!            key: the first id, and the messages of each id
 //!            time_ms: the id that the stream must have reached; all ones: none
-//! CHUNK      the next op is a chunk; time_ms: as above
+//! CHUNK      the next op is a chunk; time_ms: as above; capacity: 1 for `Predecessor::MayBeRefused`
 //!            the body has runs of its ascending ids: first id u64, ids u32, messages of each u32
 //! OFFSET     key: the offset, 0
 //! ```
@@ -43,6 +43,16 @@ pub struct NamedPublish {
     pub after: Option<u64>,
     /// The number of messages.
     pub messages: u32,
+}
+
+/// What a publisher has sent before a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Predecessor {
+    /// See [`NamedPublish::after`].
+    Id(Option<u64>),
+    /// The ids between the publisher's sequence and the chunk may have been refused, so the stream
+    /// records them as skipped. Needs cluster version 10.
+    MayBeRefused,
 }
 
 impl EntryReader<'_> {
@@ -81,6 +91,8 @@ pub(crate) struct Publishes {
     pub runs: Vec<IdRun>,
     /// See [`NamedPublish::after`].
     pub after: Option<u64>,
+    /// See [`Predecessor::MayBeRefused`].
+    pub may_skip: bool,
     /// One chunk op has all messages. Otherwise each has an op.
     pub is_chunk: bool,
 }
@@ -135,15 +147,18 @@ impl EntryBuilder {
     }
 
     /// Assigns the next op, which must be `chunk` for `stream`, to its ascending publishing ids.
-    /// `after` is that of the first: see [`NamedPublish::after`].
     #[doc(hidden)]
     pub fn begin_named_chunk(
         &mut self,
         stream: QueueId,
         reference: &[u8],
         chunk: &NewChunk<'_>,
-        after: Option<u64>,
+        predecessor: Predecessor,
     ) {
+        let after = match predecessor {
+            Predecessor::Id(after) => after,
+            Predecessor::MayBeRefused => None,
+        };
         let mut runs = Vec::new();
         for run in chunk.entries().chunk_by(|earlier, later| {
             earlier.id + 1 == later.id && earlier.entry.records() == later.entry.records()
@@ -154,6 +169,7 @@ impl EntryBuilder {
         }
         let record = KeyRecord {
             scope: CHUNK,
+            capacity: (predecessor == Predecessor::MayBeRefused).into(),
             time_ms: after.unwrap_or(NO_PREDECESSOR),
             ..KeyRecord::default()
         };
@@ -212,6 +228,7 @@ impl EntryBuilder {
                 CommandKind::Publishes(Publishes {
                     runs,
                     after,
+                    may_skip: is_chunk && record.capacity == 1,
                     is_chunk,
                 })
             };

@@ -47,6 +47,13 @@ impl Queue {
             }
             StreamQuery::Offset(name) => return Some(offset(name)),
             StreamQuery::Sequence(name) => return Some(sequence(name)),
+            StreamQuery::Publisher(name) => {
+                let first = Change::Sequence(name.as_bytes(), 0);
+                if first.is_refused(self.id, &stream.tracking, &mut ctx.effects.full_tables) {
+                    return Some(StreamAnswer::Found(false));
+                }
+                return Some(sequence(name));
+            }
             StreamQuery::StoreOffset(name, new) => {
                 (offset(name), Some(Change::Offset(name.as_bytes(), *new)))
             }
@@ -62,6 +69,9 @@ impl Queue {
             ),
         };
         if let Some(change) = change {
+            if change.is_refused(self.id, &stream.tracking, &mut ctx.effects.full_tables) {
+                return Some(StreamAnswer::Found(false));
+            }
             self.track(change, ctx.effects);
         }
         self.run(ctx);
@@ -71,7 +81,7 @@ impl Queue {
     /// Applies and logs a change of a stream's references.
     pub fn track(&mut self, change: Change<'_>, effects: &mut Effects) {
         if let Some(stream) = &mut self.stream {
-            let records = change.admit(self.id, &mut stream.tracking, &mut effects.full_tables);
+            let records = change.admit(&mut stream.tracking, &effects.full_tables);
             effects.log_notes(self.id, &records);
         }
     }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_queue::internal::{NamedPublish, SavedChunk};
+use leveret_queue::internal::{NamedPublish, Predecessor, SavedChunk};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_stream_codec::internal::{NewChunk, Published};
 use leveret_topology::{Permission, QueueInfo};
 
+use super::tracking::admit_publisher;
 use super::{check_reference, find_stream, not_found};
 use crate::session::publisher::Mark;
 use crate::session::{ClientSession, Fault, SessionChannel};
@@ -36,7 +37,8 @@ impl EntrySink for OneEntry<'_> {
 /// A declared publisher.
 ///
 /// Once a publish of a named one is rejected, its higher ids are rejected too, until it resends a
-/// lower id or is declared again.
+/// lower id or is declared again. The stream then records the ids that it passes over, so that their
+/// resends are stored.
 #[derive(Debug)]
 pub struct StreamPublisher {
     /// The stream alone.
@@ -44,6 +46,11 @@ pub struct StreamPublisher {
     /// It is empty if the publisher is not named.
     reference: Box<[u8]>,
     last_id: Option<u64>,
+    /// The highest id that the stream had at the declare, or that was published or refused since.
+    highest_id: Option<u64>,
+    /// The ids after the stream's sequence may have been refused, until one above `highest_id` is
+    /// published.
+    may_skip: bool,
     /// The topology's version and the time at which the stream and the permission were checked.
     checked: (u64, u64),
     stores_chunks: bool,
@@ -57,10 +64,18 @@ impl StreamPublisher {
         reference: &str,
     ) -> Result<StreamPublisher, Fault> {
         let checked = (client.base.topology.version(), client.now_ms);
+        let reference = check_reference(reference)?;
+        let stream = find_stream(client, stream, Permission::Write)?;
+        let mut reached = None;
+        if !reference.is_empty() && ClusterFeature::RefusedReferences.is_on(&client.base) {
+            reached = admit_publisher(client, &stream, reference)?;
+        }
         Ok(StreamPublisher {
-            reference: check_reference(reference)?.as_bytes().into(),
-            route: [find_stream(client, stream, Permission::Write)?].into(),
+            reference: reference.as_bytes().into(),
+            route: [stream].into(),
             last_id: None,
+            highest_id: reached,
+            may_skip: reached.is_some(),
             checked,
             stores_chunks: ClusterFeature::StreamChunks.is_on(&client.base),
         })
@@ -105,10 +120,33 @@ impl StreamPublisher {
     #[inline]
     pub fn takes(&self, chunk: &NewChunk<'_>, next: &Published<'_>) -> bool {
         chunk.entries().last().is_none_or(|last| {
-            // The duplicates of a chunk must be its first entries.
-            let is_in_order = self.reference.is_empty() || last.id < next.id;
+            // The duplicates of a chunk must be its first entries. An id that is not new may be a
+            // skipped one between duplicates, so it has a chunk of its own.
+            let is_in_order =
+                self.reference.is_empty() || last.id < next.id && self.highest_id < Some(last.id);
             self.stores_chunks && is_in_order && chunk.takes(next)
         })
+    }
+
+    /// Records that the client is told of the refusal of `id`, and may resend it after higher ones.
+    pub fn note_refusal(&mut self, client: &ClientSession, id: u64) {
+        self.highest_id = self.highest_id.max(Some(id));
+        self.may_skip = ClusterFeature::RefusedReferences.is_on(&client.base);
+    }
+
+    /// Advances the publisher to the last id of `entries`, and returns what precedes the first.
+    fn advance(&mut self, entries: &[Published<'_>]) -> Predecessor {
+        let (first, last) = (entries[0].id, entries.last().map(|last| last.id));
+        let before = std::mem::replace(&mut self.last_id, last);
+        let may_skip = self.may_skip;
+        if self.highest_id < last {
+            (self.highest_id, self.may_skip) = (last, false);
+        }
+        if may_skip {
+            Predecessor::MayBeRefused
+        } else {
+            Predecessor::Id(before.filter(|id| *id < first))
+        }
     }
 
     /// Publishes a chunk with at least one entry. Each entry uses one confirm tag of the channel.
@@ -128,13 +166,12 @@ impl StreamPublisher {
             client.count_fan_out(chunk.records().into());
         }
         client.spend_allowance(1, bytes);
-        let last_id = std::mem::replace(&mut self.last_id, entries.last().map(|last| last.id));
+        let predecessor = self.advance(entries);
         let (stream, now_ms) = (self.stream(), client.now_ms);
         let op = run_blocking(bytes, || {
             let entry = client.entry_of(stream);
             if !self.reference.is_empty() {
-                let after = last_id.filter(|last| *last < entries[0].id);
-                entry.begin_named_chunk(stream.id.0, &self.reference, chunk, after);
+                entry.begin_named_chunk(stream.id.0, &self.reference, chunk, predecessor);
             }
             entry.enqueue_chunk(stream.id.0, stream.name.as_bytes(), chunk, now_ms)
         });

@@ -54,6 +54,8 @@ pub struct StreamReader {
     unread: VecDeque<(Seq, Message)>,
     /// A larger chunk is split into its messages.
     chunk_bytes_max: usize,
+    /// A chunk with a compressed batch is split too.
+    unpacks_batches: bool,
     replay: Option<Replay>,
     /// The messages of the last replay whose deliveries may still arrive.
     replayed: Range<Seq>,
@@ -80,6 +82,7 @@ impl StreamReader {
             inbox,
             unread: VecDeque::new(),
             chunk_bytes_max: 0,
+            unpacks_batches: false,
             replay: None,
             replayed: 0..0,
             delivered_bytes: 0,
@@ -108,6 +111,11 @@ impl StreamReader {
             .max(unread)
             .max(self.inbox.last_seq())?
             .checked_sub(1)
+    }
+
+    /// Sets whether a chunk with a compressed batch comes as single messages.
+    pub fn unpack_batches(&mut self, unpacks: bool) {
+        self.unpacks_batches = unpacks;
     }
 
     /// Gets the next messages, if all others are read. A chunk with more than `chunk_bytes_max`
@@ -207,9 +215,9 @@ impl StreamReader {
     #[inline]
     fn needs_split(&self, message: &Message) -> bool {
         message.is_chunk()
-            && message
-                .as_chunk()
-                .is_none_or(|chunk| chunk.data.len() > self.chunk_bytes_max)
+            && message.as_chunk().is_none_or(|chunk| {
+                chunk.data.len() > self.chunk_bytes_max || self.unpacks_batches && chunk.has_batch()
+            })
     }
 
     /// Replaces the first unread chunk by its messages.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
 use leveret_queue::internal::{StreamAnswer, StreamQuery, StreamStats};
-use leveret_topology::Permission;
+use leveret_topology::{Permission, QueueInfo};
 
 use super::{OffsetSpec, check_reference, find_stream, not_found};
 use crate::clients::pending_reply::Question;
-use crate::queues::streams;
+use crate::queues::streams::{self, StreamError};
 use crate::session::{ClientSession, Fault};
 
 /// The pause before a query is repeated while its stream reads from the disk.
@@ -74,6 +74,20 @@ impl ClientSession {
     }
 }
 
+/// The sequence of a publisher that is being declared. It needs no read permission.
+pub(super) fn admit_publisher(
+    client: &mut ClientSession,
+    stream: &Arc<QueueInfo>,
+    reference: &str,
+) -> Result<Option<u64>, Fault> {
+    match ask_leader(client, stream, StreamQuery::Publisher(reference.into()))? {
+        StreamAnswer::Number(reached) => Ok(reached),
+        _ => Err(Fault::precondition(
+            StreamError::TooManyReferences.to_string(),
+        )),
+    }
+}
+
 fn unexpected_answer() -> Fault {
     Fault::new(
         ReplyCode::InternalError,
@@ -98,8 +112,16 @@ fn ask(
     query: StreamQuery,
 ) -> Result<StreamAnswer, Fault> {
     let stream = find_stream(client, stream, Permission::Read)?;
+    ask_leader(client, &stream, query)
+}
+
+fn ask_leader(
+    client: &mut ClientSession,
+    stream: &Arc<QueueInfo>,
+    query: StreamQuery,
+) -> Result<StreamAnswer, Fault> {
     client.ask(Question::Counts, |parts, reply| {
-        streams::query(&parts.queues, &stream, &query, reply);
+        streams::query(&parts.queues, stream, &query, reply);
         None
     })?;
     loop {
@@ -108,13 +130,13 @@ fn ask(
             .current()
             .and_then(|reply| reply.stream_answer())
         {
-            None | Some(StreamAnswer::NoStream) => return Err(not_found(&stream)),
+            None | Some(StreamAnswer::NoStream) => return Err(not_found(stream)),
             Some(StreamAnswer::Unfinished) => client.asked.clear(),
             Some(answer) => return Ok(answer.clone()),
         }
         client.ask(Question::Counts, |parts, reply| {
             let (queues, reply) = (Arc::clone(&parts.queues), Arc::clone(reply));
-            let (stream, query) = (Arc::clone(&stream), query.clone());
+            let (stream, query) = (Arc::clone(stream), query.clone());
             leveret_host::spawn(async move {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 streams::query(&queues, &stream, &query, &reply);
