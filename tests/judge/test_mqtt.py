@@ -301,7 +301,7 @@ def full_queue(side):
 
 def session_queues(side):
     subscriber(side, name="c").leave()
-    return side.api.get(f"/queues/{q(side.vhost)}/mqtt-subscription-cqos1").json["arguments"]["x-expires"]
+    return side.api.get(f"/queues/{q(side.vhost)}/mqtt-subscription-cqos1").json["arguments"].get("x-expires")
 
 
 def qos_2_publish(side):
@@ -346,7 +346,7 @@ def effect(key, action, theirs, ours):
     effect("no-matching-subscribers", own_message, 0x10, 0),
     effect("alias-of-a-dropped-message", topic_after_a_dropped_message, [["", b"small"]], [["topic", b"small"]]),
     effect("full-queue-code", full_queue, 0x83, 0x97),
-    effect("session-queues", session_queues, 3_600_000, 86_400_000),
+    effect("session-queues", session_queues, 3_600_000, None),
     effect("reason-string", has_reason_string, (0x8C, False), (0x8C, True)),
     effect("session-upgrade", upgrade_without_write_permission, 0x87, 0),
 ])  # fmt: skip

@@ -260,7 +260,7 @@ def test_permissions_cover_wills_retained_messages_and_sessions(launch):
         device.subscribe("device/#")
         for body in "fits", "beyond":
             device.publish(f"device/{body}", body.encode(), retain=True)
-        assert (device.bodies(2), owner.subscribe("#").bodies(2), queues(node, "share")) == ([b"fits", b"beyond"], [b"fits", b"kept"], [])
+        assert (device.bodies(1), owner.subscribe("#").bodies(2), queues(node, "share")) == ([b"fits"], [b"fits", b"kept"], [])
         until(lambda: "retained messages is full" in node.log(), "the limit is logged")
 
 

@@ -12,7 +12,8 @@ HOUR = 3600
 
 @pytest.fixture(scope="module")
 def node(launch):
-    enable(server := launch("mqtt", **{"handshake_timeout": 120_000, "mqtt.retained_message_store.max_messages": 2}))
+    limits = {"mqtt.retained_message_store.max_messages": 2, "mqtt.retained_message_store.max_size_bytes": 10_000}
+    enable(server := launch("mqtt", **{"handshake_timeout": 120_000, **limits}))
     with server.start():
         yield server
 
@@ -71,7 +72,7 @@ def test_version_5_publisher_learns_which_messages_are_not_retained(node, name, 
     codes = [int.from_bytes(writer.expect(PUBACK if qos == 1 else PUBREC)[2:]) for _ in sent]
     # The third message is refused unless it shares a commit with its removal.
     assert codes[:2] + codes[3:] == [0x97, 0x10, 0x10, 0x10, 0x10, 0x10]
-    assert (reader.bodies(1), retained_body(node, "new"), retained_body(node, "1")) == ([b"refused"], b"none", b"replaced")
+    assert (retained_body(node, "new"), reader.bodies(1), retained_body(node, "1")) == (b"none", [b"none"], b"replaced")
     assert (writer.publish("new", b"again", qos, retain=True), retained_body(node, "new")) == (0, b"again")
 
 
@@ -82,6 +83,17 @@ def test_version_3_resend_is_acknowledged_once_it_is_retained(node, name, filler
     filler.publish("2", b"", retain=True)
     MqttWire(node, name, HOUR, version=4).publish("new", b"state", qos, retain=True, packet_id=7)
     assert retained_body(node, "new") == b"state"
+
+
+@pytest.mark.parametrize(("version", "qos", "expiry_s"), [(5, 1, 0), (5, 2, HOUR), (4, 1, 0), (4, 2, 0), (4, 2, HOUR)])
+def test_refused_replacement_reaches_nobody_and_keeps_the_older_message(node, name, filler, version, qos, expiry_s):
+    reader, writer = MqttWire(node, "").subscribe("1"), MqttWire(node, name, expiry_s, version=version)
+    for _ in range(2):
+        if version == 5:
+            assert writer.publish("1", bytes(10_000), qos, retain=True) == 0x97
+        else:
+            assert_withheld(writer, "1", bytes(10_000), qos, retain=True)
+    assert (retained_body(node, "1"), reader.bodies(2)) == (b"x", [b"x", b"none"])
 
 
 def test_resend_does_not_replace_a_newer_retained_message(node, name, filler):

@@ -130,6 +130,8 @@ settings! {
         pub quorum_queues: bool,
         /// The longest session expiry; `u32::MAX` is unlimited.
         pub max_session_expiry_s: u32 = 86_400,
+        /// That limit spares a session that has messages, because no key has set it.
+        pub keeps_sessions_with_messages: bool = true,
         /// The messages that may wait for a clean QoS 0 subscriber; 0 is unlimited.
         pub mailbox_soft_limit: u32 = 200,
         /// The largest packet before the login.

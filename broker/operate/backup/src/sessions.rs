@@ -68,6 +68,7 @@ impl Captured {
                 progress: None,
                 retained,
                 limits,
+                keeps_older: false,
             };
             commands.push(Command::change_session(
                 &self.vhost,

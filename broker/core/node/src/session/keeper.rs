@@ -18,6 +18,7 @@ use leveret_topology::{Name, SessionChange, Will};
 
 use super::Sessions;
 use super::channel::stored_key;
+use super::kept_sessions::Sweeps;
 use super::wills::{WillChecks, WillId};
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::metadata::restore_hold::is_held;
@@ -39,6 +40,7 @@ struct Keeper {
     /// The wills in flight, with the commits that they wait for.
     wills: BTreeMap<WillId, Vec<CommitPoint>>,
     checks: WillChecks,
+    sweeps: Sweeps,
     next_scan_ms: u64,
     next_retained_scan_ms: u64,
 }
@@ -62,6 +64,7 @@ impl Sessions {
             next_scan_ms: 0,
             next_retained_scan_ms: 0,
             checks: WillChecks::default(),
+            sweeps: Sweeps::default(),
         };
         loop {
             keeper.proposals.retain(|reply| !reply.is_answered());
@@ -103,6 +106,7 @@ impl Keeper {
             for (vhost, id, change) in self.scan(leads) {
                 self.propose(&vhost, &id, change);
             }
+            self.sweeps.start_if_due(&self.parts, leads);
         }
         if leads && self.parts.base.store.journal().has_room(0) {
             self.publish_wills();

@@ -38,6 +38,7 @@ mod history;
 mod holds;
 pub(crate) mod in_flight;
 mod keeper;
+mod kept_sessions;
 mod login;
 mod lookup;
 mod moved;

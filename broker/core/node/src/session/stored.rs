@@ -306,7 +306,8 @@ impl ClientSession {
     }
 
     /// Stores the session's progress, and messages that have passed
-    /// [`ClientSession::check_message`]. Also returns the key of one that exceeded the limits.
+    /// [`ClientSession::check_message`]. Also returns whether any may have exceeded the limits;
+    /// [`ClientSession::has_retained`] then says which.
     ///
     /// # Errors
     /// 320 for progress if another connection has the session.
@@ -315,7 +316,7 @@ impl ClientSession {
         progress: Option<&[u64]>,
         retained: &[StoredMessage],
         limits: RetainedLimits,
-    ) -> Result<(Option<Location>, Option<Name>), Fault> {
+    ) -> Result<(Option<Location>, bool), Fault> {
         let mut save = None;
         if !self.has_proposed() {
             if let Some((new, old)) = progress.zip(self.stored_session()) {
@@ -326,7 +327,14 @@ impl ClientSession {
             let tenant = self.own_tenant(&topology);
             let limits = topology.retained_share(&self.session.vhost, tenant, limits, &mut kept);
             drop(topology);
-            let is_whole = (kept.iter().zip(retained)).all(|(a, b)| a.body.len() == b.body.len());
+            // A message beyond the share must not clear a topic that another client has just set.
+            let mut given = retained.iter();
+            kept.retain(|own| {
+                given
+                    .next()
+                    .is_some_and(|given| given.body.len() == own.body.len())
+            });
+            let is_whole = kept.len() == retained.len();
             if let Some(claimed) = &mut self.claimed {
                 claimed.dropped_retained = is_whole.then_some(dropped);
             }
@@ -334,22 +342,24 @@ impl ClientSession {
                 progress: progress.map(|it| (self.id, it.to_vec())),
                 retained: kept,
                 limits,
+                keeps_older: ClusterFeature::RefusedRetains.is_on(&self.base),
             });
         }
         // A repeated request finds its proposal, and builds none.
         let at = self.change_stored(|| save.unwrap_or(SessionChange::Expire))?;
         let dropped = self.claimed.as_ref().and_then(|it| it.dropped_retained);
-        if dropped == Some(self.read_stored(StoredState::dropped_retained)) {
-            // Another client has removed any message that is missing.
-            return Ok((at, None));
-        }
-        let mut seen = rustc_hash::FxHashSet::default();
-        let mut latest = retained
-            .iter()
-            .rev()
-            .filter(|it| seen.insert(&it.key) && !it.body.is_empty());
-        let missing = self.read_stored(|stored| latest.find(|it| !stored.is_retained(&it.key)));
-        Ok((at, missing.map(|it| it.key.clone())))
+        Ok((
+            at,
+            dropped != Some(self.read_stored(StoredState::dropped_retained)),
+        ))
+    }
+
+    /// Whether this very message is the retained one of its topic.
+    pub fn has_retained(&self, message: &StoredMessage) -> bool {
+        self.read_stored(|stored| {
+            let mut later = stored.retained_from(Bound::Included(message.key.as_str()));
+            later.next().is_some_and(|found| **found == *message)
+        })
     }
 
     /// Adds a queue to the stored session, or without a `note` removes it. A queue is deleted when

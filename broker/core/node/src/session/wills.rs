@@ -293,6 +293,7 @@ async fn retain(parts: &Sessions, author: &Author, (vhost, id, _): &WillId, will
         progress: None,
         retained,
         limits,
+        keeps_older: ClusterFeature::RefusedRetains.is_on(&parts.base),
     };
     let command = Command::change_session(vhost, id, parts.base.queue_time().now_ms(), save);
     let reply = PendingReply::new(Question::Proposal, Arc::default());

@@ -232,10 +232,13 @@ const MQTT: &[KeySpec] = keys! {
     ]), "The queue type of lasting sessions. Both types are replicated.";
     "mqtt.subscription_ttl" = "", IntOrInfinity(0, U32 * 1000, "milliseconds", |c, n| {
         c.protocols.mqtt.max_session_expiry_s = n.map_or(U32, |ms| ms.div_ceil(1000)) as u32;
+        c.protocols.mqtt.keeps_sessions_with_messages = false;
     }), "The older name of `mqtt.max_session_expiry_interval_seconds`.";
-    "mqtt.max_session_expiry_interval_seconds" = "86400", IntOrInfinity(0, U32, "seconds", |c, n| {
+    "mqtt.max_session_expiry_interval_seconds" = "", IntOrInfinity(0, U32, "seconds", |c, n| {
         c.protocols.mqtt.max_session_expiry_s = n.unwrap_or(U32) as u32;
-    }), "The longest time for which a session outlasts its connection.";
+        c.protocols.mqtt.keeps_sessions_with_messages = false;
+    }), "The longest time for which a session outlasts its connection. Unless the key is set, an \
+         empty session ends after a day, and one that has messages stays.";
     "mqtt.mailbox_soft_limit" = "200",
         Int(0, U32, "messages", |c, n| c.protocols.mqtt.mailbox_soft_limit = n as u32),
         "Messages that may wait for a slow QoS 0 subscriber with a clean session; 0 is unlimited.";

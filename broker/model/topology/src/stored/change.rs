@@ -91,10 +91,13 @@ pub enum SessionChange {
     Save {
         /// The progress, which is refused unless that connection has the session.
         progress: Option<(OwnerId, Vec<u64>)>,
-        /// A message beyond the limits only removes its predecessor.
+        /// A message beyond the limits is not retained.
         retained: Vec<StoredMessage>,
         /// The limits.
         limits: RetainedLimits,
+        /// Such a message leaves its topic's older one in place. Needs cluster version 10.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_older: bool,
     },
     /// Adds a queue with a note to this connection's session, or without a note removes it.
     SetQueue(OwnerId, Name, Option<String>),
@@ -124,6 +127,9 @@ pub enum SessionChange {
         /// Ends an existing session first.
         is_clean: bool,
     },
+    /// Ends a session before its expiry, if this connection had it last and has left. Needs cluster
+    /// version 10.
+    End(OwnerId),
 }
 
 /// One change while it is applied.
@@ -191,6 +197,7 @@ impl Applying<'_> {
                 progress,
                 retained,
                 limits,
+                keeps_older,
             } => {
                 if let Some((owner, progress)) = progress {
                     let session = StoredSession {
@@ -203,7 +210,7 @@ impl Applying<'_> {
                 }
                 retained
                     .into_iter()
-                    .for_each(|message| self.retain(message, limits));
+                    .for_each(|message| self.retain(message, limits, keeps_older));
             }
             SessionChange::SetQueue(owner, queue, note) => {
                 let mut session = self.held_by(owner)?;
@@ -227,6 +234,12 @@ impl Applying<'_> {
             SessionChange::Expire => {
                 if let Some(session) = self.session() {
                     self.expire(session, false);
+                }
+            }
+            SessionChange::End(owner) => {
+                let is_left = |left: &StoredSession| left.owner == owner && left.left_ms.is_some();
+                if let Some(session) = self.session().filter(is_left) {
+                    self.expire(session, true);
                 }
             }
             SessionChange::ExpireRetained => {
@@ -331,7 +344,7 @@ impl Applying<'_> {
         {
             will.message.time_ms = self.now_ms;
             if let Some(limits) = will.retain {
-                self.retain(will.message.clone(), limits);
+                self.retain(will.message.clone(), limits, false);
             }
             self.vhost
                 .stored
@@ -340,20 +353,23 @@ impl Applying<'_> {
         self.set((!ends).then_some(session));
     }
 
-    fn retain(&mut self, message: StoredMessage, limits: RetainedLimits) {
+    fn retain(&mut self, message: StoredMessage, limits: RetainedLimits, keeps_older: bool) {
         let (stored, key) = (&mut self.vhost.stored, message.key.clone());
-        stored.set_retained(&key, None);
-        let (count, bytes) = self.retained_elsewhere;
         if message.body.is_empty() {
-            return;
+            return stored.set_retained(&key, None);
         }
-        if count + (stored.retained.len() as u64) < limits.messages
-            && bytes + stored.retained_bytes + message.bytes()
-                <= limits.bytes.min(RETAINED_BYTES_MAX)
+        let older_bytes = stored.retained.get(&key).map(|older| older.bytes());
+        let (count, bytes) = self.retained_elsewhere;
+        let count = count + stored.retained.len() as u64 - u64::from(older_bytes.is_some());
+        let bytes = bytes + stored.retained_bytes - older_bytes.unwrap_or(0);
+        if count < limits.messages
+            && bytes + message.bytes() <= limits.bytes.min(RETAINED_BYTES_MAX)
         {
-            stored.set_retained(&key, Some(message));
-        } else {
-            stored.observed.dropped_retained += 1;
+            return stored.set_retained(&key, Some(message));
+        }
+        stored.observed.dropped_retained += 1;
+        if !keeps_older {
+            stored.set_retained(&key, None);
         }
     }
 }

@@ -87,6 +87,7 @@ impl World {
                 progress,
                 retained,
                 limits: LIMITS,
+                keeps_older: false,
             },
         )
         .is_ok()
@@ -219,6 +220,7 @@ fn replacement_gives_no_room_to_new_topics_of_the_same_change() {
             progress: None,
             retained,
             limits,
+            keeps_older: true,
         };
         world.change("c", 0, save).unwrap();
         let stored = world.0.vhost("/").unwrap().stored();
@@ -228,6 +230,22 @@ fn replacement_gives_no_room_to_new_topics_of_the_same_change() {
     let mixed = [("b", 1000), ("c", 5000), ("a", 90_000), ("d", 1)];
     let mixed = mixed.map(|(key, bytes)| message(key, bytes));
     assert_eq!(retain(mixed.into()), [90_000, 1000]);
+}
+
+#[test]
+fn end_spares_a_session_that_was_resumed() {
+    let mut world = World::new();
+    world.claim("a", 1, 0, false);
+    world.release("a", 1, None);
+    world.claim("a", 2, 0, false);
+    for owner in [1, 2] {
+        let end = SessionChange::End(OwnerId(owner));
+        world.change("a", 0, end).unwrap();
+        assert!(world.state().session("a").is_some());
+    }
+    world.release("a", 2, None);
+    let end = SessionChange::End(OwnerId(2));
+    assert_eq!(world.change("a", 0, end).unwrap().queues_deleted.len(), 1);
 }
 
 #[test]

@@ -145,6 +145,17 @@ impl Connection {
         Ok(())
     }
 
+    /// The expiry that is stored for a client that asks for `asked_s`. Without a configured limit,
+    /// the node ends the session earlier only if it is empty, or if the disk is short of space.
+    pub(super) fn granted_expiry_s(&self, asked_s: u32) -> u32 {
+        let settings = &self.settings.mqtt;
+        if settings.keeps_sessions_with_messages {
+            asked_s
+        } else {
+            asked_s.min(settings.max_session_expiry_s)
+        }
+    }
+
     /// Applies the client's limits, and returns the broker's as properties.
     fn negotiate(&mut self, connect: &Connect<'_>) -> Vec<u8> {
         let (settings, asked) = (&self.settings.mqtt, |id| connect.properties.number(id));
@@ -168,7 +179,7 @@ impl Connection {
             u32::MAX
         };
         let expiry_s = asked(ids::SESSION_EXPIRY).unwrap_or(default_s);
-        self.expiry_s = expiry_s.min(settings.max_session_expiry_s);
+        self.expiry_s = self.granted_expiry_s(expiry_s);
         self.keep_alive_s = connect.keep_alive_s;
         let limits = [
             (ids::RECEIVE_MAXIMUM, RECEIVE_MAXIMUM.into()),
@@ -180,7 +191,10 @@ impl Connection {
                 ids::TOPIC_ALIAS_MAXIMUM,
                 settings.topic_alias_maximum.into(),
             ),
-            (ids::SESSION_EXPIRY, self.expiry_s),
+            (
+                ids::SESSION_EXPIRY,
+                expiry_s.min(settings.max_session_expiry_s),
+            ),
         ];
         let mut reply = Vec::new();
         for (id, number) in limits {

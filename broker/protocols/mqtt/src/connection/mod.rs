@@ -196,7 +196,7 @@ impl Connection {
                     Reason::ProtocolError,
                     "DISCONNECT cannot prolong a session that ends with it",
                 )?;
-                let expiry_s = expiry_s.map(|it| it.min(self.settings.mqtt.max_session_expiry_s));
+                let expiry_s = expiry_s.map(|asked_s| self.granted_expiry_s(asked_s));
                 self.client.set_goodbye(drops_will, expiry_s);
                 self.plan_notes();
                 self.plan([Step::ReleaseChannel, Step::Leave]);

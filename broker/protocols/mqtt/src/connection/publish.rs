@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use leveret_node::session;
-use leveret_topology::{RetainedLimits, StoredMessage};
+use leveret_topology::{Name, RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::steps::Step;
@@ -39,6 +39,10 @@ pub(super) struct Incoming {
     retain: bool,
     /// The message is only acknowledged, with this reason.
     answer: Option<Reason>,
+    /// An earlier attempt with the same token may have reached some queues.
+    is_resend: bool,
+    /// The store of retained messages is full, so the message is not routed either.
+    is_refused: bool,
 }
 
 #[derive(Default)]
@@ -158,7 +162,6 @@ impl Connection {
             qos: publish.qos,
             id: publish.id,
             token: ROUTED,
-            is_unretained: false,
         };
         let is_staged = publish.retain || publish.qos == 2 || self.publishing.has_staged();
         if !is_staged {
@@ -184,7 +187,7 @@ impl Connection {
             message,
             receipt,
             retain: publish.retain,
-            answer: None,
+            ..Incoming::default()
         });
         self.steps.push_back(if is_staged {
             Step::Stage(incoming)
@@ -310,7 +313,7 @@ impl Connection {
                 }
             }
             Some(token) => {
-                receipt.token = token;
+                (receipt.token, incoming.is_resend) = (token, true);
                 // A resend must not replace a newer retained message. If its topic has none, the
                 // store may have been full. Later resends to that topic then follow it.
                 let (key, again) = (&incoming.message.key, &mut self.publishing.retained_again);
@@ -375,15 +378,13 @@ impl Connection {
         progress: Option<&[u64]>,
         retained: &[StoredMessage],
     ) -> Result<(), Failure> {
-        let (at, missing) = self
+        let (at, may_lack) = self
             .client
             .save_stored(progress, retained, self.retained_limits())?;
         self.hold_until(at);
         self.is_saving = false;
-        if missing.is_some() {
-            self.mark_unretained();
-        }
-        if let Some(key) = missing
+        if may_lack
+            && let Some(key) = self.refuse_unretained()
             && !std::mem::replace(&mut self.publishing.has_logged_limit, true)
         {
             tracing::warn!(
@@ -392,28 +393,41 @@ impl Connection {
                 user = self.client.principal().user.as_str(),
                 client_id = self.client.principal().client_id.as_deref(),
                 routing_key = ?key,
-                "the store of retained messages is full; a message is delivered, but neither \
-                 retained nor acknowledged as a success. Remove retained messages, or raise the \
-                 limits of mqtt.retained_message_store"
+                "the store of retained messages is full; refused a message, which no subscriber \
+                 gets. Remove retained messages, or raise the limits of \
+                 mqtt.retained_message_store"
             );
         }
         Ok(())
     }
 
-    /// Marks the staged messages that the store lacks, unless a later one has removed them.
-    fn mark_unretained(&mut self) {
+    /// Refuses the staged messages that the store lacks, unless a later one has replaced or removed
+    /// them. Returns the key of one.
+    fn refuse_unretained(&mut self) -> Option<Name> {
         let staged = self.steps.iter_mut().map_while(|step| match step {
             Step::Route(incoming) => Some(incoming),
             _ => None,
         });
-        let staged: Vec<_> = staged.filter(|it| it.retain).collect();
-        let mut removed = FxHashSet::default();
-        for incoming in staged.into_iter().rev() {
-            let key = &incoming.message.key;
-            removed.extend(incoming.message.body.is_empty().then(|| key.clone()));
-            incoming.receipt.is_unretained =
-                !removed.contains(key) && !self.client.is_retained(key);
+        let mut staged: Vec<_> = staged.collect();
+        let mut replaced = FxHashSet::default();
+        for incoming in staged.iter_mut().rev().filter(|incoming| incoming.retain) {
+            let message = &incoming.message;
+            if message.body.is_empty() || self.client.has_retained(message) {
+                replaced.insert(message.key.clone());
+            }
+            incoming.is_refused = !replaced.contains(&message.key);
         }
+        // A QoS 2 resend that arrived with its original shares the refusal.
+        let mut refused_ids = FxHashSet::default();
+        for incoming in staged
+            .iter_mut()
+            .filter(|incoming| incoming.receipt.qos == 2)
+        {
+            incoming.is_refused |= refused_ids.contains(&incoming.receipt.id);
+            refused_ids.extend(incoming.is_refused.then_some(incoming.receipt.id));
+        }
+        let refused = staged.iter().find(|incoming| incoming.is_refused)?;
+        Some(refused.message.key.clone())
     }
 
     /// Acts on the refusals among the latest confirms. Call this in each poll.
@@ -447,6 +461,7 @@ impl Connection {
             message, receipt, ..
         } = incoming;
         match incoming.answer {
+            _ if incoming.is_refused => self.sender.refuse(*receipt, incoming.is_resend),
             Some(reason) => self.sender.answer(*receipt, reason),
             None => self.route(
                 *receipt,

@@ -349,7 +349,9 @@ impl Connection {
         } else {
             // This has no effect while a session names the queue. It removes a copy that is
             // imported without its session.
-            if let seconds @ 1..=EXPIRES_S_MAX = settings.max_session_expiry_s {
+            if let seconds @ 1..=EXPIRES_S_MAX = settings.max_session_expiry_s
+                && !settings.keeps_sessions_with_messages
+            {
                 arguments.insert(setting::EXPIRES.argument, i64::from(seconds) * 1000);
             }
             arguments.insert(

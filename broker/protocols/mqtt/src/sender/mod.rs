@@ -24,8 +24,6 @@ pub(crate) struct Receipt {
     pub id: u16,
     /// The message's token in [`Progress::received`].
     pub token: u64,
-    /// The message was to be retained, and the store is full.
-    pub is_unretained: bool,
 }
 
 #[derive(Debug)]
@@ -118,6 +116,18 @@ impl Sender {
         self.send_receipts();
     }
 
+    /// Refuses a publish that was not passed on. Version 3 has no negative acknowledgement, and gets
+    /// none. Its resend counts as a new message, unless an earlier attempt `may_be_routed`.
+    pub fn refuse(&mut self, receipt: Receipt, may_be_routed: bool) {
+        self.has_refusals |= receipt.qos > 0;
+        if receipt.qos == 2 && (self.is_v5() || !may_be_routed) {
+            self.progress.is_changed |= self.progress.received.remove(&receipt.id).is_some();
+        }
+        if self.is_v5() {
+            self.answer(receipt, Reason::QuotaExceeded);
+        }
+    }
+
     /// The number of publishes that are not acknowledged yet.
     #[inline]
     pub fn owed(&self) -> usize {
@@ -149,15 +159,10 @@ impl Sender {
             return;
         };
         owed.awaits_confirm = false;
-        let Receipt {
-            qos,
-            id,
-            token,
-            is_unretained,
-        } = owed.receipt;
+        let Receipt { qos, id, token } = owed.receipt;
         let received = &mut self.progress.received;
         let is_open = qos == 2 && received.get(&id) == Some(&token);
-        let is_refused = qos > 0 && (is_unretained || !is_accepted);
+        let is_refused = qos > 0 && !is_accepted;
         self.has_refusals |= is_refused;
         if !is_refused {
             received.extend(is_open.then_some((id, ROUTED)));

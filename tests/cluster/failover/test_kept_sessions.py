@@ -1,0 +1,62 @@
+"""Without a configured expiry, an MQTT session stays while it has messages, unless the disk is almost full."""
+
+import shutil
+from contextlib import closing
+
+import pytest
+from harness.clock import HostClock
+from harness.cluster import Cluster, ctl, rows
+from harness.federation import until
+from harness.mqtt_wire import MqttWire
+from harness.protocols import enable
+
+pytestmark = pytest.mark.leveret_only
+DAY = 86_400
+
+
+def start(nodes, ahead_hours):
+    for node in nodes:
+        (clock := HostClock(node)).set(ahead_hours)
+        node.boot_id = f"boot-{ahead_hours}"
+        node.settings["leveret.clock_settle_ms"] = 0
+        node.start(clock.prefix, wait=False)
+    for node in nodes:
+        node.wait_serving()
+
+
+def sessions(node):
+    return {row["name"].removeprefix("mqtt-subscription-").removesuffix("qos1") for row in rows(node, "list_queues", "name")}
+
+
+def check_kept_sessions(nodes):
+    for node in nodes:
+        enable(node)
+    start(nodes, 0)
+    first, last = nodes[0], nodes[-1]
+    clients = [("oldest", 4, DAY), ("newer", 4, DAY), ("resumed", 4, DAY), ("week", 5, 7 * DAY), ("day", 5, DAY), ("empty", 4, DAY)]
+    for name, version, expiry_s in clients:
+        MqttWire(first, name, expiry_s, version=version).subscribe("unused" if name == "empty" else "news").leave()
+    assert MqttWire(first, "").publish("news", b"kept") == 0
+    for node in nodes:
+        node.stop()
+    start(nodes, 48)
+    until(lambda: not sessions(first) & {"day", "empty"}, "the expired and the empty session have ended")
+    back = [MqttWire(first, "resumed", DAY, version=4), MqttWire(first, "week", DAY)]
+    assert [(client.is_resumed, client.receive(ack=False).body) for client in back] == [(1, b"kept")] * 2
+    assert sessions(first) == {"oldest", "newer", "resumed", "week"}
+
+    ctl(last, "set_disk_free_limit", str(shutil.disk_usage(last.data_dir).free * 2 // 3))
+    until(lambda: last.log().count("ended the MQTT session") == 2, "the kept sessions have ended")
+    ended = [line for line in last.log().splitlines() if "ended the MQTT session" in line]
+    assert "oldest" in ended[0] and "newer" in ended[1]
+    assert sessions(last) == {"resumed", "week"}
+
+
+def test_session_with_messages_outlasts_a_day_and_gives_way_to_the_disk(launch):
+    with launch("node") as node:
+        check_kept_sessions([node])
+
+
+def test_kept_sessions_in_a_cluster(pytestconfig, tmp_path):
+    with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path, 3, **{"cluster.queue_groups": 3})) as cluster:
+        check_kept_sessions(cluster.nodes)
