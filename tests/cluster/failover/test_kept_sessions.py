@@ -45,7 +45,7 @@ def check_kept_sessions(nodes):
     assert [(client.is_resumed, client.receive(ack=False).body) for client in back] == [(1, b"kept")] * 2
     assert sessions(first) == {"oldest", "newer", "resumed", "week"}
 
-    ctl(last, "set_disk_free_limit", str(shutil.disk_usage(last.data_dir).free * 2 // 3))
+    ctl(last, "set_disk_free_limit", str(shutil.disk_usage(last.data_dir).total))
     until(lambda: last.log().count("ended the MQTT session") == 2, "the kept sessions have ended")
     ended = [line for line in last.log().splitlines() if "ended the MQTT session" in line]
     assert "oldest" in ended[0] and "newer" in ended[1]

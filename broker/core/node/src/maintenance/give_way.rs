@@ -17,8 +17,6 @@ use crate::queues::Yielding;
 use crate::replicas::rpc::kind;
 use crate::{Base, QueueReports, ResourceMonitor, Storage, VhostBytes};
 
-/// The disk is short within this many segments of the alarm, plus the writes of [`LEAD_TIME`].
-const MARGIN_SEGMENTS: u64 = 2;
 /// The time that it may take to drop letters and to free their segments.
 const LEAD_TIME: Duration = Duration::from_secs(2);
 /// The pause after a check that has found the disk short for other reasons.
@@ -69,7 +67,7 @@ impl GiveWay {
     pub(super) fn run(&mut self) {
         self.relieve_vhosts();
         self.measure_writes();
-        let is_short = self.base.bodies().compactor().headroom() < self.margin_bytes();
+        let is_short = self.base.is_disk_short(self.lead_bytes);
         // A backup's pins keep the segments, whatever is dropped.
         let may_help = self.base.bodies().pins().is_empty();
         if is_short && may_help && self.idle_since.is_none_or(|at| at.age() >= IDLE_PAUSE) {
@@ -89,7 +87,7 @@ impl GiveWay {
     }
 
     fn margin_bytes(&self) -> u64 {
-        MARGIN_SEGMENTS * self.base.config.journal.segment_size_bytes + self.lead_bytes
+        self.base.disk_margin_bytes() + self.lead_bytes
     }
 
     /// Adds up the expendable bytes of `reports` by `key`.

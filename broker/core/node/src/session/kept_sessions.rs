@@ -56,7 +56,7 @@ impl Sweeps {
         }
         let (parts, kept) = (Arc::clone(parts), Arc::clone(&self.kept));
         leveret_host::spawn_blocking(move || {
-            if parts.is_disk_short() {
+            if parts.base.is_disk_short(0) {
                 parts.end_oldest_kept_session();
             }
             overdue.retain(|next| leads && !kept.lock().contains(&next.session.owner));
@@ -74,7 +74,7 @@ impl Sweeps {
 impl Sessions {
     /// Ends the session that has been kept for its messages the longest, and returns whether there
     /// was one. Blocks.
-    pub(crate) fn end_oldest_kept_session(&self) -> bool {
+    fn end_oldest_kept_session(&self) -> bool {
         let mut overdue = self.overdue_sessions();
         overdue.sort_by_key(|next| next.session.left_ms);
         for next in overdue.iter().take(EXAMINED_MAX) {
@@ -96,13 +96,6 @@ impl Sessions {
             }
         }
         false
-    }
-
-    /// Whether the free space is below twice the limit of the disk alarm. Blocks on a stalled disk.
-    fn is_disk_short(&self) -> bool {
-        let limit_bytes = self.base.alarms().limits().disk_bytes();
-        let space = self.base.store.journal().space();
-        space.is_ok_and(|space| space.available_bytes < limit_bytes.saturating_mul(2))
     }
 
     fn overdue_sessions(&self) -> Vec<Overdue> {
