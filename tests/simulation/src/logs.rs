@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
+use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::version::Version;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -12,6 +14,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use crate::checks::{ledger, raft};
 use crate::kernel::{self, Process};
 use crate::trace;
+use crate::world::Plan;
 
 /// Characters of a message that name it in the coverage report.
 const NAME_CHARS: usize = 80;
@@ -27,6 +30,21 @@ thread_local! {
     /// How often each node has logged its own disk alarm.
     static DISK_ALARMS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
     static FIRST_MEMBER_MS: Cell<u64> = const { Cell::new(u64::MAX) };
+    /// When a node last raised its data version to one that keeps messages by default.
+    static KEEPS_MESSAGES_MS: Cell<u64> = const { Cell::new(u64::MAX) };
+}
+
+/// When the last node began to keep messages by default, or `None` if all did from the start.
+pub(crate) fn keeps_messages_since_ms(plan: &Plan) -> Option<u64> {
+    (!ClusterFeature::KeptMessages.is_in(plan.version)).then(|| KEEPS_MESSAGES_MS.get())
+}
+
+fn record_data_version(fields: &str) {
+    let version = fields.trim().strip_prefix("version=");
+    let version = version.and_then(|text| text.parse::<Version>().ok());
+    if version.is_some_and(|version| ClusterFeature::KeptMessages.is_in(version)) {
+        KEEPS_MESSAGES_MS.set(kernel::now_ms());
+    }
 }
 
 /// When a node first ran as a member of a cluster. A standalone node serves until then, however long
@@ -124,6 +142,9 @@ impl Subscriber for Logs {
             if clause == "publishers are blocked" || clause.starts_with("this node has a resource")
             {
                 record_disk_alarm(&line.fields);
+            }
+            if clause == "raised the data version" {
+                record_data_version(&line.fields);
             }
             if clause == "snapshot received" {
                 record_snapshot(&line.fields);

@@ -90,6 +90,7 @@ names! {
     NotStale = "a node sends a delivery that it has lost to another consumer",
     OneWayLink = "a node that can connect to its peers stays cut off",
     OnlyDisconnected = "the consumer of a temporary queue is cancelled instead of disconnected",
+    OnlyStuckGivesWay = "a dead letter is dropped although its target would take it",
     Order = "messages are out of order",
     Prefetch = "a consumer gets more than its prefetch count",
     PublisherSequence = "a publisher's sequence is wrong",
@@ -102,6 +103,7 @@ names! {
     RefusalFinal = "a refused message is delivered",
     RefusalOverLimit = "a message is refused by a queue within its limit",
     Reject = "a message is discarded without a reject",
+    RemovalAsked = "a message is lost by a removal that no request or setting asked for",
     RemovalOfReady = "a rule removes a message that is not ready",
     RepeatFlag = "a message is repeated without the redelivered flag",
     ReplicasEqual = "replicas differ",
@@ -125,14 +127,25 @@ names! {
 }
 
 names! {
-    /// How a message's way through a chain has ended, within the guarantees.
-    End, "end: ":
-    Consumed = "consumed",
-    Deleted = "deleted with its queue",
-    Discarded = "discarded by a rule",
-    Purged = "purged",
-    Refused = "a dead letter refused by its target",
-    Unroutable = "unroutable",
+    /// The request or setting that has ended a message's way through a chain.
+    Cause, "cause: ":
+    Ack = "an ack",
+    AtMostOnce = "dead-letter-strategy at-most-once",
+    AutoDelete = "auto-delete",
+    Delete = "a delete of its queue",
+    DeliveryLimit = "delivery-limit",
+    Expiration = "expiration",
+    Expires = "expires",
+    MaxLength = "a length limit",
+    MessageTtl = "message-ttl or max-age",
+    NonDurable = "a dead letter of a non-durable queue",
+    NotMandatory = "an unroutable publish that is not mandatory",
+    OldVersion = "the rules before the finalize",
+    Purge = "a purge or a delete of chosen messages",
+    Reject = "a reject",
+    StuckOverLimit = "a length limit on stuck letters",
+    StuckWithoutSpace = "a TTL or length limit, when stuck letters take the last space",
+    Unsubscribed = "the end of the binding or queue that a publish was for",
 }
 
 names! {

@@ -24,6 +24,8 @@ pub(crate) struct Faults {
     pub(super) standalone_until_ms: u64,
     /// When a node first ran as a member. Faults can put that long after the operator's attempt.
     pub(super) member_since_ms: u64,
+    /// When the last node raised its data version to 10 or more. `None` if the run began with it.
+    pub(super) keeps_messages_since_ms: Option<u64>,
     /// Cluster version 7 has applied from the start.
     pub(super) starts_with_version_7: bool,
     /// Leaders have handed their notes over from the start.
@@ -41,6 +43,7 @@ impl Faults {
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
+            keeps_messages_since_ms: crate::logs::keeps_messages_since_ms(world.plan()),
             member_since_ms: crate::logs::first_member_ms(),
             starts_with_version_7: world.plan().starts_with(V7),
             starts_with_notes: world.plan().starts_with(V7 + 1),
@@ -71,6 +74,14 @@ impl Faults {
             settled_ms = end_ms;
         }
         settled_ms
+    }
+
+    /// Whether a node may have taken a disk or the virtual host for nearly full at this time.
+    pub(super) fn may_lack_space(&self, at_ms: u64) -> bool {
+        self.disturbances.iter().any(|fault| {
+            fault.kind == DisturbanceKind::ShortSpace
+                && (fault.from_ms..=self.settled_ms(fault.until_ms)).contains(&at_ms)
+        })
     }
 
     /// Whether a connection that its client ended at `ended_ms` is gone from the broker at `at_ms`.

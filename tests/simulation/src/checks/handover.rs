@@ -1,16 +1,18 @@
 //! The rule for handing a message on: the source keeps it until the destination has it, or until a
 //! rule of the destination refuses it.
 //!
-//! Only an at-most-once dead letter ends at a refusal. A publish, a due message and such a letter
-//! end where nothing is bound. Every other source keeps the message.
+//! A handover ends without a destination only for a [`Cause`]. A dead letter that its queue need not
+//! keep ends at a refusal. Such a letter, and a publish that is not mandatory, end where nothing is
+//! bound, also after a delay. Every other source keeps the message.
 
 use std::cell::LazyCell;
 
 use leveret_queue::account::Reason;
 
 use super::ledger::{MessageCopy, Step};
-use super::{Checker, MessageId, Verdict};
-use crate::workload::topology::{Entry, Inlet, Outlet, QueueId, Stage};
+use super::{Cause, Checker, MessageId, Verdict};
+use crate::workload::rules::Rules;
+use crate::workload::topology::{Entry, Inlet, Kind, Outlet, QueueId, Stage};
 
 /// A period in which a source offered a message to a queue.
 pub(super) struct Handover {
@@ -20,19 +22,22 @@ pub(super) struct Handover {
     pub(super) is_publish: bool,
     /// The source is a shovel or link, which keeps a message that is refused and dead-lettered.
     is_move: bool,
-    ends_if_refused: bool,
-    ends_if_unroutable: bool,
+    /// The source is a delay queue.
+    is_due: bool,
+    ends_if_refused: Option<Cause>,
+    ends_if_unroutable: Option<Cause>,
 }
 
 impl Handover {
-    fn publish(from_ms: u64, until_ms: Option<u64>) -> Handover {
+    fn publish(from_ms: u64, until_ms: Option<u64>, ends_if_unroutable: Option<Cause>) -> Handover {
         Handover {
             from_ms,
             until_ms: until_ms.unwrap_or(u64::MAX),
             is_publish: true,
             is_move: false,
-            ends_if_refused: false,
-            ends_if_unroutable: true,
+            is_due: false,
+            ends_if_refused: None,
+            ends_if_unroutable,
         }
     }
 }
@@ -41,7 +46,7 @@ impl Checker<'_> {
     /// The handovers that can have brought the message to `stage`, or have ended there.
     pub(super) fn handovers(&self, id: MessageId, stage: Stage) -> Vec<Handover> {
         let (queue, is_inlet) = match stage {
-            Stage::Link(_) => return self.publishes(id),
+            Stage::Link(_) => return self.publishes(id, stage),
             Stage::Inlet(queue) => (queue, true),
             Stage::Queue(queue) => (queue, false),
         };
@@ -54,10 +59,10 @@ impl Checker<'_> {
             None if self.topology.routes[route].entry == Entry::Federated => {
                 self.routed_from(id, Stage::Link(route))
             }
-            None => self.publishes(id),
+            None => self.publishes(id, stage),
             Some(Outlet::DeadLetters) => self.dead_letters(id, queue - 1),
             Some(Outlet::Worker) => self.forwards(id, queue - 1),
-            // A shovel takes an alternate exchange for a route.
+            // Below version 10, a shovel takes an alternate exchange for a route.
             Some(Outlet::Shovel { .. }) if inlet == Inlet::Alternate => {
                 self.routed_from(id, Stage::Queue(queue - 1))
             }
@@ -70,11 +75,26 @@ impl Checker<'_> {
         handovers
     }
 
-    fn publishes(&self, id: MessageId) -> Vec<Handover> {
-        let publishes = self.history.messages[id].publishes.iter();
+    fn publishes(&self, id: MessageId, stage: Stage) -> Vec<Handover> {
+        let message = &self.history.messages[id];
+        let cause = if message.is_mandatory {
+            self.may_miss_publish(stage).then_some(Cause::Unsubscribed)
+        } else {
+            Some(Cause::NotMandatory)
+        };
+        let publishes = message.publishes.iter();
         publishes
-            .map(|it| Handover::publish(it.at_ms, it.reply.map(|(ms, _)| ms)))
+            .map(|publish| Handover::publish(publish.at_ms, publish.reply.map(|(ms, _)| ms), cause))
             .collect()
+    }
+
+    /// Whether a mandatory publish can be confirmed while `stage` is absent: another chain has taken
+    /// it, or its queue has ended after the routing.
+    fn may_miss_publish(&self, stage: Stage) -> bool {
+        let queue = &self.topology.queues[self.topology.queue_of(stage)];
+        let route = &self.topology.routes[self.topology.route_of(stage)];
+        let may_end = queue.may_end() || queue.kind == Kind::NonDurable;
+        !matches!(stage, Stage::Inlet(_)) && (route.entry != Entry::Inlet || may_end)
     }
 
     fn forwards(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
@@ -82,7 +102,7 @@ impl Checker<'_> {
         let settled = deliveries.filter(|it| it.queue == source && !it.is_refused);
         settled
             .filter_map(|it| it.settlement.filter(|it| it.verdict == Verdict::Forward))
-            .map(|it| Handover::publish(it.at_ms, it.committed_ms))
+            .map(|it| Handover::publish(it.at_ms, it.committed_ms, Some(Cause::NotMandatory)))
             .collect()
     }
 
@@ -95,44 +115,60 @@ impl Checker<'_> {
     /// The handovers of a delay queue, a shovel or a link, which all retry after a refusal.
     fn routed_from(&self, id: MessageId, source: Stage) -> Vec<Handover> {
         let handover = |copy: &MessageCopy| {
+            let discarded_ms = copy.discard.map(|(ms, _)| ms);
             let sent_ms = copy.deliveries.first().copied();
+            let from_ms = discarded_ms.into_iter().chain(sent_ms).min()?;
+            let until_ms = self.gone_ms(copy);
+            let ends_if_unroutable = match source {
+                // A link only serves the bindings that its exchange has.
+                Stage::Link(_) => Some(Cause::Unsubscribed),
+                Stage::Queue(_) => self.old_version(from_ms, until_ms),
+                Stage::Inlet(_) => self.cause_to_drop_due(id, copy),
+            };
             Some(Handover {
-                from_ms: copy
-                    .discard
-                    .map(|it| it.0)
-                    .into_iter()
-                    .chain(sent_ms)
-                    .min()?,
-                until_ms: self.gone_ms(copy),
+                from_ms,
+                until_ms,
                 is_publish: false,
                 is_move: !matches!(source, Stage::Inlet(_)),
-                ends_if_refused: false,
-                ends_if_unroutable: true,
+                is_due: matches!(source, Stage::Inlet(_)),
+                ends_if_refused: None,
+                ends_if_unroutable,
             })
         };
         let copies = self.ledger.copies_of(id, source);
         copies.filter_map(handover).collect()
     }
 
+    /// A delay queue keeps an unroutable message if its source would have.
+    fn cause_to_drop_due(&self, id: MessageId, copy: &MessageCopy) -> Option<Cause> {
+        let before = self.handovers(id, copy.stage);
+        let published_ms = self.history.messages[id].published_ms();
+        (before.iter().find_map(|source| source.ends_if_unroutable))
+            .or_else(|| self.old_version(published_ms, copy.admitted_ms))
+    }
+
     fn dead_letters(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
         let before = LazyCell::new(|| self.handovers(id, Stage::Queue(source)));
         let handover = |copy: &MessageCopy| {
             let (from_ms, until_ms) = (copy.discard?.0, self.gone_ms(copy));
-            let rules = self.rules(source, from_ms, until_ms);
-            let ends = rules.iter().any(|it| !it.keeps_dead_letters());
+            let mut rules = self.rules(source, from_ms, until_ms).into_iter();
+            let cause =
+                rules.find_map(|rules| self.cause_to_drop(source, &rules, from_ms, until_ms));
             let mut handover = Handover {
                 from_ms,
                 until_ms,
                 is_publish: false,
                 is_move: false,
-                ends_if_refused: ends,
-                ends_if_unroutable: ends,
+                is_due: false,
+                ends_if_refused: cause,
+                ends_if_unroutable: cause,
             };
-            // A message that is passed on keeps the rule of its source.
+            // A message that is passed on is also kept as its previous source kept it.
             if copy.is_passed_on && self.faults.starts_with_version_7 && !before.is_empty() {
-                let is_own = |it: &Handover| it.is_publish || it.ends_if_refused;
-                handover.ends_if_refused = before.iter().any(is_own);
-                handover.ends_if_unroutable = before.iter().any(|it| it.ends_if_unroutable);
+                let is_own = |from: &Handover| from.is_publish || from.ends_if_refused.is_some();
+                let needs_no_route = |from: &Handover| is_own(from) || from.is_due || from.is_move;
+                handover.ends_if_refused = cause.filter(|_| before.iter().any(is_own));
+                handover.ends_if_unroutable = cause.filter(|_| before.iter().any(needs_no_route));
             }
             Some(handover)
         };
@@ -140,33 +176,37 @@ impl Checker<'_> {
         copies.filter_map(handover).collect()
     }
 
-    /// Whether the message has ended because `queue` refused it for its length limit.
-    pub(super) fn ends_refused(&self, id: MessageId, queue: QueueId) -> bool {
-        let removals = self.ledger.removals_of(id, Stage::Queue(queue));
+    /// The cause for which the message has ended when `stage` refused it for its length limit.
+    pub(super) fn ends_refused(&self, id: MessageId, stage: Stage) -> Option<Cause> {
+        let removals = self.ledger.removals_of(id, stage);
         let mut refusals =
             removals.filter(|it| it.step == Step::Refused && it.reason == Reason::MaxLen);
-        refusals.any(|refusal| {
+        refusals.find_map(|refusal| {
             // From version 7, a source keeps what `reject-publish-dlx` cannot pass on at the moment.
-            let rules = self.rules(queue, refusal.at_ms, refusal.at_ms);
-            let mut handovers = self.handovers(id, Stage::Queue(queue)).into_iter();
-            (rules.iter().any(|it| !it.dead_letters_refusals())
-                || !self.faults.starts_with_version_7)
-                && handovers.any(|it| it.ends_if_refused && it.from_ms <= refusal.at_ms)
+            let rules = self.rules_of(stage, refusal.at_ms, refusal.at_ms);
+            if self.faults.starts_with_version_7 && rules.iter().all(Rules::dead_letters_refusals) {
+                return None;
+            }
+            let handovers = self.handovers(id, stage).into_iter();
+            let mut earlier = handovers.filter(|handover| handover.from_ms <= refusal.at_ms);
+            earlier.find_map(|handover| handover.ends_if_refused)
         })
     }
 
-    /// Whether the message has ended because nothing was bound where `stage` should have been.
-    pub(super) fn ends_unroutable(&self, id: MessageId, stage: Stage) -> bool {
+    /// The cause for which the message has ended when nothing was bound in place of `stage`.
+    pub(super) fn ends_unroutable(&self, id: MessageId, stage: Stage) -> Option<Cause> {
+        if !self.is_absent(stage, 0, u64::MAX) {
+            return None;
+        }
         let is_kept = |it: &MessageCopy| it.stored_ms.is_some() && !self.ledger.has_vanished(it);
         let has_arrived = |handover: &Handover| {
             let mut copies = self.ledger.copies_of(id, stage);
             copies.any(|it| is_kept(it) && !(it.is_passed_on && handover.is_move))
         };
-        self.is_absent(stage, 0, u64::MAX)
-            && self.handovers(id, stage).iter().any(|it| {
-                it.ends_if_unroutable
-                    && self.is_absent(stage, it.from_ms, it.until_ms)
-                    && !has_arrived(it)
-            })
+        let handovers = self.handovers(id, stage).into_iter();
+        let mut unroutable = handovers.filter(|handover| {
+            self.is_absent(stage, handover.from_ms, handover.until_ms) && !has_arrived(handover)
+        });
+        unroutable.find_map(|handover| handover.ends_if_unroutable)
     }
 }

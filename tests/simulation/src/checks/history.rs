@@ -102,6 +102,8 @@ pub(crate) struct Message {
     /// The size of a further header, in a message that is mostly headers.
     pub(crate) context_bytes: usize,
     pub(crate) is_transient: bool,
+    /// Each of its publishes had AMQP 0-9-1's `mandatory` flag.
+    pub(crate) is_mandatory: bool,
     /// With 0, the message lacks the property.
     pub(crate) priority: u8,
     /// The value of each of [`KEY_HEADERS`].

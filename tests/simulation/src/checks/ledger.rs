@@ -137,6 +137,8 @@ pub(super) struct Removal {
     /// A rule has removed the copy before, for the same reason; or a deposed leader repeats a purge
     /// that its successor has answered.
     pub(super) is_repeat: bool,
+    /// The queue has dropped the copy as a stuck letter.
+    pub(super) has_given_way: bool,
     /// The node may have run on a copy of its disk from when it was the only member.
     pub(super) is_on_lone_copy: bool,
 }
@@ -174,6 +176,8 @@ struct Machine {
     overhead_from: Option<Seq>,
     /// Set from a takeover from another node until the machine serves or applies an entry.
     displaced: Option<Displaced>,
+    /// The stuck letter that leaves next.
+    giving_way: Option<Seq>,
 }
 
 /// The part of the ledger that a takeover has replaced. A node that returns from a partition can
@@ -597,6 +601,7 @@ impl Change<'_> {
                     copy.discard.get_or_insert((at_ms, reason));
                 }
             }
+            Event::GaveWay(seq) => self.machine.giving_way = Some(seq),
             Event::Left(seqs, reason) => {
                 self.ledger.lifetimes[self.lifetime].has_uncertain_size |=
                     reason == Reason::Damaged;
@@ -730,6 +735,7 @@ impl Change<'_> {
             },
             passes_older: false,
             is_repeat: false,
+            has_given_way: false,
             is_on_lone_copy: super::raft::is_lone_copy(self.node),
         }
     }
@@ -742,6 +748,7 @@ impl Change<'_> {
         let copy = &copies[id];
         let removal = Removal {
             state: Some(state),
+            has_given_way: self.machine.giving_way == Some(seq),
             passes_older: reason == Reason::MaxLen
                 && older.any(|(_, it)| {
                     let older = &copies[it.0];
@@ -752,6 +759,7 @@ impl Change<'_> {
                     && self.ledger.newest_machines.get(&self.stage) > Some(&self.machine.number),
             ..self.removal(copy.message, copy.body_bytes, reason, step(id))
         };
+        self.machine.giving_way = None;
         self.add(removal);
         match reason {
             Reason::Acknowledged => self.note(seq, Action::Acked),

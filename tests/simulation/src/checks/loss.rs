@@ -1,15 +1,15 @@
 //! Each confirmed message is consumed, still stored, or removed by an event that the model accepts.
 //!
 //! This module follows a message along each chain to the event that ended its way.
-//! [`super::removals`] judges whether that event had a true reason. No excuse covers a queue or a
-//! run: each needs an event of that very message.
+//! [`super::causes`] names the request or setting behind that event, and [`super::removals`] judges
+//! whether it was true. No excuse covers a queue or a run: each needs an event of that very message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_queue::account::Reason;
 
-use super::ledger::{MessageCopy, Removal, Step};
-use super::{Check, Checked, Checker, Delivery, End, Excuse, MessageId, Outcome};
+use super::ledger::MessageCopy;
+use super::{Cause, Check, Checked, Checker, Delivery, Excuse, MessageId, Outcome};
 use crate::workload::topology::{Chain, Entry, Inlet, LONG_MS, Queue, QueueId, Stage};
 
 /// The age at which a message with a short delay can wait only because of a wrong clock.
@@ -18,7 +18,7 @@ const OVERDUE_MS: u64 = 40_000;
 /// Where a message is in a chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    Ended(End),
+    Ended(Cause),
     Excused(Excuse),
     /// It waits in the delayed exchange of this queue beyond the end of the run.
     Delayed(QueueId),
@@ -37,12 +37,21 @@ impl Checker<'_> {
             };
             let _ = check.judge(true);
             match fate {
-                Fate::Ended(end) => crate::trace::reached(end.name()),
+                Fate::Ended(cause) => {
+                    let _ = Check::RemovalAsked.judge(true);
+                    crate::trace::reached(cause.name());
+                }
                 Fate::Excused(excuse) => drop(excuse.covers(true)),
                 Fate::Delayed(_) => {}
                 Fate::Missing(queue) => {
                     let ids = fates.iter().filter(|it| it.1 == fate).map(|it| it.0);
-                    return Err(self.violation(check, queue, &Vec::from_iter(ids)));
+                    let ids = Vec::from_iter(ids);
+                    return Err(match self.last_removal(id, queue) {
+                        Some(removal) => self
+                            .violation(Check::RemovalAsked, queue, &ids)
+                            .with(removal),
+                        None => self.violation(check, queue, &ids),
+                    });
                 }
             }
         }
@@ -172,7 +181,7 @@ impl Checker<'_> {
         for at in chain.clone() {
             let queue = &self.topology.queues[at];
             if self.is_consumed(id, at) {
-                return Fate::Ended(End::Consumed);
+                return Fate::Ended(Cause::Ack);
             }
             if self.stages(at).any(is_in) {
                 last = at;
@@ -181,7 +190,7 @@ impl Checker<'_> {
             let has_passed = queue.is_stream() && self.has_reached(id, at + 1..chain.end);
             match self.stages(at).find_map(|stage| self.end_in(id, stage)) {
                 Some(_) if has_passed => continue,
-                Some(end) => return Fate::Ended(end),
+                Some(cause) => return Fate::Ended(cause),
                 None => {}
             }
             let is_waiting = |it: &MessageCopy| self.ledger.is_stored(it);
@@ -197,7 +206,7 @@ impl Checker<'_> {
                     return self.excuse(id, chain.start..at + 1, last);
                 }
                 if queue.outlet.is_none() {
-                    return Fate::Ended(End::Consumed);
+                    return Fate::Ended(Cause::Ack);
                 }
             }
         }
@@ -224,52 +233,15 @@ impl Checker<'_> {
             || Excuse::WrongTime.covers(self.faults.may_have_wrong_time && is_overdue())
     }
 
-    /// How the message has ended in `stage`, or on the way into it.
-    fn end_in(&self, id: MessageId, stage: Stage) -> Option<End> {
+    /// The cause for which the message has ended in `stage`, or on the way into it.
+    fn end_in(&self, id: MessageId, stage: Stage) -> Option<Cause> {
         let mut removals = self.ledger.removals_of(id, stage);
-        if let Some(end) = removals.find_map(|it| self.end_by(it)) {
-            Some(end)
-        } else if self
-            .ledger
-            .copies_of(id, stage)
-            .any(|it| self.is_deleted(it))
-        {
-            Some(End::Deleted)
-        } else if matches!(stage, Stage::Queue(queue) if self.ends_refused(id, queue)) {
-            Some(End::Refused)
-        } else {
-            self.ends_unroutable(id, stage).then_some(End::Unroutable)
-        }
-    }
-
-    fn end_by(&self, removal: &Removal) -> Option<End> {
-        let Step::Left(copy) = removal.step else {
-            return None;
-        };
-        match removal.reason {
-            Reason::Purged => Some(End::Purged),
-            Reason::Acknowledged | Reason::Moved | Reason::Damaged => None,
-            _ => {
-                let (since_ms, _) = self.ledger.copies[copy].discard?;
-                let rules = self.rules_of(removal.stage, since_ms, removal.at_ms);
-                let is_final = rules.iter().any(|it| !it.has_dead_letters);
-                is_final.then_some(End::Discarded)
-            }
-        }
-    }
-
-    /// Whether the copy went with its queue. A queue that ends by itself still owes its dead letters.
-    fn is_deleted(&self, copy: &MessageCopy) -> bool {
-        let lifetime = &self.ledger.lifetimes[copy.lifetime];
-        let Some(at_ms) = lifetime.deleted_ms else {
-            return false;
-        };
-        let is_owed = |(since_ms, _)| {
-            !self.is_requested(lifetime, at_ms)
-                && self.earliest_end_ms(lifetime, at_ms) > Some(since_ms)
-        };
-        // A leader that has not learned of the deletion still settles the dead letters that it drops.
-        copy.left_ms.is_none_or(|ms| ms >= at_ms) && !copy.discard.is_some_and(is_owed)
+        let mut copies = self.ledger.copies_of(id, stage);
+        removals
+            .find_map(|removal| self.cause_of_leaving(id, removal))
+            .or_else(|| copies.find_map(|copy| self.cause_of_deletion(copy)))
+            .or_else(|| self.ends_refused(id, stage))
+            .or_else(|| self.ends_unroutable(id, stage))
     }
 
     /// The fate of a message that has not ended in `queues`, and was last seen at `last`.

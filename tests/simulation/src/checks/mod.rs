@@ -4,6 +4,7 @@
 //! queues' events. [`raft`] also looks inside the nodes.
 
 mod catalog;
+mod causes;
 mod faults;
 mod handover;
 mod history;
@@ -27,7 +28,7 @@ mod tests;
 mod timeouts;
 mod timing;
 
-pub(crate) use catalog::{Check, End, Excuse};
+pub(crate) use catalog::{Cause, Check, Excuse};
 pub(crate) use faults::Faults;
 pub(crate) use history::{
     ConnectionId, ConnectionRecord, Delivery, History, Message, MessageId, OUTCOMES, Outcome,
@@ -41,11 +42,11 @@ use crate::world::Stored;
 /// The removals of one message in one queue that a failure lists.
 const LISTED_REMOVALS_MAX: usize = 6;
 
-/// The coverage names that a long run must reach: every check, and every way in which a message ends.
+/// The coverage names that a long run must reach: every check, and every cause that ends a message.
 pub(crate) fn expected() -> Vec<String> {
     let checks = Check::ALL.iter().map(|it| it.name());
-    let ends = End::ALL.iter().map(|it| it.name());
-    checks.chain(ends).map(str::to_owned).collect()
+    let causes = Cause::ALL.iter().map(|cause| cause.name());
+    checks.chain(causes).map(str::to_owned).collect()
 }
 
 #[derive(Debug)]

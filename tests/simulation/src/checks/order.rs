@@ -95,7 +95,9 @@ impl Checker<'_> {
                 match outlet {
                     // A stream has no flag that would distinguish a repeated dead letter.
                     Outlet::DeadLetters => {
+                        // A kept letter is retried after the exchange is back, beside new ones.
                         is_fifo
+                            && !source.may(|rules| !rules.has_dead_letters)
                             && message.expiration_ms.is_none()
                             && (is_calm || !queue.is_stream())
                     }

@@ -13,6 +13,8 @@
 //! - A refusal, if the queue would have been over a limit, and no consumer had free slots for all
 //!   waiting messages.
 //! - A removal at the delivery limit, if clients have seen more deliveries than that limit.
+//! - The drop of a stuck letter, if the queue's letters were over a limit, or if a TTL or a limit had
+//!   removed it and space was short.
 //! - An ack or a reject, if a client sent it, and not in a refused transaction.
 //! - A purge, if a request was in flight and no consumer held the message.
 //! - A queue's deletion, if a request was in flight, or the queue had no consumer for its
@@ -76,6 +78,7 @@ impl Checker<'_> {
             (Step::Left(copy), reason) => {
                 let copy = &self.ledger.copies[copy];
                 match reason {
+                    _ if removal.has_given_way => self.judge_giving_way(id, copy, removal),
                     Reason::Acknowledged | Reason::Moved => self.judge_ack(id, copy, removal),
                     Reason::Purged if removal.is_repeat => Ok(()),
                     Reason::Purged => self.judge_purge(removal),
@@ -226,7 +229,10 @@ impl Checker<'_> {
     /// The length that a limit of these rules applies to.
     fn length(&self, removal: &Removal, rules: &Rules, more: &[State]) -> (u64, u64) {
         let mut states = [&[State::Waiting], more].concat();
-        states.extend(rules.keeps_dead_letters().then_some(State::DeadLetter));
+        // The ledger cannot tell the stuck letters, which count, from those in flight.
+        let queue = &self.topology.queues[self.topology.queue_of(removal.stage)];
+        let counts_letters = rules.refuses() && queue.may_keep_dead_letters();
+        states.extend(counts_letters.then_some(State::DeadLetter));
         // Reading a stream removes nothing.
         states.extend(self.is_stream(removal.stage).then_some(State::Unacked));
         let (messages, body_bytes) = removal.length.of(&states);

@@ -104,10 +104,10 @@ impl Fault {
 
     /// Leaves less free space than the alarm's limit, or none.
     pub(super) async fn fill_disk(&mut self) {
-        let (nodes, free) = (
-            self.some_nodes(),
-            self.random.choose([0, 1 << 20, 30 << 20]),
-        );
+        /// Just above the default of `disk_free_limit`, where stuck letters give way.
+        const NEAR_ALARM_BYTES: u64 = 50_200_000;
+        let nodes = self.some_nodes();
+        let free = self.random.choose([0, 1 << 20, 30 << 20, NEAR_ALARM_BYTES]);
         self.world
             .note(format_args!("fault: {free} bytes free on {nodes:?}"));
         for &node in &nodes {

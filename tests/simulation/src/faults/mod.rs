@@ -250,7 +250,11 @@ impl Fault {
         self.world.reached(&format!("fault: {name}"));
         // The world records the ends of processes by itself.
         let is_exit = matches!(self.kind, Kind::Kill | Kind::Restart);
-        let _disturbing = (!is_exit).then(|| self.world.disturb(None, DisturbanceKind::Other));
+        let disturbance = match self.kind {
+            Kind::FullDisk => DisturbanceKind::ShortSpace,
+            _ => DisturbanceKind::Other,
+        };
+        let _disturbing = (!is_exit).then(|| self.world.disturb(None, disturbance));
         match self.kind {
             Kind::Kill => self.end_process(World::crash).await,
             Kind::PowerCut => self.end_process(World::cut_power).await,

@@ -105,7 +105,8 @@ impl Operator {
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
             // The versions of the releases since 0.2.0.
-            let initial = random.choose([version::V5, version::V6, version::V7, version::V7 + 1]);
+            let initial = random.between(version::V5.into(), (version::NEWEST - 1).into());
+            let initial = initial as version::Version;
             plan.version = initial;
             version::set_initial(initial);
         }

@@ -3,7 +3,7 @@
 //! Features combine freely. `docs/internals/simulation.md` lists the exceptions, with their reasons.
 
 use super::features::{Feature, Features};
-use super::rules::{KeyRules, Overflow, Precedence, Rate, Rules, Timeout};
+use super::rules::{KeyRules, Overflow, Precedence, Rate, Rules, Strategy, Timeout};
 use super::topology::{
     Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, QueueId, Route, Topology,
 };
@@ -327,11 +327,9 @@ impl Draw<'_> {
         if is_fed && rules.has_dead_letters && self.uses(Feature::SecondHops, 2) {
             rules.max_length = Some(self.random.between(0, 3));
             rules.overflow = Some(Overflow::RejectToDeadLetters);
-        } else if rules.has_dead_letters && self.uses(Feature::DeadLettersAtLeastOnce, 2) {
-            rules.is_at_least_once = true;
-            if !self.random.one_in(8) {
-                rules.overflow = Some(Overflow::Reject);
-            }
+        }
+        if rules.has_dead_letters && self.uses(Feature::DeadLetterStrategies, 2) {
+            rules.strategy = Some(self.pick(&[Strategy::AtMostOnce, Strategy::AtLeastOnce]));
         }
         if queue.kind != Kind::NonDurable && self.uses(Feature::DeliveryLimits, discards) {
             queue.kind = Kind::Quorum;
@@ -384,11 +382,12 @@ impl Draw<'_> {
             )*};
         }
         split!(ttl_ms, max_length, max_bytes, overflow, has_dead_letters);
-        split!(is_at_least_once, delivery_limit, retry_ms, expires_ms);
+        split!(strategy, delivery_limit, retry_ms, expires_ms);
         split!(is_exponential, by_key, rate, timeout);
-        // A policy with a dead-letter strategy is meant for quorum queues.
-        for policy in versions.iter_mut().filter(|_| !is_quorum) {
-            queue.arguments.is_at_least_once |= std::mem::take(&mut policy.is_at_least_once);
+        // In the RabbitMQ 4 modes, that key does not fit the policy of a classic queue.
+        let fits_policy = is_quorum || queue.precedence == Precedence::Arguments;
+        for policy in versions.iter_mut().filter(|_| !fits_policy) {
+            queue.arguments.strategy = policy.strategy.take().or(queue.arguments.strategy);
         }
         queue.policies = versions;
     }

@@ -40,7 +40,7 @@ features! {
     ConsumerArguments = "consumer arguments",
     ConsumerTimeouts = "consumer timeouts",
     DeadLetters = "dead letters",
-    DeadLettersAtLeastOnce = "at-least-once dead letters",
+    DeadLetterStrategies = "dead-letter strategies",
     DeduplicationExchanges = "deduplication exchanges",
     DeduplicationHeaders = "deduplication headers",
     DeduplicationWindows = "deduplication windows",

@@ -241,11 +241,10 @@ impl Publisher {
         if message.routed_by.is_some() {
             UNBOUND_KEY.clone_into(&mut address.key);
         }
-        connection.publish(
-            &address,
-            &content::encode(id, message),
-            self.mode == Mode::Confirms,
-        );
+        let is_mandatory = self.mode == Mode::Confirms && !connection.is_translated();
+        message.is_mandatory =
+            is_mandatory && (message.is_mandatory || message.publishes.is_empty());
+        connection.publish(&address, &content::encode(id, message), is_mandatory);
         if self.mode != Mode::NoConfirms {
             self.in_flight.push_back((id, message.publishes.len()));
         }

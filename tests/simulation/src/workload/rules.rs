@@ -88,6 +88,13 @@ pub(crate) enum Overflow {
     RejectToDeadLetters,
 }
 
+/// `dead-letter-strategy`. Without it, a durable queue keeps its dead letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Strategy {
+    AtMostOnce,
+    AtLeastOnce,
+}
+
 /// Which side decides a quorum queue's `overflow`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Precedence {
@@ -128,7 +135,7 @@ pub(crate) struct Rules {
     pub(crate) max_bytes: Option<u64>,
     pub(crate) overflow: Option<Overflow>,
     pub(crate) has_dead_letters: bool,
-    pub(crate) is_at_least_once: bool,
+    pub(crate) strategy: Option<Strategy>,
     pub(crate) delivery_limit: Option<u64>,
     pub(crate) retry_ms: Option<u64>,
     pub(crate) expires_ms: Option<u64>,
@@ -165,7 +172,7 @@ impl Rules {
                 _ => self.overflow.or(policy.overflow),
             },
             has_dead_letters: self.has_dead_letters || policy.has_dead_letters,
-            is_at_least_once: self.is_at_least_once || policy.is_at_least_once,
+            strategy: self.strategy.or(policy.strategy),
             delivery_limit: smaller(self.delivery_limit, policy.delivery_limit),
             retry_ms: smaller(self.retry_ms, policy.retry_ms),
             expires_ms: smaller(self.expires_ms, policy.expires_ms),
@@ -217,9 +224,9 @@ impl Rules {
         self.has_dead_letters && self.overflow == Some(Overflow::RejectToDeadLetters)
     }
 
-    /// Whether a dead letter stays until a queue has accepted it.
-    pub(crate) fn keeps_dead_letters(&self) -> bool {
-        self.has_dead_letters && self.is_at_least_once && self.overflow == Some(Overflow::Reject)
+    /// Whether the owner has asked to hold publishers back instead of ever dropping a dead letter.
+    pub(crate) fn prefers_backpressure(&self) -> bool {
+        self.strategy == Some(Strategy::AtLeastOnce) && self.overflow == Some(Overflow::Reject)
     }
 
     /// The keys of a policy or, with the prefix `x-`, the arguments. Dead letters go to `next`.
@@ -228,6 +235,10 @@ impl Rules {
             Overflow::DropHead => "drop-head",
             Overflow::Reject => "reject-publish",
             Overflow::RejectToDeadLetters => "reject-publish-dlx",
+        });
+        let strategy = self.strategy.map(|strategy| match strategy {
+            Strategy::AtMostOnce => "at-most-once",
+            Strategy::AtLeastOnce => "at-least-once",
         });
         let max_age = self.ttl_ms.map(|ms| format!("{}s", ms / 1000));
         let by_key = self.by_key.unwrap_or_default();
@@ -247,7 +258,7 @@ impl Rules {
             "overflow": overflow,
             "dead-letter-exchange": self.has_dead_letters.then_some(&next.exchange),
             "dead-letter-routing-key": self.has_dead_letters.then_some(&next.key),
-            "dead-letter-strategy": self.is_at_least_once.then_some("at-least-once"),
+            "dead-letter-strategy": strategy,
             "delivery-limit": self.delivery_limit,
             "delayed-retry-type": self.retry_ms.map(|_| "all"),
             "delayed-retry-min": self.retry_ms,

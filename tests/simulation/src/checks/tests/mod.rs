@@ -1,10 +1,11 @@
 //! Each check rejects a bad history, and accepts it once a fault or a setting explains it.
 
+mod causes;
 mod keys;
 mod model;
 
 use super::*;
-use crate::workload::rules::{Overflow, Rules};
+use crate::workload::rules::{Overflow, Rules, Strategy};
 use crate::workload::topology::{Outlet, Queue, Route};
 use crate::world::{Disturbance, DisturbanceKind, NodeId};
 
@@ -66,6 +67,7 @@ impl Run {
                 may_have_wrong_time: false,
                 is_standalone: false,
                 standalone_until_ms: 0,
+                keeps_messages_since_ms: None,
                 member_since_ms: 0,
                 starts_with_version_7: true,
                 starts_with_notes: false,

@@ -13,10 +13,10 @@ use crate::workload::rules::Precedence;
 use crate::workload::topology::{Kind, LONG_MS, Stage};
 
 /// The broker's id of the delay queue in front of q0. The other queues have their own numbers.
-const DELAY_QUEUE: usize = 9;
+pub(super) const DELAY_QUEUE: usize = 9;
 
 /// A stored message of 10 bytes with this id.
-fn stored(id: MessageId) -> leveret_queue::Message {
+pub(super) fn stored(id: MessageId) -> leveret_queue::Message {
     let properties = BasicProperties {
         message_id: Some(id.to_string().as_str().try_into().unwrap()),
         ..Default::default()
@@ -58,13 +58,13 @@ impl Run {
         self.ledger.record_hold(at_ms, 1, queue as u64, hold);
     }
 
-    fn declare(&mut self, queue: QueueId, name: &str) {
+    pub(super) fn declare(&mut self, queue: QueueId, name: &str) {
         self.event(0, queue, Event::Declared { vhost: "/", name });
         self.event(0, queue, Event::Began);
     }
 
     /// A message's sequence number is one above its id.
-    fn enqueue(&mut self, at_ms: u64, queue: QueueId, id: MessageId) {
+    pub(super) fn enqueue(&mut self, at_ms: u64, queue: QueueId, id: MessageId) {
         let seq = id as u64 + 1;
         self.event(at_ms, queue, Event::Admitted(seq, &stored(id)));
         self.event(at_ms, queue, Event::Enqueued(seq..seq + 1));
@@ -87,7 +87,7 @@ impl Run {
     }
 }
 
-fn period(stage: Stage, from_ms: u64, until_ms: u64) -> Period {
+pub(super) fn period(stage: Stage, from_ms: u64, until_ms: u64) -> Period {
     Period {
         stage,
         from_ms,
@@ -95,14 +95,14 @@ fn period(stage: Stage, from_ms: u64, until_ms: u64) -> Period {
     }
 }
 
-fn ttl(ms: u64) -> Rules {
+pub(super) fn ttl(ms: u64) -> Rules {
     Rules {
         ttl_ms: Some(ms),
         ..Rules::default()
     }
 }
 
-fn limit(messages: u64, overflow: Overflow) -> Rules {
+pub(super) fn limit(messages: u64, overflow: Overflow) -> Rules {
     Rules {
         max_length: Some(messages),
         overflow: Some(overflow),
@@ -110,7 +110,7 @@ fn limit(messages: u64, overflow: Overflow) -> Rules {
     }
 }
 
-fn with_dead_letters(rules: Rules) -> Rules {
+pub(super) fn with_dead_letters(rules: Rules) -> Rules {
     Rules {
         has_dead_letters: true,
         ..rules
@@ -424,24 +424,6 @@ fn purge_needs_a_request_in_flight() {
     run.passes();
 }
 
-#[test]
-fn only_an_at_most_once_dead_letter_ends_at_a_refusal_or_a_missing_binding() {
-    for is_refused in [true, false] {
-        let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(0)));
-        run.topology.queues[1].arguments = limit(0, Overflow::Reject);
-        run.discard(1000, 0, Reason::Expired);
-        run.fails("lost");
-        match is_refused {
-            true => run.event(1000, 1, Event::Refused(Reason::MaxLen, &stored(0))),
-            false => (run.history.absences).push(period(Stage::Queue(1), 900, 1100)),
-        }
-        run.passes();
-        let source = &mut run.topology.queues[0].arguments;
-        (source.is_at_least_once, source.overflow) = (true, Some(Overflow::Reject));
-        run.fails("lost");
-    }
-}
-
 /// Simulation seed 1025566.
 #[test]
 fn retry_of_a_mover_can_be_unroutable_after_its_refused_copy_was_dead_lettered() {
@@ -449,6 +431,7 @@ fn retry_of_a_mover_can_be_unroutable_after_its_refused_copy_was_dead_lettered()
     for is_refused in [true, false] {
         let mut run = Run::filled(&outlets, 1, Rules::default());
         run.topology.queues[1].inlet = Inlet::Alternate;
+        run.faults.keeps_messages_since_ms = Some(u64::MAX);
         run.event(100, 0, Event::Delivered(1));
         if is_refused {
             run.event(200, 1, Event::PassedOn(1, &stored(0)));
@@ -459,7 +442,7 @@ fn retry_of_a_mover_can_be_unroutable_after_its_refused_copy_was_dead_lettered()
         (run.history.absences).push(period(Stage::Queue(1), 900, 1100));
         run.leave(1000, 0, Reason::Moved);
         let is_dropped = run.checker().ends_unroutable(0, Stage::Queue(1));
-        assert_eq!(is_dropped, is_refused);
+        assert_eq!(is_dropped.is_some(), is_refused);
     }
 }
 
