@@ -15,10 +15,6 @@ impl Run {
         let absence = period(Stage::Queue(queue), 900, 1100);
         self.history.absences.push(absence);
     }
-
-    fn arguments(&mut self) -> &mut Rules {
-        &mut self.topology.queues[0].arguments
-    }
 }
 
 /// A dead letter that leaves its source at 1000 ms, and that its target refuses or misses.

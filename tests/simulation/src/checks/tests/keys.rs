@@ -37,7 +37,7 @@ impl Run {
         run
     }
 
-    fn arguments(&mut self) -> &mut Rules {
+    pub(super) fn arguments(&mut self) -> &mut Rules {
         &mut self.topology.queues[0].arguments
     }
 

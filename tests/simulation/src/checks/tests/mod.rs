@@ -272,6 +272,7 @@ fn shovel_that_moves_repeats_only_recent_messages() {
 #[test]
 fn order_holds_through_dead_letters_within_a_priority() {
     let mut run = Run::new(&[DEAD_LETTERS], 2);
+    run.arguments().has_dead_letters = true;
     run.history.messages[1].priority = 1;
     run.ack(1);
     run.ack(0);
