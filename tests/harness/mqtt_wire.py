@@ -33,6 +33,7 @@ class Will(NamedTuple):
     retain: bool = False
     # The default is the client id.
     body: bytes = b""
+    properties: bytes = b""
 
 
 class Message(NamedTuple):
@@ -55,7 +56,7 @@ def connect_packet(client_id: str, expiry_s: int = 0, *, will: Will | None = Non
     flags, payload = 0xC0 if expiry_s else 0xC2, text(client_id)
     if will:
         flags |= 0x0C | will.retain << 5
-        payload += listed(b"\x18" + will.delay_s.to_bytes(4)) + text(will.topic) + text(will.body.decode() or client_id)
+        payload += listed(b"\x18" + will.delay_s.to_bytes(4) + will.properties) + text(will.topic) + text(will.body.decode() or client_id)
     head = text("MQTT") + bytes([version, flags]) + keep_alive_s.to_bytes(2) + listed(b"\x11" + expiry_s.to_bytes(4) + properties)
     return b"\x10" + sized(head + payload + b"".join(map(text, login)))
 

@@ -8,7 +8,7 @@ import pytest
 from harness.amqp10 import Client
 from harness.federation import until
 from harness.management import DEADLINE_S
-from harness.mqtt_wire import SUBACK, MqttWire, text
+from harness.mqtt_wire import SUBACK, MqttWire, Will, text
 from harness.protocols import start_with_protocols
 from methods import encode, encode_properties
 from proton import Described, Message, symbol
@@ -28,10 +28,10 @@ def selector(term):
     return {"rjms_erlang_selector": f"{term}."}
 
 
-def costly_selector():
-    """It is true, and tries ten patterns at each position of `LONG`."""
+def costly_selector(patterns=10):
+    """It is true, and tries its patterns at each position of `LONG`."""
     term = "'true'"
-    for _ in range(10):
+    for _ in range(patterns):
         term = f"{{'or',{like('%a_b%')},{term}}}"
     return selector(term)
 
@@ -120,6 +120,29 @@ def test_letter_over_budget_stays_in_its_source_until_it_can_be_routed(node, cha
     channel.bind(name, name, arguments=selector("'true'"))
     channel.call("queue.unbind", queue=name, exchange=name, arguments=costly_selector())
     assert until(lambda: channel.get(name), "the letter arrives").body == b"kept"
+
+
+@pytest.mark.parametrize("way", ["history", "will", "event"])
+def test_own_message_over_budget_reaches_all_queues(launch, name, way):
+    with (node := start_with_protocols(launch, {"leveret.event_exchange": "true"})).server, channel_of(node) as channel:
+        channel.declare(name)
+        channel.exchange(name, "x-jms-topic")
+        # An event has only short headers.
+        term = costly_selector(600 if way == "event" else 20)["rjms_erlang_selector"]
+        channel.bind(name, name, arguments={"rjms_erlang_selector": term.replace("text", "description") if way == "event" else term})
+        if way == "history":
+            channel.exchange("history", "x-recent-history")
+            channel.publish("history", "", b"history", headers=LONG)
+            channel.call("exchange.bind", source="history", destination=name)
+        elif way == "will":
+            channel.call("exchange.bind", source="amq.topic", destination=name, routing_key="gone")
+            will = Will("gone", body=b"will", properties=b"\x26" + text("text") + text("a" * 60_000))
+            MqttWire(node.server, name, will=will).socket.close()
+        else:
+            channel.call("exchange.bind", source="amq.rabbitmq.event", destination=name, routing_key="vhost.created")
+            node.api.put("/vhosts/described", {"description": "a" * 2000})
+        assert until(lambda: channel.get(name), "the message arrives").body == (b"" if way == "event" else way.encode())
+        assert "takes too much work" in node.server.log()
 
 
 def test_topic_permissions_apply_to_the_keys_of_every_slice(node, channel, name):

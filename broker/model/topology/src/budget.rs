@@ -64,6 +64,14 @@ impl Budget {
         }
     }
 
+    /// A slice that no unit exceeds, for work that must finish and holds no lock.
+    pub fn unlimited_slice() -> Budget {
+        Budget {
+            pause_at: Budget::SLICE_STEPS,
+            ..Budget::of_unit(usize::MAX)
+        }
+    }
+
     /// The steps so far.
     #[inline]
     pub fn used(&self) -> usize {

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use leveret_host::sync::WaitMutex;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::internal::{Budget, Interruption};
 use parking_lot::{Mutex, MutexGuard};
@@ -18,6 +19,8 @@ pub(crate) struct LongWork {
     /// A slice holds one of these. They are taken before the topology.
     permits: Box<[Mutex<()>]>,
     next_permit: AtomicUsize,
+    /// Held by the one route that continues beyond the budget. It is taken before the metadata.
+    pub(crate) beyond_budget: WaitMutex<()>,
     next_warning_ms: AtomicU64,
 }
 
@@ -26,6 +29,7 @@ impl LongWork {
         LongWork {
             permits: (0..workers.max(1)).map(|_| Mutex::new(())).collect(),
             next_permit: AtomicUsize::new(0),
+            beyond_budget: WaitMutex::new(()),
             next_warning_ms: AtomicU64::new(0),
         }
     }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{Publication, QueueInfo, QueueType};
+use leveret_topology::{QueueInfo, QueueType};
 
-use crate::{Attributes, Base, DuplicateChecks};
+use crate::DuplicateChecks;
 
 /// The maximum number of queues in one enqueue operation.
 const QUEUES_MAX: usize = 0x4000;
@@ -137,32 +136,4 @@ fn add_op(
         checks.add_to(entry, queues, message);
     }
     true
-}
-
-/// Routes a message that the broker itself publishes. A missing exchange yields no queues. A
-/// message that is over budget goes to the queues that were found, and the log says so.
-pub(crate) fn route_own_checked(
-    base: &Base,
-    vhost: &str,
-    exchange: &str,
-    keys: &[&[u8]],
-    attributes: &Attributes<'_>,
-) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
-    let publication = Publication {
-        routing_keys: keys,
-        attributes,
-    };
-    let mut routing = Routing::new(vhost, exchange, publication);
-    if !base.complete_routing(&mut routing, &mut Budget::default())
-        && base.long_work.is_warning_due(base.now_ms())
-    {
-        tracing::warn!(
-            vhost,
-            exchange,
-            "routing a will, an event, a trace or a copy from a history takes too much work; the \
-             message is lost for some of its queues. Use fewer selectors and wildcards behind \
-             this exchange"
-        );
-    }
-    (routing.queues, DuplicateChecks::of(base, routing.rules))
 }

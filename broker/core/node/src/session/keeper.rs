@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_config::internal::Service;
@@ -21,7 +21,8 @@ use super::channel::stored_key;
 use super::wills::{WillChecks, WillId};
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::metadata::restore_hold::is_held;
-use crate::queues::route_entries::{SeparateEntries, route_own_checked};
+use crate::queues::OwnMessage;
+use crate::queues::route_entries::SeparateEntries;
 use crate::{Attributes, CommitPoint, DuplicateChecks, Submission, enqueue_route};
 
 const SCAN_INTERVAL_MS: u64 = 1000;
@@ -33,11 +34,16 @@ const IN_FLIGHT_MAX: usize = 512;
 /// How long a queue recognises a will that the next leader publishes again.
 const WILL_WINDOW_MS: u64 = 600_000;
 
+/// The result of [`publish`] on another thread.
+type Published = Arc<OnceLock<Option<Vec<CommitPoint>>>>;
+
 struct Keeper {
     parts: Arc<Sessions>,
     proposals: Vec<Arc<PendingReply>>,
     /// The wills in flight, with the commits that they wait for.
     wills: BTreeMap<WillId, Vec<CommitPoint>>,
+    /// The wills that are routed beyond the budget. The other wills of their virtual hosts wait.
+    costly: Vec<(WillId, Published)>,
     checks: WillChecks,
     next_scan_ms: u64,
     next_retained_scan_ms: u64,
@@ -59,6 +65,7 @@ impl Sessions {
             parts: Arc::clone(self),
             proposals: Vec::new(),
             wills: BTreeMap::new(),
+            costly: Vec::new(),
             next_scan_ms: 0,
             next_retained_scan_ms: 0,
             checks: WillChecks::default(),
@@ -94,7 +101,10 @@ impl Sessions {
 
 impl Keeper {
     fn is_idle(&self) -> bool {
-        self.proposals.is_empty() && self.wills.is_empty() && self.checks.is_empty()
+        self.proposals.is_empty()
+            && self.wills.is_empty()
+            && self.costly.is_empty()
+            && self.checks.is_empty()
     }
 
     fn step(&mut self) {
@@ -108,6 +118,12 @@ impl Keeper {
             self.publish_wills();
         } else {
             self.checks = WillChecks::default();
+        }
+        for (will, published) in std::mem::take(&mut self.costly) {
+            match published.get() {
+                Some(commits) => self.wills.extend(commits.clone().map(|all| (will, all))),
+                None => self.costly.push((will, published)),
+            }
         }
         for (will, commits) in std::mem::take(&mut self.wills) {
             match commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
@@ -190,7 +206,7 @@ impl Keeper {
                     .get(vhost.name())
                     .is_none_or(|block| !block.is_overrun())
             })
-            .filter(|it| !is_held(it))
+            .filter(|vhost| !is_held(vhost) && !self.has_costly_will(vhost.name()))
             .flat_map(|vhost| {
                 // The wills of one virtual host may wait for a backend or a queue group.
                 let due = vhost.stored().due_wills().take(IN_FLIGHT_MAX / 2);
@@ -199,56 +215,85 @@ impl Keeper {
                 })
             });
         let due = due.filter(|(id, _)| !self.wills.contains_key(id));
-        let due: Vec<_> = due.take(IN_FLIGHT_MAX - self.wills.len()).collect();
+        let due: Vec<_> = due
+            .take(IN_FLIGHT_MAX.saturating_sub(self.wills.len()))
+            .collect();
         drop(topology);
         for (id, will) in self.checks.advance(&self.parts, due) {
-            if let Some(commits) = will.map_or(Some(Vec::new()), |it| self.publish(&id, &it)) {
-                self.wills.insert(id, commits);
+            let Some(will) = will else {
+                self.wills.insert(id, Vec::new());
+                continue;
+            };
+            if self.has_costly_will(&id.0) {
+                continue;
             }
+            if let Some(commits) = publish(&self.parts, &id, &will, false) {
+                self.wills.insert(id, commits);
+                continue;
+            }
+            let (parts, published) = (Arc::clone(&self.parts), Published::default());
+            self.costly.push((id.clone(), Arc::clone(&published)));
+            leveret_host::spawn_blocking(move || {
+                published.get_or_init(|| publish(&parts, &id, &will, true));
+            });
         }
     }
 
-    /// Returns `None` if the journal is poisoned. The node then stops.
-    fn publish(&self, (vhost, _, owner): &WillId, will: &Will) -> Option<Vec<CommitPoint>> {
-        let Sessions { base, queues, .. } = &*self.parts;
-        let id = format!("will-{:x}", owner.0).into_bytes();
-        let mut edit = PropertiesEdit::new(&will.message.properties).set(Property::MessageId, id);
-        if will.message.ttl_ms.is_some() {
-            let seconds = base.queue_time().now_ms() / 1000;
-            edit = edit.set(Property::Timestamp, seconds.to_be_bytes().to_vec());
-        }
-        let encoded = edit.to_bytes();
-        let (properties, key) = (PropertiesRef::new(&encoded), will.message.key.as_bytes());
-        let (route, checks) = route_own_checked(
-            base,
-            vhost,
-            &will.exchange,
-            &[key],
-            &Attributes::new(&properties),
-        );
-        let checks = DuplicateChecks::with_window(checks.as_deref(), &route, WILL_WINDOW_MS);
-        let message = NewMessage {
-            exchange: will.exchange.as_bytes(),
-            routing_key: stored_key(key),
-            properties: &encoded,
-            body: &[&will.message.body],
-            persistent: properties.is_persistent(),
-            expiration_ms: will.message.ttl_ms,
-            priority: 0,
-            time_ms: base.now_ms(),
-        };
-        let mut entries = SeparateEntries::default();
-        enqueue_route(&mut entries, &route, checks.as_deref(), &message);
-        let submit = |(group, _, entry)| {
-            let submission = Submission {
-                entry: Some(entry),
-                settles: &[],
-                sync: true,
-                is_awaited: false,
-            };
-            let receipt = queues.submit(group, submission, &Arc::default(), base.now_ms());
-            receipt.ok().map(|it| it.commit)
-        };
-        entries.0.into_iter().map(submit).collect()
+    fn has_costly_will(&self, vhost: &Name) -> bool {
+        self.costly.iter().any(|(will, _)| will.0 == *vhost)
     }
+}
+
+/// Returns `None` if the will is over budget and not `is_costly`, or if the node stops, as it does
+/// when the journal is poisoned. The will then stays stored.
+fn publish(
+    parts: &Sessions,
+    (vhost, _, owner): &WillId,
+    will: &Will,
+    is_costly: bool,
+) -> Option<Vec<CommitPoint>> {
+    let Sessions { base, queues, .. } = parts;
+    let id = format!("will-{:x}", owner.0).into_bytes();
+    let mut edit = PropertiesEdit::new(&will.message.properties).set(Property::MessageId, id);
+    if will.message.ttl_ms.is_some() {
+        let seconds = base.queue_time().now_ms() / 1000;
+        edit = edit.set(Property::Timestamp, seconds.to_be_bytes().to_vec());
+    }
+    let encoded = edit.to_bytes();
+    let (properties, key) = (PropertiesRef::new(&encoded), will.message.key.as_bytes());
+    let own = OwnMessage {
+        vhost,
+        exchange: &will.exchange,
+        keys: &[key],
+        attributes: &Attributes::new(&properties),
+    };
+    let (route, checks) = if is_costly {
+        own.route_beyond_budget(base)?
+    } else {
+        own.route_within_budget(base)?
+    };
+    let checks = DuplicateChecks::with_window(checks.as_deref(), &route, WILL_WINDOW_MS);
+    let message = NewMessage {
+        exchange: will.exchange.as_bytes(),
+        routing_key: stored_key(key),
+        properties: &encoded,
+        body: &[&will.message.body],
+        persistent: properties.is_persistent(),
+        expiration_ms: will.message.ttl_ms,
+        priority: 0,
+        time_ms: base.now_ms(),
+    };
+    let mut entries = SeparateEntries::default();
+    enqueue_route(&mut entries, &route, checks.as_deref(), &message);
+    let submit = |(group, _, entry)| {
+        let submission = Submission {
+            entry: Some(entry),
+            settles: &[],
+            sync: true,
+            is_awaited: false,
+        };
+        let receipt = queues.submit(group, submission, &Arc::default(), base.now_ms());
+        receipt.ok().map(|it| it.commit)
+    };
+    entries.0.into_iter().map(submit).collect()
 }

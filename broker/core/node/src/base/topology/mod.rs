@@ -14,7 +14,7 @@ use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::internal::Command;
-use leveret_topology::{NodeInfo, Outcome, Topology};
+use leveret_topology::{NodeInfo, Outcome, Refusal, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::changes::RouteChanges;
@@ -116,6 +116,16 @@ impl SharedTopology {
         self.topology.read()
     }
 
+    /// A copy of the topology, and the index of its next command. Blocks.
+    pub(crate) fn copy(&self) -> Result<(Topology, u64), Refusal> {
+        let metadata = self.lock_metadata();
+        let (frozen, index) = (self.read().freeze(), metadata.next_index);
+        drop(metadata);
+        let copy = Topology::restore(&frozen.encode())
+            .map_err(|error| log::internal(format!("cannot copy the metadata: {error}")))?;
+        Ok((copy, index))
+    }
+
     /// The caller holds the metadata lock.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Topology> {
         self.topology.write()
@@ -201,7 +211,7 @@ impl SharedTopology {
         }
         let may_set_limits = matches!(
             command,
-            Command::SetVhostLimits(_) | Command::SetParameter(_)
+            Command::SetVhostLimits(_) | Command::SetParameter(_) | Command::PutVhost(_)
         );
         if may_set_limits && outcome.access_changed {
             self.vhost_limits_changed.notify_one();

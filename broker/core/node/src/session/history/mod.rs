@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use super::own_entries::OwnEntries;
 use super::{ClientSession, Fault, SessionChannel};
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
+use crate::queues::OwnMessage;
 use crate::queues::history_gates::Entry;
-use crate::queues::route_own_checked;
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys};
 use crate::queues::search::{Filter, Finder, Found, Scan, unavailable};
 use crate::replicas::mode::Mode;
@@ -238,7 +238,7 @@ impl History {
             })?;
             let mut entries = OwnEntries::default();
             for found in &page.found {
-                self.add_copy(&mut entries, copy, task, found);
+                self.add_copy(&mut entries, copy, task, found)?;
             }
             self.wait("an alarm blocks the destination's replicas", || {
                 !entries
@@ -256,7 +256,13 @@ impl History {
         Ok(())
     }
 
-    fn add_copy(&self, entries: &mut OwnEntries, copy: &Copying<'_>, task: u64, found: &Found) {
+    fn add_copy(
+        &self,
+        entries: &mut OwnEntries,
+        copy: &Copying<'_>,
+        task: u64,
+        found: &Found,
+    ) -> Result<(), Refusal> {
         let history = copy.history;
         let (content, now_ms) = (&found.content, self.base.now_ms());
         let properties = PropertiesRef::new(&content.properties);
@@ -264,7 +270,7 @@ impl History {
             .expiration()
             .and_then(|text| SessionChannel::expiration(text).ok());
         if ttl_ms.is_some_and(|ms| ms <= found.age_ms) {
-            return;
+            return Ok(());
         }
         let (exchange, keys) = match &copy.bind.destination {
             Destination::Queue(name) => ("", vec![name.as_bytes().to_vec()]),
@@ -274,9 +280,14 @@ impl History {
             ),
         };
         let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
-        let attributes = Attributes::new(&properties);
-        let (mut route, checks) =
-            route_own_checked(&self.base, &history.vhost, exchange, &keys, &attributes);
+        let own = OwnMessage {
+            vhost: &history.vhost,
+            exchange,
+            keys: &keys,
+            attributes: &Attributes::new(&properties),
+        };
+        let routed = own.route(&self.base);
+        let (mut route, checks) = routed.ok_or_else(|| unavailable("the node is stopping"))?;
         let seq = found.seq;
         let checks =
             DuplicateChecks::with_receipt(checks.as_deref(), Receipt::History { task, seq });
@@ -302,5 +313,6 @@ impl History {
             route = delayed.others;
         }
         enqueue_route(entries, &route, Some(&checks), &message);
+        Ok(())
     }
 }

@@ -13,7 +13,7 @@ use leveret_topology::internal::LOG_EXCHANGE;
 
 use super::EventExchange;
 use crate::base::event_backlog::{Event, Events, Source};
-use crate::queues::route_own_checked;
+use crate::queues::OwnMessage;
 use crate::session::own_entries::{OwnEntries, Submitted};
 use crate::{Attributes, Base, enqueue_route};
 
@@ -35,7 +35,13 @@ fn add(entries: &mut OwnEntries, base: &Base, event: &Event) -> usize {
         Some(_) => (base.config.access.default_vhost.as_str(), LOG_EXCHANGE),
         None => (base.events.vhost.as_str(), EVENT_EXCHANGE),
     };
-    let (route, checks) = route_own_checked(base, vhost, exchange, &[key], &attributes);
+    let own = OwnMessage {
+        vhost,
+        exchange,
+        keys: &[key],
+        attributes: &attributes,
+    };
+    let (route, checks) = own.route(base).unwrap_or_default();
     // An AMQP 1.0 event keeps only its 0-9-1 form until every node can store its original.
     let plain = properties
         .without_original()

@@ -1,0 +1,105 @@
+//! Routes the messages that the broker itself publishes.
+//!
+//! Nobody can be refused a will, an event or a copy from a history, so its route continues beyond
+//! the budget. One key or selector can then take seconds. The route therefore runs on a copy of the
+//! topology, where it holds up no change, and only one runs at a time.
+
+use std::sync::Arc;
+
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_topology::internal::{Budget, Routing};
+use leveret_topology::{Publication, QueueInfo};
+
+use crate::{Attributes, Base, DuplicateChecks};
+
+/// The queues of a message, and its checks for duplicates. A missing exchange has no queues.
+pub(crate) type OwnRoute = (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>);
+
+/// A message to route.
+pub(crate) struct OwnMessage<'a, 'p> {
+    pub vhost: &'a str,
+    pub exchange: &'a str,
+    pub keys: &'a [&'a [u8]],
+    pub attributes: &'a Attributes<'p>,
+}
+
+impl OwnMessage<'_, '_> {
+    fn routing(&self) -> Routing<'_> {
+        let publication = Publication {
+            routing_keys: self.keys,
+            attributes: self.attributes,
+        };
+        Routing::new(self.vhost, self.exchange, publication)
+    }
+
+    /// The whole route. Returns `None` if the node stops before it is found.
+    pub fn route(&self, base: &Base) -> Option<OwnRoute> {
+        self.route_within_budget(base)
+            .or_else(|| self.route_beyond_budget(base))
+    }
+
+    /// Returns `None` if the message is over budget.
+    pub fn route_within_budget(&self, base: &Base) -> Option<OwnRoute> {
+        let mut routing = self.routing();
+        base.complete_routing(&mut routing, &mut Budget::default())
+            .then(|| (routing.queues, DuplicateChecks::of(base, routing.rules)))
+    }
+
+    /// Blocks, off the worker. Returns `None` if the node stops.
+    pub fn route_beyond_budget(&self, base: &Base) -> Option<OwnRoute> {
+        if base.long_work.is_warning_due(base.now_ms()) {
+            tracing::warn!(
+                vhost = self.vhost,
+                exchange = self.exchange,
+                "routing a will, an event or a copy from a history takes too much work; the \
+                 message and those behind it are late. Use fewer selectors and wildcards behind \
+                 this exchange"
+            );
+        }
+        run_blocking(LONG_BYTES, || {
+            let _one_at_a_time = base.long_work.beyond_budget.lock();
+            let (copy, _) = base.topology.copy().ok()?;
+            let mut routing = self.routing();
+            while routing
+                .resume(&copy, &mut Budget::unlimited_slice())
+                .is_err()
+            {
+                if base.stop().is_requested() {
+                    return None;
+                }
+            }
+            let topology = base.topology();
+            let current = |queue: &Arc<QueueInfo>| topology.queue_by_id(queue.id).cloned();
+            let queues = routing.queues.iter().filter_map(current).collect();
+            drop(topology);
+            Some((queues, DuplicateChecks::of(base, routing.rules)))
+        })
+    }
+}
+
+/// Routes a message that a client's connection waits for, such as a trace. One that is over budget
+/// goes to the queues that were found, and the log says so.
+pub(crate) fn route_own_checked(
+    base: &Base,
+    vhost: &str,
+    exchange: &str,
+    keys: &[&[u8]],
+    attributes: &Attributes<'_>,
+) -> OwnRoute {
+    let publication = Publication {
+        routing_keys: keys,
+        attributes,
+    };
+    let mut routing = Routing::new(vhost, exchange, publication);
+    if !base.complete_routing(&mut routing, &mut Budget::default())
+        && base.long_work.is_warning_due(base.now_ms())
+    {
+        tracing::warn!(
+            vhost,
+            exchange,
+            "routing a trace takes too much work; the trace is lost for some of its queues. Use \
+             fewer selectors and wildcards behind this exchange"
+        );
+    }
+    (routing.queues, DuplicateChecks::of(base, routing.rules))
+}
