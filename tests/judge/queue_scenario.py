@@ -165,7 +165,11 @@ class Scenario:
             self.call("basic.cancel", consumer_tag=tag)
 
     def policy(self) -> None:
-        self.definition = self.random.choice(self.policies)
+        definition = self.random.choice(self.policies)
+        if "delivery-limit" in definition and not self.is_quorum:
+            # Only Leveret applies this key to a classic queue that has a dead-letter exchange.
+            return
+        self.definition = definition
         body = {"pattern": "^q$", "definition": self.definition, "apply-to": "queues"}
         self.both.same(f"policy {self.definition}", lambda side: side.api.put(f"/policies/{side.vhost}/p", body).status)
 

@@ -250,6 +250,8 @@ def test_policy_with_a_key_of_another_queue_type_yields_to_the_next(launch, thre
             assert api.put(f"/queues/%2F/typed-{kind}", {"durable": True, "arguments": {"x-queue-type": kind}}).status == 201
     assert (winners(four.api), winners(three.api)) == (["low"] * 2, ["high"] * 2)
     for key, value, kinds in POLICY_KEYS:
+        # A policy that has applied would continue to.
+        four.api.delete("/policies/%2F/high")
         put(four.api, "policies", "high", {key: value, "max-length-bytes": 1}, 1)
         assert winners(four.api) == ["high" if kind in kinds else "low" for kind in ("classic", "quorum")], key
     put(four.api, "operator-policies", "low", {"max-length": 9})

@@ -338,3 +338,14 @@ def test_config_check_derives_the_members_as_a_start_does(pytestconfig, tmp_path
     (tmp_path / "data/cluster/join").write_text("rabbit@mq-0.nodes:25672")
     joined = check(LEVERET_DATA_DIR=str(tmp_path / "data"), RABBITMQ_ERLANG_COOKIE="tulip")
     assert joined.returncode == 0, joined.stderr
+
+
+def test_one_command_creates_a_vhost_with_its_default_limits(launch):
+    node = start(launch, **{"default_limits.vhosts.a.max_queues": 1, "default_policies.operator.cap.max_length": 2})
+    with node.server:
+        assert node.api.put("/vhosts/tenant").status == 201
+        node.server.kill()
+        journal = b"".join(path.read_bytes().rstrip(b"\0") for path in node.server.data_dir.glob("journal/*") if path.is_file())
+    command, _ = json.JSONDecoder().raw_decode(journal[journal.index(b'{"PutVhost":{"name":"tenant"') :].decode("latin-1"))
+    assert command["PutVhost"].get("limits") == {"max-queues": 1}
+    assert [policy["definition"] for policy in command["PutVhost"]["policies"]] == [{"max-length": 2}]

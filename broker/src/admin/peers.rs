@@ -42,7 +42,14 @@ impl RequestHandler for Handler {
 
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String> {
         let transport = "another machine, with the cookie";
-        let run = || long_reply(node, &serde_json::from_slice(request)?, transport);
+        let run = || {
+            let malformed = || std::io::Error::other("not a request of the control protocol");
+            long_reply(
+                node,
+                &Request::parse(request).ok_or_else(malformed)?,
+                transport,
+            )
+        };
         OpenLists::answer(node, request, run).map_err(|error| error.to_string())
     }
 }

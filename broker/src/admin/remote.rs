@@ -45,7 +45,7 @@ pub(crate) fn stream_remote(
     node: &Arc<Node>,
     request: &[u8],
 ) -> Option<Box<dyn Iterator<Item = String> + Send>> {
-    let request = serde_json::from_slice(request).ok()?;
+    let request = Request::parse(request)?;
     let (mut reply, node) = (long_reply(node, &request, "HTTP").ok()?, Arc::clone(node));
     Some(Box::new(std::iter::from_fn(move || {
         let part = String::from_utf8(reply.render(&node, PART_BYTES)).ok()?;

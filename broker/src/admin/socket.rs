@@ -277,8 +277,7 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
         };
         return Err(malformed(why));
     }
-    // Drop the parser's error: it quotes the input, which may contain a password.
-    let request: Request = serde_json::from_slice(&line).map_err(|_| {
+    let request = Request::parse(&line).ok_or_else(|| {
         malformed("not a request in the JSON format of the control protocol".to_owned())
     })?;
     dispatch::check_version(&request)?;

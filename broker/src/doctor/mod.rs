@@ -277,7 +277,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
                 Overflow::DropHead => (None, None),
                 Overflow::RejectPublish | Overflow::RejectPublishDlx => length_limits,
             },
-            operator_policy: info.operator_policy.as_deref().map(str::to_owned),
+            operator_policy: info.listed_policy(true).map(ToString::to_string),
             has_leader: *has_leader
                 .entry(info.group)
                 .or_insert_with(|| node.admin().overview().place(info.group).leader.is_some()),

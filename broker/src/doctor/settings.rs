@@ -75,7 +75,7 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionStatus], more: &mut M
             more.paused_queues.insert(queue.id.0);
         }
         if queue.settings.overflow != Overflow::DropHead {
-            let policy = queue.policy.as_deref().map(str::to_owned);
+            let policy = queue.listed_policy(false).map(ToString::to_string);
             more.rejecting_queues.insert(queue.id.0, policy);
         }
     }

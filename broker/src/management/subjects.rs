@@ -197,7 +197,7 @@ impl Commands for NodeSubjects {
     }
 
     fn run(&self, request: &[u8]) -> Option<serde_json::Value> {
-        let request = serde_json::from_slice(request).ok()?;
+        let request = leveret_ctl::protocol::Request::parse(request)?;
         serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
     }
 

@@ -175,7 +175,8 @@ def test_masstransit_topology(nodes_of, size):  # noqa: F811
         publisher.publish(f"{name}_delay", "", b"left", headers={"x-delay": HOUR_MS})
         publisher.settled()
         channel.call("basic.cancel", consumer_tag=tag)
-    # The temporary endpoint's queue takes both exchanges and the delay queue with it.
+    # The temporary endpoint's queue takes both exchanges with it, once no message waits.
+    channel.call("queue.purge", queue="amq.delayed.Orders:auto_delete_delay")
     left = ["Orders:durable", "amq.delayed.Orders:durable_delay"]
     until(lambda: sorted(row["name"] for row in rows(nodes[0], "list_queues", "name")) == left, "a temporary queue is left")
 

@@ -169,6 +169,20 @@ def test_auto_delete_exchange_waits_for_its_delayed_messages(node):
     assert names(node) == set()
 
 
+@pytest.mark.parametrize("auto_delete", [True, False], ids=["last binding", "if-unused"])
+def test_temporary_exchange_keeps_its_delayed_messages(node, auto_delete):
+    channel = channel_of(node)
+    channel.declare("first", durable=True)
+    channel.exchange("later", "x-delayed-message", auto_delete=auto_delete, arguments={"x-delayed-type": "fanout"})
+    channel.bind("first", "later")
+    send(channel, "later", "", [0], headers={"x-delay": 3_600_000})
+    channel.delete("first")
+    if not auto_delete:
+        channel.call("exchange.delete", exchange="later", if_unused=True)
+    assert channel.call("queue.purge", queue=WAITING).message_count == 1
+    until(lambda: "later" not in names(node, "list_exchanges"), "the deletion of the exchange")
+
+
 @pytest.mark.parametrize("bounds", [{}, SMALL_BOUNDS], ids=["default", "small"])
 def test_refused_messages_wait_for_the_next_queue_across_a_restart(cluster_of, bounds):
     cluster = cluster_of({"cluster.queue_groups": 1, **bounds})

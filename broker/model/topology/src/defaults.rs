@@ -72,6 +72,7 @@ impl DefaultContent {
                 protected_from_deletion: None,
                 // Grant access with the vhost, in case the next command is never applied.
                 user: Some(user.clone()),
+                ..Default::default()
             }),
             Command::SetPermissions(SetPermissions {
                 user,

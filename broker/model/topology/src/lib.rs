@@ -38,6 +38,7 @@ mod history;
 mod incoming;
 #[doc(hidden)]
 pub mod internal;
+pub mod json_input;
 mod like;
 mod limits;
 mod lookup;
@@ -81,7 +82,7 @@ pub use compat::{Command, ImportPlan, ImportStep, plan_import};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
+    DefinitionsError, Exported, ImportOptions, RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections,
     arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
     keep_passwords, table_from_json,
 };
@@ -104,7 +105,7 @@ pub use placement::{
     PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
     ReplicaRequest, ReplicaState,
 };
-pub use policy::{ApplyTo, Policy, parse_max_age, policy_keys};
+pub use policy::{ApplyTo, Policy, QueueClass, parse_max_age, policy_keys};
 pub use refusal::{Refusal, RefusalCause};
 pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};

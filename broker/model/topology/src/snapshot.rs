@@ -276,7 +276,7 @@ impl Topology {
         topology.table = snapshot.placement;
         for record in snapshot.vhosts {
             let mut outcome = Outcome::default();
-            let vhost = record.restore(&mut outcome)?;
+            let vhost = record.restore(topology.rules_version(), &mut outcome)?;
             for queue in &outcome.queues_created {
                 if topology.queues_by_id.contains_key(&queue.id) {
                     return Err(contradiction(format!("two queues of id {}", queue.id)));
@@ -378,7 +378,7 @@ impl QueueRecord {
 }
 
 impl VhostRecord {
-    fn restore(self, outcome: &mut Outcome) -> Result<VHost, SnapshotError> {
+    fn restore(self, version: u16, outcome: &mut Outcome) -> Result<VHost, SnapshotError> {
         let mut vhost = VHost {
             description: self.description,
             tags: self.tags,
@@ -393,7 +393,7 @@ impl VhostRecord {
             operator_policies: self.operator_policies.into_iter().collect(),
             parameters: self.parameters.into_iter().collect(),
             stored: self.stored.unwrap_or_default().restore(),
-            ..VHost::new(self.name)
+            ..VHost::new(self.name, version)
         };
         for record in self.exchanges {
             if vhost.exchanges.slot(&record.name).is_some() {
@@ -480,6 +480,7 @@ impl QueueRecord {
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,
+            partial_policies: None,
             settings: vhost.recent_settings.clone(),
         };
         let mut info = vhost.with_policies(&info);

@@ -54,6 +54,8 @@ pub struct Topology {
 #[derive(Debug)]
 pub struct VHost {
     pub(crate) name: Name,
+    /// A copy of [`Topology::rules_version`].
+    pub(crate) version: u16,
     pub(crate) description: String,
     pub(crate) tags: Vec<Name>,
     pub(crate) default_queue_type: Option<QueueType>,
@@ -117,9 +119,10 @@ impl Borrow<BindingId> for ById {
 
 impl VHost {
     /// Creates an empty vhost, without the predeclared exchanges.
-    pub(crate) fn new(name: Name) -> VHost {
+    pub(crate) fn new(name: Name, version: u16) -> VHost {
         VHost {
             name,
+            version,
             description: String::new(),
             tags: Vec::new(),
             default_queue_type: None,

@@ -4,8 +4,14 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-/// A binary, such as `<<"abc">>`.
+use crate::json_input::excerpt_of_value;
+
+/// The most bytes of a binary that are shown.
+const SHOWN_BYTES_MAX: usize = 8192;
+
+/// A binary, such as `<<"abc">>`, or its start if it is long.
 pub(crate) fn binary(octets: &[u8]) -> String {
+    let octets = octets.get(..SHOWN_BYTES_MAX).unwrap_or(octets);
     if octets.is_empty() {
         return "<<>>".to_owned();
     }
@@ -21,15 +27,19 @@ pub(crate) fn binary(octets: &[u8]) -> String {
     format!("<<{}>>", numbers.join(","))
 }
 
-/// A value of decoded JSON.
+/// A value of decoded JSON, or its start if it is long.
 pub(crate) fn json(value: &Value) -> String {
+    whole_json(&excerpt_of_value(value))
+}
+
+fn whole_json(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
         Value::Bool(value) => value.to_string(),
         Value::Number(value) => value.to_string(),
         Value::String(text) => binary(text.as_bytes()),
         Value::Array(values) => {
-            let items: Vec<String> = values.iter().map(json).collect();
+            let items: Vec<String> = values.iter().map(whole_json).collect();
             format!("[{}]", items.join(","))
         }
         Value::Object(fields) => {
@@ -37,7 +47,12 @@ pub(crate) fn json(value: &Value) -> String {
             for (index, (name, value)) in fields.iter().enumerate() {
                 let comma = if index > 0 { "," } else { "" };
                 // Writing to a string cannot fail.
-                let _ = write!(out, "{comma}{} => {}", binary(name.as_bytes()), json(value));
+                let _ = write!(
+                    out,
+                    "{comma}{} => {}",
+                    binary(name.as_bytes()),
+                    whole_json(value)
+                );
             }
             out.push('}');
             out

@@ -122,6 +122,7 @@ pub(crate) fn policy(name: &str, pattern: &str, definition: serde_json::Value) -
         definition: definition.as_object().unwrap().clone(),
         priority: 0,
         apply_to: ApplyTo::All,
+        is_explicit: false,
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use leveret_topology::json_input;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -12,6 +13,9 @@ pub const VERSION: u32 = 1;
 /// Maximum request length in bytes, including the newline. A request may carry a whole definitions
 /// file.
 pub const REQUEST_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum length of a command's name, which errors and the audit trail repeat.
+const VERB_BYTES_MAX: usize = 4096;
 
 /// Maximum reply length in bytes that the client reads.
 pub const REPLY_BYTES_MAX: usize = 1 << 30;
@@ -59,6 +63,13 @@ impl std::fmt::Debug for Request {
 }
 
 impl Request {
+    /// Parses a request from outside, in bounded memory. There is no error text, because it could
+    /// quote a password.
+    pub fn parse(json: &[u8]) -> Option<Request> {
+        let request: Request = json_input::parse_as(json).ok()?;
+        (request.verb.len() <= VERB_BYTES_MAX).then_some(request)
+    }
+
     /// The argument at position `at`.
     pub fn arg(&self, at: usize) -> Option<&str> {
         self.args.get(at).map(String::as_str)

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leveret_audit::{Action, Entry, Origin, Pending, Query, Verdict, Via};
-use serde::Deserialize;
+use leveret_topology::json_input::{self, excerpt};
 use serde_json::{Value, json};
 
 use crate::api::Api;
@@ -47,16 +47,13 @@ pub(crate) fn rejected(
 
 /// The command in the body of `POST /ctl`.
 fn command(body: &[u8]) -> Option<Action> {
-    #[derive(Deserialize)]
-    struct Command {
-        verb: String,
-        #[serde(default)]
-        args: Vec<String>,
-    }
-    let Command { verb, mut args } = serde_json::from_slice(body).ok()?;
+    let request = json_input::parse(body).ok()?;
+    let verb = excerpt(request.get("verb")?.as_str()?);
     // The command may be misspelled, so nothing is known of its further arguments.
-    args.truncate(1);
-    Some(Action::command(&verb, &args, &BTreeMap::new()))
+    let first = request["args"][0]
+        .as_str()
+        .map(|arg| excerpt(arg).into_owned());
+    Some(Action::command(&verb, first.as_slice(), &BTreeMap::new()))
 }
 
 /// Runs a handler and records its result, even if the client has disconnected meanwhile. Blocks.

@@ -3,28 +3,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::{BasicProperties, FieldTable, ShortStr};
+use leveret_topology::json_input::{self, JsonError};
 use leveret_topology::{arguments_to_json, table_from_json};
 use serde_json::{Map, Value, json};
 
 use crate::reply::{Failure, Result};
-
-/// Limit on the JSON values in a body. A seven-byte object takes a hundred times that once parsed.
-const VALUES_MAX: usize = 100_000;
-
-/// An upper bound on the values in a body. Each but the first follows a comma, `[` or `{`.
-fn values(bytes: &[u8]) -> usize {
-    let (mut count, mut in_text, mut escaped) = (1, false, false);
-    for byte in bytes {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = in_text,
-            b'"' => in_text = !in_text,
-            b',' | b'[' | b'{' if !in_text => count += 1,
-            _ => {}
-        }
-    }
-    count
-}
 
 /// Parses a body as a JSON object. An empty body gives an empty object.
 ///
@@ -34,16 +17,15 @@ pub fn body(bytes: &[u8]) -> Result<Map<String, Value>> {
     if matches!(bytes, b"" | b"null" | b"undefined") {
         return Ok(Map::new());
     }
-    if values(bytes) > VALUES_MAX {
-        let reason = format!("the body has more than {VALUES_MAX} values");
-        return Err(Failure::bad_request(reason));
-    }
-    match serde_json::from_slice(bytes) {
+    match json_input::parse(bytes) {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(Value::String(_)) => Err(Failure::bad_request(
             "invalid payload: the request body JSON-decoded to a string. Is the input \
              doubly-JSON-encoded?",
         )),
+        Err(error @ JsonError::TooManyValues) => {
+            Err(Failure::bad_request(format!("the body has {error}")))
+        }
         _ => Err(Failure::bad_request("not_json")),
     }
 }
@@ -135,7 +117,24 @@ pub fn arguments(body: &Map<String, Value>) -> Result<FieldTable> {
     }
 }
 
+/// The bytes of the strings in `value`.
+fn text_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len(),
+        Value::Array(values) => values.iter().map(text_bytes).sum(),
+        Value::Object(fields) => fields.values().map(text_bytes).sum(),
+        _ => 0,
+    }
+}
+
 fn table(fields: &Map<String, Value>) -> Result<FieldTable> {
+    /// A table travels in one frame of the API's AMQP connection, which has at most this size.
+    const FRAME_BYTES_MAX: usize = 128 << 10;
+    if fields.values().map(text_bytes).sum::<usize>() > FRAME_BYTES_MAX {
+        return Err(Failure::bad_request(
+            "the arguments or headers do not fit a frame of 128 KiB",
+        ));
+    }
     let arguments = table_from_json(fields).map_err(Failure::bad_request)?;
     Ok(arguments.as_table().clone())
 }
@@ -264,6 +263,8 @@ pub fn payload_value(body: &[u8], auto: bool) -> (String, &'static str) {
 
 #[cfg(test)]
 mod tests {
+    use leveret_topology::json_input::VALUES_MAX;
+
     use super::*;
 
     #[test]

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use leveret_protocol::ReplyCode;
 use leveret_topology::Refusal;
+use leveret_topology::json_input::excerpt_of_value;
 use serde_json::{Value, json};
 
 use crate::operations::OperationError;
@@ -50,12 +51,12 @@ pub struct Failure {
 pub type Result<T = Reply, E = Failure> = std::result::Result<T, E>;
 
 impl Failure {
-    /// Creates an error with this status and kind.
+    /// Creates an error with this status and kind. A long reason is shortened.
     pub fn new(status: u16, error: &str, reason: impl Into<Value>) -> Failure {
         Failure {
             status,
             error: error.to_owned(),
-            reason: reason.into(),
+            reason: excerpt_of_value(&reason.into()),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Serves HTTP on an accepted connection: enforces limits, then routes requests.
 
+mod body;
 mod scrape;
 
 use std::convert::Infallible;
@@ -14,8 +15,6 @@ use axum::extract::{RawPathParams, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Response, Uri, header};
 use axum::routing::{any, get, post};
-use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
@@ -26,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use self::body::body_of;
 use self::scrape::scrape;
 #[doc(hidden)]
 pub use crate::api::Api;
@@ -44,8 +44,6 @@ pub const BODY_BYTES_MAX: usize = 20_000_000;
 /// Timeout for a request head and for an idle connection. Many tools poll every 30 s or 60 s, and a
 /// timeout equal to their interval would race with their requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a client may take for a body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size limit of a login form, which is read before authentication.
 const FORM_BYTES_MAX: usize = 4 << 10;
 /// Size limit of a request head.
@@ -267,24 +265,6 @@ fn allow(route: &Route) -> String {
     }
     methods.push("OPTIONS");
     methods.join(", ")
-}
-
-/// The body; it is read whole, or the request is refused.
-async fn body_of(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
-    let too_long = || Failure::new(400, "bad_request", "Exceeded HTTP request body size limit");
-    let limited = Limited::new(request.into_body(), bytes_max);
-    match tokio::time::timeout(BODY_TIMEOUT, limited.collect()).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_long()),
-        Ok(Err(_)) => Err(Failure::bad_request(
-            "the request's body is incomplete or malformed",
-        )),
-        Err(_) => Err(Failure::new(
-            408,
-            "timeout",
-            "the body did not come in time",
-        )),
-    }
 }
 
 /// A header that the management UI adds to each request. Another site would need a CORS preflight

@@ -183,8 +183,8 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
             }
             arguments(&all)
         }
-        "policy" => name(&queue.policy),
-        "operator_policy" => name(&queue.operator_policy),
+        "policy" => name(&queue.listed_policy(false).cloned()),
+        "operator_policy" => name(&queue.listed_policy(true).cloned()),
         "effective_policy_definition" => {
             let of = |vhost: &VHost| vhost.queue_policy_definition(queue);
             let definition = node.topology().vhost(&queue.vhost).map(of);

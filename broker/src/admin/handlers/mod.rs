@@ -61,6 +61,7 @@ use leveret_node::admin::AdminError;
 use leveret_node::panic_scope::read_only;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
+use leveret_topology::json_input;
 use leveret_topology::{Refusal, Topology};
 use serde_json::{Map, Value};
 
@@ -199,7 +200,7 @@ fn refused(refusal: Refusal) -> Failure {
         ReplyCode::InternalError => exit::SOFTWARE,
         _ => exit::UNAVAILABLE,
     };
-    Failure::new(code, refusal.text)
+    Failure::new(code, json_input::excerpt(&refusal.text))
 }
 
 /// Looks up a virtual host. The error has the wording of most list and policy commands.
@@ -210,7 +211,7 @@ fn expect_vhost<'a>(topology: &'a Topology, name: &str) -> Result<&'a leveret_to
 
 /// Parses a JSON argument.
 fn json(text: &str) -> Result<Value> {
-    serde_json::from_str(text).map_err(|_| {
+    json_input::parse(text.as_bytes()).map_err(|_| {
         let text = "JSON decoding error. Reason: badarg";
         Failure::new(exit::UNAVAILABLE, text)
     })

@@ -34,6 +34,7 @@ fn parse_policy(node: &Node, request: &Request, operator: bool) -> Result<SetPol
         definition,
         priority: priority.unwrap_or(0),
         apply_to,
+        is_explicit: true,
     })
 }
 
@@ -199,6 +200,7 @@ pub fn remove_mirroring(node: &Node) -> Result {
                     definition,
                     priority: policy.priority,
                     apply_to: policy.apply_to,
+                    is_explicit: false,
                 });
             }
         }

@@ -84,8 +84,14 @@ impl MetadataLog {
 
     /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
     /// URIs of a link where [`crate::metadata::link_tls`] needs it. A queue's declare gets this node's
-    /// defaults.
+    /// defaults, and so does a new virtual host.
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
+        if let Command::PutVhost(put) = command
+            && self.new_vhost(command).is_some()
+            && ClusterFeature::VhostWithLimits.is_on(&self.base)
+        {
+            return Cow::Owned(Command::PutVhost(self.rules.with_default_limits(put)));
+        }
         if let Command::SetParameter(set) = command
             && !command.is_session_change()
         {
@@ -157,8 +163,9 @@ impl MetadataLog {
         declare
     }
 
-    /// Proposes the defaults of a virtual host that was just created. Returns the location that must
-    /// be durable before the caller reports success.
+    /// Proposes the defaults of a virtual host that was just created. Those that it has already get
+    /// their events this way. Returns the location that must be durable before the caller reports
+    /// success.
     pub(super) fn submit_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
         let mut durable = None;
         for command in self.rules.vhost_defaults(&self.base, vhost) {
@@ -233,6 +240,7 @@ mod tests {
             definition: serde_json::Map::new(),
             priority: 0,
             apply_to: leveret_topology::ApplyTo::All,
+            is_explicit: false,
         };
         assert_eq!(
             node.metadata().try_pattern(&set, Duration::from_secs(60)),

@@ -10,6 +10,7 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
@@ -132,6 +133,19 @@ impl MetadataLog {
             return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));
         }
         self.submit_local(command)
+    }
+
+    /// Journals a standalone node's version, from which on its commands follow that version's rules.
+    /// A start repeats this, so it need not be durable before the next command is.
+    pub(crate) fn record_standalone_version(&self) -> Result<(), Refusal> {
+        let version = self.base.cluster_version();
+        let is_due = self.mode.is_standalone()
+            && ClusterFeature::PartialPolicies.is_in(version)
+            && self.base.topology().rules_version() < version;
+        if is_due {
+            self.submit_local(&Command::SetStandaloneVersion(version))?;
+        }
+        Ok(())
     }
 
     /// Applies the default content of an empty store as one atomic journal unit. After a crash the

@@ -57,12 +57,12 @@ impl MetadataLog {
                 }
                 queue.into_iter().for_each(|queue| update(queue));
             }
-            Command::SetPolicy(_) | Command::DeletePolicy(_) => {
+            // A policy can change the settings, and so can the version that applies it.
+            _ => {
                 for change in &outcome.queues_changed {
                     update(&change.after);
                 }
             }
-            _ => {}
         }
     }
 }

@@ -84,6 +84,9 @@ impl Node {
                 .raise_data_version(leveret_cluster::version::initial());
             raised.map_err(OpenError::from)?;
         }
+        self.metadata
+            .record_standalone_version()
+            .map_err(StartError::Metadata)?;
         for group in self.queues.groups() {
             // Drop what expired while the node was down.
             let follow_up = group.tick(self.now_ms());

@@ -20,6 +20,8 @@ use crate::tasks::TASK;
 /// A number. Release 0.1.0 skips an unknown command but stores any parameter, so its metadata stays
 /// equal to that of the other nodes.
 const CLUSTER_VERSION: &str = "internal_cluster_version";
+/// A number.
+const STANDALONE_VERSION: &str = "internal_standalone_version";
 /// A [`PlacementChange`].
 const PLACEMENT: &str = "internal_placement";
 /// `[QUEUE_ID, IS_PAUSED]`.
@@ -39,7 +41,7 @@ pub fn is_reserved_parameter(name: &str) -> bool {
 
 /// Whether listings leave a global parameter out.
 fn is_hidden(name: &str) -> bool {
-    [SHOVEL_POSITION, PAUSED_LINK, TASK]
+    [SHOVEL_POSITION, PAUSED_LINK, TASK, STANDALONE_VERSION]
         .iter()
         .any(|prefix| name.starts_with(prefix))
 }
@@ -93,6 +95,7 @@ pub(super) fn write(command: &Command) -> Option<Command> {
         |name: &str| Command::ClearGlobalParameter(ClearGlobalParameter { name: name.into() });
     Some(match command {
         Command::SetClusterVersion(version) => set(CLUSTER_VERSION, json!(version)),
+        Command::SetStandaloneVersion(version) => set(STANDALONE_VERSION, json!(version)),
         Command::ChangePlacement(change) => set(PLACEMENT, json!(change)),
         Command::PauseQueue(queue) => set(QUEUE_PAUSE, json!([queue.0, true])),
         Command::ResumeQueue(queue) => set(QUEUE_PAUSE, json!([queue.0, false])),
@@ -118,6 +121,7 @@ pub(super) fn read(written: &Command) -> Option<Command> {
         Command::SetParameter(set) if set.component == SESSION => read_session(set).ok(),
         Command::SetGlobalParameter(SetGlobalParameter { name, value }) => Some(match &**name {
             CLUSTER_VERSION => Command::SetClusterVersion(read_version(value)?),
+            STANDALONE_VERSION => Command::SetStandaloneVersion(read_version(value)?),
             // A cluster without placement stores the value, including its unknown fields.
             PLACEMENT => read_placement(value)
                 .ok()
@@ -291,10 +295,15 @@ impl Topology {
         stored.and_then(read_version).unwrap_or(1)
     }
 
+    /// The value of [`Command::SetStandaloneVersion`].
+    pub fn standalone_version(&self) -> Option<u16> {
+        read_version(self.global_parameters.get(STANDALONE_VERSION)?)
+    }
+
     /// A global parameter, such as `cluster_name`.
     pub fn global_parameter(&self, name: &str) -> Option<&Value> {
         let value = self.global_parameters.get(name);
-        value.filter(|_| name != CLUSTER_VERSION)
+        value.filter(|_| name != CLUSTER_VERSION && name != STANDALONE_VERSION)
     }
 
     /// The global parameters in the order of their names, without the positions of shovels, the

@@ -76,6 +76,7 @@ impl RestoreHold {
             definition: definition.into_iter().collect(),
             priority: i64::MAX,
             apply_to: ApplyTo::Queues,
+            is_explicit: false,
         })
     }
 

@@ -22,6 +22,9 @@ const VERSION_8: &[&str] = &[
     r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
 ];
 
+const STANDALONE_VERSION: &str =
+    r#"{"v":1,"command":{"SetGlobalParameter":{"name":"internal_standalone_version","value":10}}}"#;
+
 /// The digests and the bytes of each captured command.
 fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
     let lines = include_str!("../../captures/commands-0.4.0.txt").lines();
@@ -50,6 +53,7 @@ fn every_variant_has_a_captured_sample() {
         captured()
             .map(|(_, entry)| entry)
             .chain(VERSION_8.iter().copied())
+            .chain([STANDALONE_VERSION])
     };
     let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
@@ -59,7 +63,7 @@ fn every_variant_has_a_captured_sample() {
         SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
         SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
         KeepNode NodeRemoved SetMaintenance FormGroup NoOp SetClusterVersion ChangePlacement
-        ChangeMoves
+        ChangeMoves SetStandaloneVersion
         PauseQueue ResumeQueue ChangeSession SetShovelPosition ClearShovelPosition KeepClusterName
         SetImportedHash SetRestoreMarker ClearRestoreMarker
     }

@@ -106,6 +106,9 @@ pub enum Command {
     /// Raises the cluster version. A command that arrives late never lowers it.
     #[serde(skip)]
     SetClusterVersion(u16),
+    /// Records the version of a standalone node, from version 10 on.
+    #[serde(skip)]
+    SetStandaloneVersion(u16),
     /// Changes the group table.
     #[serde(skip)]
     ChangePlacement(PlacementChange),

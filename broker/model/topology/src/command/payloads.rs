@@ -170,7 +170,7 @@ pub struct CloseConnection {
 }
 
 /// See [`Command::PutVhost`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PutVhost {
     /// The name.
     pub name: Name,
@@ -193,6 +193,12 @@ pub struct PutVhost {
     /// A user who is granted all permissions if the vhost is new.
     #[serde(default)]
     pub user: Option<Name>,
+    /// The limits that the vhost gets if it is new. They need cluster version 10.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub limits: Map<String, Value>,
+    /// The operator policies that it gets if it is new. They need cluster version 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<SetPolicy>,
 }
 
 impl PutVhost {
@@ -206,6 +212,8 @@ impl PutVhost {
             tracing: None,
             protected_from_deletion: None,
             user: None,
+            limits: Map::new(),
+            policies: Vec::new(),
         }
     }
 }
@@ -334,6 +342,10 @@ pub struct SetPolicy {
     /// The kinds of objects that the policy applies to.
     #[serde(default, rename = "apply-to")]
     pub apply_to: ApplyTo,
+    /// A user has set this one policy, and it does not come from an import or a backup. It counts
+    /// from cluster version 10 on, for [`crate::Policy::kept_for`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_explicit: bool,
 }
 
 /// See [`Command::DeletePolicy`].

@@ -114,6 +114,7 @@ macro_rules! conversions {
                     | Working::ChangeTask(_)
                     | Working::DeclareSuperStream(_)
                     | Working::KeepClusterName(_)
+                    | Working::SetStandaloneVersion(_)
                     | Working::SetImportedHash(_)
                     | Working::SetRestoreMarker(_)
                     | Working::ClearRestoreMarker => Command::NodeJoined(codec::NO_NODE),

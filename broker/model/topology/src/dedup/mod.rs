@@ -104,7 +104,7 @@ impl VHost {
     fn dedup_policy(&self, name: Option<&Name>) -> Effective<'_> {
         Effective {
             policy: name.and_then(|name| self.policies.get(name)),
-            operator: None,
+            ..Effective::default()
         }
     }
 

@@ -9,7 +9,7 @@ use leveret_protocol::ReplyCode;
 use rustc_hash::FxHashSet;
 use serde_json::{Map, Value};
 
-use super::file::Sections;
+use super::file::{Sections, definitions_text};
 use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
@@ -17,6 +17,7 @@ use crate::command::{
     ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
     SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
 };
+use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
 use crate::policy::ApplyTo;
 use crate::refusal::Refusal;
@@ -61,6 +62,9 @@ const ROLES: &[&str] = &[
     "monitoring",
     "policymaker",
 ];
+
+/// Limit on the warnings of a plan. A file may have one for every two bytes.
+const WARNINGS_MAX: usize = 10_000;
 
 const RESERVED: &str = "skipped, because names that start with 'amq.' are reserved";
 
@@ -138,19 +142,21 @@ impl ImportPlan {
         options: ImportOptions<'_>,
         hashing: HashingAlgorithm,
     ) -> Result<ImportPlan, DefinitionsError> {
-        let sections = Sections::parse(file).map_err(|reason| DefinitionsError {
+        let invalid = |reason| DefinitionsError {
             object: "definitions".to_owned(),
             reason,
-        })?;
+        };
+        let text = definitions_text(file).map_err(invalid)?;
+        let sections = Sections::parse(&text).map_err(invalid)?;
         let mut plan = Plan {
             options,
             hashing,
-            sections: &sections.by_name,
+            sections: &sections,
+            limited_vhosts: None,
             done: ImportPlan::default(),
         };
         let mut keys = ["rabbitmq_version", "rabbit_version"].into_iter();
-        let version = keys.find_map(|key| sections.by_name.get(key)?.as_str());
-        plan.done.version = version.map(str::to_owned).unwrap_or_default();
+        plan.done.version = keys.find_map(|key| sections.text(key)).unwrap_or_default();
         if sections.by_name.is_empty() {
             plan.warn("definitions", "the file is empty");
         }
@@ -158,8 +164,8 @@ impl ImportPlan {
             plan.warn(name, "the key is repeated, and only its last value is read");
         }
         let is_global = plan.options.vhost.is_none();
-        for (name, value) in &sections.by_name {
-            let has_items = value.as_array().is_some_and(|items| !items.is_empty());
+        for name in sections.by_name.keys() {
+            let has_items = sections.has_items(name);
             match SECTIONS.iter().find(|(known, ..)| known == name) {
                 None if has_items => plan.warn(name, "skipped, because the section is unknown"),
                 Some((_, false, _)) if has_items && !is_global => {
@@ -183,7 +189,9 @@ impl ImportPlan {
 struct Plan<'a, 'o> {
     options: ImportOptions<'o>,
     hashing: HashingAlgorithm,
-    sections: &'a Map<String, Value>,
+    sections: &'a Sections<'a>,
+    /// The virtual hosts that have a parameter with limits, once they are needed.
+    limited_vhosts: Option<FxHashSet<Name>>,
     done: ImportPlan,
 }
 
@@ -192,20 +200,16 @@ type Planned = Result<(), DefinitionsError>;
 
 impl Plan<'_, '_> {
     fn section(&mut self, name: &str, plan: PlanItem) -> Planned {
-        let sections = self.sections;
-        let list = match sections.get(name) {
-            None | Some(Value::Null) => return Ok(()),
-            Some(Value::Array(list)) => list,
-            Some(_) => {
-                let reason = "not a list".to_owned();
-                return Err(DefinitionsError {
-                    object: name.to_owned(),
-                    reason,
-                });
-            }
-        };
-        for (index, value) in list.iter().enumerate() {
+        let items = self.sections.items(name).ok_or_else(|| DefinitionsError {
+            object: name.to_owned(),
+            reason: "not a list".to_owned(),
+        })?;
+        for (index, value) in items.enumerate() {
             let object = format!("{name}[{index}]");
+            let value = value.map_err(|error| DefinitionsError {
+                object: object.clone(),
+                reason: error.to_string(),
+            })?;
             let Some(fields) = value.as_object() else {
                 self.warn(&object, "skipped, because it is not an object");
                 continue;
@@ -222,13 +226,16 @@ impl Plan<'_, '_> {
     }
 
     fn warn(&mut self, object: &str, text: &str) {
-        self.done.warnings.push(format!("{object}: {text}"));
+        let warnings = &mut self.done.warnings;
+        if warnings.len() < WARNINGS_MAX {
+            warnings.push(format!("{object:.1000}: {text:.1000}"));
+        }
     }
 
     /// The object's name in messages, or `None` if an identifying field is missing.
     fn describe(&self, section: &str, fields: &Map<String, Value>) -> Option<String> {
-        let text = |key: &str| fields.get(key).and_then(Value::as_str);
-        let vhost = || text("vhost").or(self.options.vhost);
+        let text = |key: &str| fields.get(key).and_then(Value::as_str).map(excerpt);
+        let vhost = || text("vhost").or(self.options.vhost.map(excerpt));
         Some(match section {
             "users" => format!("user '{}'", text("name")?),
             "vhosts" => format!("vhost '{}'", text("name")?),
@@ -322,13 +329,14 @@ impl Plan<'_, '_> {
 
     /// Plans the permissions that a user lists itself, by virtual host.
     fn permissions_of_user(&mut self, user: &Item<'_>) -> Planned {
-        let name = user.text("name")?;
         let Some(Value::Object(by_vhost)) = user.get("permissions") else {
             return Ok(());
         };
+        // Each of the permissions gets a copy of the name.
+        let name = user.short("name")?;
         for (vhost, patterns) in by_vhost {
             let mut fields = patterns.as_object().cloned().unwrap_or_default();
-            fields.insert("user".to_owned(), name.into());
+            fields.insert("user".to_owned(), name.as_str().into());
             fields.insert("vhost".to_owned(), vhost.as_str().into());
             let object = self.describe("permissions", &fields).unwrap_or_default();
             let fields = &fields;
@@ -384,10 +392,17 @@ impl Plan<'_, '_> {
     }
 
     /// Whether the file has a parameter that sets the limits of a virtual host.
-    fn has_limits_parameter(&self, vhost: &str) -> bool {
-        let parameters = self.sections.get("parameters").and_then(Value::as_array);
-        let mut parameters = parameters.into_iter().flatten();
-        parameters.any(|p| p["component"] == "vhost-limits" && p["vhost"] == vhost)
+    fn has_limits_parameter(&mut self, vhost: &str) -> bool {
+        let limited = self.limited_vhosts.get_or_insert_with(|| {
+            let parameters = self.sections.items("parameters").into_iter().flatten();
+            let limits = parameters
+                .flatten()
+                .filter(|p| p["component"] == "vhost-limits");
+            limits
+                .filter_map(|p| p["vhost"].as_str().map(Name::from))
+                .collect()
+        });
+        limited.contains(vhost)
     }
 
     fn vhost(&mut self, item: &Item<'_>) -> Planned {
@@ -415,6 +430,7 @@ impl Plan<'_, '_> {
             tracing: item.get("tracing").and_then(Value::as_bool),
             protected_from_deletion: either("protected_from_deletion").and_then(Value::as_bool),
             user: self.options.user.map(Name::from),
+            ..PutVhost::default()
         };
         self.add(item, Command::PutVhost(put));
         Ok(())
@@ -626,6 +642,7 @@ fn set_policy(
         definition,
         priority,
         apply_to,
+        is_explicit: false,
     })
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{DefinitionsError, json};
+use crate::json_input::excerpt;
 use crate::model::{Arguments, Name};
 
 /// The fields that an import reads and that are easy to misspell.
@@ -33,7 +34,7 @@ impl<'a> Item<'a> {
     pub fn error(&self, reason: impl Into<String>) -> DefinitionsError {
         DefinitionsError {
             object: self.object.clone(),
-            reason: reason.into(),
+            reason: excerpt(&reason.into()).into_owned(),
         }
     }
 

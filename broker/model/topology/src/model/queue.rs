@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Arguments, EffectiveQueueSettings, Name, OwnerId, QueueId, Resource};
+use crate::policy::Declared;
 
 /// A queue's declared type. Classic and quorum queues share one implementation. The type is kept
 /// for listings and for policies that select a type.
@@ -83,10 +84,13 @@ pub struct QueueInfo {
     pub arguments: Arguments,
     /// The user who declared it.
     pub declared_by: Option<Name>,
-    /// The policy that applies to it.
+    /// The policy that applies to it in full.
     pub policy: Option<Name>,
-    /// The operator policy that applies to it.
+    /// The operator policy that applies to it in full.
     pub operator_policy: Option<Name>,
+    /// Present if a policy with keys that the queue lacks ranks at least as high as those. It names
+    /// the highest such policy and operator policy of which the queue takes a key.
+    pub partial_policies: Option<Arc<[Option<Name>; 2]>>,
     /// The result of merging the arguments and policies. Queues with equal settings may share it.
     pub settings: Arc<EffectiveQueueSettings>,
 }
@@ -95,6 +99,26 @@ impl QueueInfo {
     /// The queue as reply texts name it.
     pub fn resource(&self) -> Resource<'_> {
         Resource::queue(&self.vhost, &self.name)
+    }
+
+    /// The policy or operator policy that listings show: the highest one that applies, in full or in
+    /// part.
+    pub fn listed_policy(&self, is_operator: bool) -> Option<&Name> {
+        let [policy, operator] = self.partial_policies.as_deref().unwrap_or(&[None, None]);
+        if is_operator {
+            operator.as_ref().or(self.operator_policy.as_ref())
+        } else {
+            policy.as_ref().or(self.policy.as_ref())
+        }
+    }
+
+    pub(crate) fn declared(&self) -> Declared<'_> {
+        Declared {
+            name: &self.name,
+            kind: self.kind,
+            is_durable: self.durable,
+            arguments: &self.arguments,
+        }
     }
 
     /// Overrides the highest priority that the current policies give, unless `kept` is `None`.

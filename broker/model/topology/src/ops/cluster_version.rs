@@ -2,6 +2,7 @@
 
 use leveret_bytes::internal::HasClusterVersion;
 
+use crate::outcome::Outcome;
 use crate::state::Topology;
 
 impl HasClusterVersion for Topology {
@@ -16,6 +17,23 @@ impl Topology {
     pub(crate) fn has_raised_version(&self) -> bool {
         const INITIAL_VERSION: u16 = 1;
         self.cluster_version() > INITIAL_VERSION
+    }
+
+    /// The version that decides on the outcome of commands, from version 10 on also on a standalone
+    /// node. A replay of its journal therefore applies each command by the rules of its time.
+    pub fn rules_version(&self) -> u16 {
+        let standalone = self.standalone_version().filter(|_| self.nodes.is_empty());
+        self.cluster_version().max(standalone.unwrap_or(0))
+    }
+
+    /// Applies the rules of a version that a command has just set.
+    pub(super) fn follow_version(&mut self, outcome: &mut Outcome) {
+        let version = self.rules_version();
+        for vhost in self.vhosts.values_mut() {
+            if std::mem::replace(&mut vhost.version, version) < version {
+                vhost.follow_partial_policies(outcome);
+            }
+        }
     }
 }
 

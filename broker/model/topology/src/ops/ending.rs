@@ -6,8 +6,9 @@
 //! - An exclusive queue with a dead-letter exchange ends with its connection. It loses its bindings
 //!   and takes a reserved name, so that its own can be declared again.
 //! - Such a queue of a stored session ends with that session, in the same way. It stays durable.
-//! - The delay queue of an auto-delete exchange ends with the exchange's last binding. Its deletion
-//!   takes the exchange along, unless a declare or a new binding has come first.
+//! - The delay queue of an auto-delete exchange ends with the exchange's last binding, and any delay
+//!   queue with a delete of its exchange that has `if-unused`. Its deletion takes the exchange along,
+//!   unless a declare or a new binding has come first.
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::FieldValue;
@@ -145,13 +146,17 @@ impl VHost {
         is_ending: bool,
         outcome: &mut Outcome,
     ) -> bool {
-        // A non-durable exchange belongs to a temporary client. Without an alternate exchange, its
-        // messages have no destination once that client's queues are gone.
-        let outlives = |info: &ExchangeInfo| info.durable || info.alternate_exchange.is_some();
+        // Earlier versions keep only some exchanges, and their replicas must agree.
+        let awaits_all = ClusterFeature::AwaitedDelays.is_in(self.version);
+        let outlives =
+            |info: &ExchangeInfo| awaits_all || info.durable || info.alternate_exchange.is_some();
         let entry = self.exchanges.get(exchange);
         let entry = entry.filter(|entry| !is_ending || outlives(&entry.info));
         let queue = entry.and_then(|entry| self.queues.get(entry.delay_queue.as_ref()?));
-        let Some(before) = queue.filter(|queue| queue.auto_delete).cloned() else {
+        let Some(before) = queue
+            .filter(|queue| awaits_all || queue.auto_delete)
+            .cloned()
+        else {
             return false;
         };
         if before.is_ending() != is_ending {

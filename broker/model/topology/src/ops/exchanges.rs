@@ -173,8 +173,13 @@ impl Topology {
     ) -> Result<Outcome, Refusal> {
         self.check_delete_exchange(delete, None)?;
         let mut outcome = Outcome::default();
-        self.expect_vhost_mut(&delete.vhost)?
-            .remove_exchange(&delete.name, &mut outcome);
+        let vhost = self.expect_vhost_mut(&delete.vhost)?;
+        let awaits_messages = delete.if_unused
+            && ClusterFeature::AwaitedDelays.is_in(vhost.version)
+            && vhost.set_exchange_ending(&delete.name, true, &mut outcome);
+        if !awaits_messages {
+            vhost.remove_exchange(&delete.name, &mut outcome);
+        }
         Ok(outcome)
     }
 }

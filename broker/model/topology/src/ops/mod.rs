@@ -49,7 +49,11 @@ impl Command {
             topology.check_ending_queues(self)?;
         }
         let resolved = codec::parameters::resolve(self, topology)?;
-        let outcome = topology.apply_resolved(index, &resolved)?;
+        let version = topology.rules_version();
+        let mut outcome = topology.apply_resolved(index, &resolved)?;
+        if topology.rules_version() != version {
+            topology.follow_version(&mut outcome);
+        }
         crate::paused_links::forget_deleted(topology, self);
         Ok(outcome)
     }
@@ -116,6 +120,7 @@ impl Topology {
             | Command::SetShovelPosition(..)
             | Command::ClearShovelPosition(_)
             | Command::KeepClusterName(_)
+            | Command::SetStandaloneVersion(_)
             | Command::SetImportedHash(_)
             | Command::SetRestoreMarker(_)
             | Command::ClearRestoreMarker => self.apply_resolved(index, &command.written()),

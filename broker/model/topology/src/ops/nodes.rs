@@ -357,6 +357,7 @@ mod tests {
             tracing: None,
             protected_from_deletion: None,
             user: None,
+            ..Default::default()
         };
         Command::PutVhost(vhost).apply(&mut topology, 1).unwrap();
         let owners = [(1, 7, 1), (1, 7, 2), (1, 8, 1), (2, 7, 1)];

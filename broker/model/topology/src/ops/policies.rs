@@ -15,7 +15,9 @@ use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::pattern::{Pattern, Requirement};
 use crate::placement::ReplicaRequest;
-use crate::policy::{ApplyTo, Effective, Policy, PolicySet, validate_definition};
+use crate::policy::{
+    ApplyTo, Declared, Effective, Policy, PolicySet, QueueClass, validate_definition,
+};
 use crate::refusal::Refusal;
 use crate::registry::Slot;
 use crate::setting::{self, Subject};
@@ -73,22 +75,11 @@ impl Topology {
             .vhosts
             .get_mut(&set.vhost)
             .ok_or_else(|| no_such_vhost(&set.vhost))?;
-        let pattern = Pattern::new(&set.pattern).map_err(|error| {
-            let text = format!("pattern should be regular expression but is invalid: {error}");
-            validation_failed(&text)
-        })?;
-        validate_definition(&set.definition, set.operator)
-            .and_then(|()| {
-                dispatch::validate(&set.definition, "", set.apply_to == ApplyTo::Streams)
-            })
-            .map_err(|error| validation_failed(&error))?;
-        let policy = Policy {
-            name: set.name.clone(),
-            pattern,
-            definition: set.definition.clone(),
-            priority: set.priority,
-            apply_to: set.apply_to,
-        };
+        let mut policy = valid_policy(set)?;
+        if ClusterFeature::PartialPolicies.is_in(vhost.version) {
+            let previous = vhost.policy(&set.name, set.operator);
+            policy.kept_for = policy.classes_kept(previous, set.is_explicit);
+        }
         let previous = vhost.policies_mut(set.operator).insert(policy);
         self.unfinished = vhost.begin_update(&set.name, set.operator, previous);
         Ok(Outcome {
@@ -113,6 +104,25 @@ impl Topology {
             ..Outcome::default()
         })
     }
+}
+
+/// The policy that `set` describes.
+pub(super) fn valid_policy(set: &SetPolicy) -> Result<Policy, Refusal> {
+    let pattern = Pattern::new(&set.pattern).map_err(|error| {
+        let text = format!("pattern should be regular expression but is invalid: {error}");
+        validation_failed(&text)
+    })?;
+    validate_definition(&set.definition, set.operator)
+        .and_then(|()| dispatch::validate(&set.definition, "", set.apply_to == ApplyTo::Streams))
+        .map_err(|error| validation_failed(&error))?;
+    Ok(Policy {
+        name: set.name.clone(),
+        pattern,
+        definition: set.definition.clone(),
+        priority: set.priority,
+        apply_to: set.apply_to,
+        kept_for: Vec::new(),
+    })
 }
 
 /// The queues and exchanges that have yet to follow a policy which was set or deleted.
@@ -194,6 +204,19 @@ impl Effective<'_> {
         (name(self.policy), name(self.operator))
     }
 
+    /// The value of [`QueueInfo::partial_policies`].
+    pub(crate) fn partial_names(&self) -> Option<Arc<[Option<Name>; 2]>> {
+        let highest = |is_operator: bool| {
+            let keys = self.partial.iter();
+            let policies =
+                keys.filter_map(|own| (own.is_operator == is_operator).then_some(own.policy));
+            let highest = policies.reduce(|a, b| if b.outranks(a) { b } else { a });
+            highest.map(|policy| policy.name.clone())
+        };
+        self.has_partial
+            .then(|| Arc::new([false, true].map(highest)))
+    }
+
     /// An exchange under these policies.
     fn exchange(&self, exchange: &ExchangeInfo) -> ExchangeInfo {
         let (policy, operator_policy) = self.names();
@@ -255,7 +278,11 @@ impl<'a> PolicyChange<'a> {
             true => (other, winner),
             false => (winner, other),
         };
-        Some(Effective { policy, operator })
+        Some(Effective {
+            policy,
+            operator,
+            ..Effective::default()
+        })
     }
 }
 
@@ -301,19 +328,29 @@ impl VHost {
         Effective {
             policy: self.policies.best(name, &matches),
             operator: self.operator_policies.best(name, &matches),
+            ..Effective::default()
         }
     }
 
-    /// The policies of a queue with this name, type and arguments.
-    pub(crate) fn queue_policies(
+    /// The policies that apply in full to a queue with this name, type and arguments.
+    pub(crate) fn whole_policies(
         &self,
         name: &str,
         kind: QueueType,
         arguments: &Arguments,
     ) -> Effective<'_> {
-        self.effective(name, |policy| {
-            policy.applies_to_queue(name, kind, arguments)
-        })
+        Effective {
+            class: Some(QueueClass::of(kind, arguments)),
+            ..self.effective(name, |policy| {
+                policy.applies_to_queue(name, kind, arguments)
+            })
+        }
+    }
+
+    /// All policies of a queue.
+    pub(crate) fn queue_policies(&self, queue: Declared<'_>) -> Effective<'_> {
+        let whole = self.whole_policies(queue.name, queue.kind, queue.arguments);
+        self.with_partial(whole, queue)
     }
 
     /// The policies that choose a queue's replicas. One with `ha-mode` counts even if the queue
@@ -324,12 +361,16 @@ impl VHost {
         kind: QueueType,
         arguments: &Arguments,
     ) -> Effective<'_> {
-        self.effective(name, |policy| {
-            match policy.definition.contains_key(setting::HA_MODE.key) {
-                true => policy.matches_queue(name, kind),
-                false => policy.applies_to_queue(name, kind, arguments),
-            }
-        })
+        let policies = self.effective(name, |policy| {
+            policy.applies_to_queue(name, kind, arguments)
+                || policy.definition.contains_key(setting::HA_MODE.key)
+                    && policy.matches_queue(name, kind)
+        });
+        let class = Some(QueueClass {
+            kind,
+            is_strict: false,
+        });
+        Effective { class, ..policies }
     }
 
     /// The settings of a queue under `policies`.
@@ -353,10 +394,12 @@ impl VHost {
     /// A queue under `policies`. Its settings are not shared yet.
     fn queue_under(&self, queue: &QueueInfo, policies: Effective<'_>) -> QueueInfo {
         let (policy, operator_policy) = policies.names();
+        let partial_policies = policies.partial_names();
         let settings = self.queue_settings(&queue.name, queue.kind, &queue.arguments, policies);
         QueueInfo {
             policy,
             operator_policy,
+            partial_policies,
             mirrored: is_mirrored(queue.kind, &queue.arguments, &settings),
             settings: Arc::new(settings),
             ..queue.clone()
@@ -432,10 +475,21 @@ impl VHost {
             let matches = |policy: &Policy| {
                 policy.applies_to_queue(&before.name, before.kind, &before.arguments)
             };
-            let mut after = self.queue_under(
-                before,
-                change.effective(&before.name, policy, operator, matches)?,
-            );
+            let class = before.declared().class();
+            let is_partial = |policy: &Policy| {
+                policy.has_unfit_key(class) && policy.covers_queue(&before.name, before.kind)
+            };
+            let whole = change.effective(&before.name, policy, operator, matches);
+            let whole = whole.map(|whole| Effective {
+                class: Some(class),
+                ..whole
+            });
+            let whole = whole.or_else(|| {
+                let may_differ = ClusterFeature::PartialPolicies.is_in(self.version)
+                    && change.policy.into_iter().chain(previous).any(is_partial);
+                may_differ.then(|| self.whole_policies_of(before))
+            })?;
+            let mut after = self.queue_under(before, self.with_partial(whole, before.declared()));
             let declared = before.settings.max_priority.unwrap_or(0);
             after.keep_priority(keeps_priorities.then_some(declared));
             (dispatches || after != **before).then(|| (before.clone(), after))
@@ -464,6 +518,20 @@ impl VHost {
         }
     }
 
+    /// Updates the queues that have partial policies, after the version has risen.
+    pub(crate) fn follow_partial_policies(&mut self, outcome: &mut Outcome) {
+        let changes = self.queues.iter().filter_map(|before| {
+            let policies = self.with_partial(self.whole_policies_of(before), before.declared());
+            let has_partial = policies.has_partial;
+            has_partial.then(|| (Arc::clone(before), self.queue_under(before, policies)))
+        });
+        for (before, mut after) in Vec::from_iter(changes) {
+            after.keep_priority(Some(before.settings.max_priority.unwrap_or(0)));
+            let after = self.with_shared_settings(after);
+            self.replace_queue(before, after, outcome);
+        }
+    }
+
     fn with_shared_settings(&mut self, queue: QueueInfo) -> QueueInfo {
         let settings = self.share_settings(Arc::unwrap_or_clone(queue.settings));
         QueueInfo { settings, ..queue }
@@ -471,14 +539,14 @@ impl VHost {
 
     /// Returns the queue's record with the current policies applied.
     pub(crate) fn with_policies(&mut self, queue: &QueueInfo) -> QueueInfo {
-        let policies = self.queue_policies(&queue.name, queue.kind, &queue.arguments);
+        let policies = self.queue_policies(queue.declared());
         let queue = self.queue_under(queue, policies);
         self.with_shared_settings(queue)
     }
 
     /// The highest priority that a queue got at its declare, if its policies now give another.
     pub(crate) fn kept_priority(&self, queue: &QueueInfo) -> Option<u8> {
-        let policies = self.policies_of_queue(queue);
+        let policies = self.whole_policies_of(queue);
         let declared = queue.settings.max_priority;
         (policies.max_priority(&queue.arguments) != declared).then(|| declared.unwrap_or(0))
     }

@@ -17,6 +17,7 @@ use crate::ops::arguments::{
 };
 use crate::ops::ending::is_ownerless;
 use crate::outcome::{Outcome, QueueChange};
+use crate::policy::Declared;
 use crate::refusal::Refusal;
 use crate::setting;
 use crate::state::{Topology, VHost};
@@ -198,7 +199,12 @@ impl VHost {
                 || given.is_some_and(|given| given.strict_policies),
             ..Marks::default()
         });
-        let policies = self.queue_policies(&new.name, kind, &arguments);
+        let policies = self.queue_policies(Declared {
+            name: &new.name,
+            kind,
+            is_durable: new.durable && new.exclusive_owner.is_none(),
+            arguments: &arguments,
+        });
         policies.queue_settings(kind, &arguments)
     }
 
@@ -236,7 +242,13 @@ impl VHost {
 
     fn new_queue(&mut self, id: QueueId, declare: &DeclareQueue) -> QueueInfo {
         let kind = self.declared_type(declare);
-        let policies = self.queue_policies(&declare.name, kind, &declare.arguments);
+        let policies = self.queue_policies(Declared {
+            name: &declare.name,
+            kind,
+            is_durable: declare.durable && declare.exclusive_owner.is_none(),
+            arguments: &declare.arguments,
+        });
+        let partial_policies = policies.partial_names();
         let (policy, operator_policy) = policies.names();
         let settings = self.queue_settings(&declare.name, kind, &declare.arguments, policies);
         let queue = QueueInfo {
@@ -253,6 +265,7 @@ impl VHost {
             declared_by: declare.user.clone(),
             policy,
             operator_policy,
+            partial_policies,
             settings: self.share_settings(settings),
         };
         let group = match queue.mirrored {

@@ -1,5 +1,6 @@
 //! Vhosts.
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use serde_json::{Map, Value};
 
@@ -9,6 +10,7 @@ use crate::command::{DeleteVhost, PutVhost, SetVhostLimits};
 use crate::limits::AllVhostLimits;
 use crate::model::QueueType;
 use crate::ops::parameters::validation_failed;
+use crate::ops::policies::valid_policy;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
@@ -26,7 +28,14 @@ impl Topology {
             ..Outcome::default()
         };
         if !self.vhosts.contains_key(&put.name) {
-            let mut vhost = VHost::new(put.name.clone());
+            let mut vhost = VHost::new(put.name.clone(), self.rules_version());
+            if ClusterFeature::VhostWithLimits.is_in(vhost.version) {
+                vhost.limits = parse_limits(&put.limits)?;
+                outcome.access_changed = !put.limits.is_empty();
+                for set in &put.policies {
+                    vhost.operator_policies.insert(valid_policy(set)?);
+                }
+            }
             vhost.insert_own_exchanges(&mut outcome);
             self.grant_everything(&mut vhost, put, &mut outcome);
             self.vhosts.insert(put.name.clone(), vhost);
@@ -122,4 +131,33 @@ pub(super) fn no_such_vhost(vhost: &str) -> Refusal {
         ReplyCode::NotFound,
         format!("Virtual host '{vhost}' does not exist"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::command::Command;
+    use crate::testing::{State, policy};
+
+    #[test]
+    fn new_vhost_gets_its_limits_with_its_creation() {
+        let put = |name: &str| {
+            Command::PutVhost(PutVhost {
+                name: name.into(),
+                limits: Map::from_iter([("max-queues".to_owned(), json!(1))]),
+                policies: vec![policy("cap", "", json!({"max-length": 2}))],
+                ..PutVhost::default()
+            })
+        };
+        let mut state = State::new();
+        state.apply(Command::SetStandaloneVersion(10));
+        for (name, is_new) in [("new", true), ("/", false)] {
+            state.apply(put(name));
+            let vhost = state.topology.vhost(name).unwrap();
+            assert_eq!(vhost.limits().max_queues.is_some(), is_new);
+            assert_eq!(vhost.policy("cap", true).is_some(), is_new);
+        }
+    }
 }

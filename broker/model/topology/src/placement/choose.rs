@@ -38,7 +38,7 @@ impl Topology {
             return self.class_for(self.request_under(policies, &declare.arguments));
         }
         // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
-        let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
+        let policies = vhost.whole_policies(&declare.name, kind, &Arguments::new());
         self.replica_class(&declare.arguments, policies.ha_mode().as_ref())
     }
 

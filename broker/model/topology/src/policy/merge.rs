@@ -4,7 +4,7 @@
 use leveret_protocol::FieldValue;
 use serde_json::{Map, Value};
 
-use super::{Policy, parse_max_age};
+use super::{Policy, QueueClass, parse_max_age};
 use crate::model::{
     Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow, QueueInfo,
     QueueType,
@@ -13,34 +13,72 @@ use crate::setting::{self, Operator, Setting};
 use crate::state::VHost;
 
 /// The policies that apply to one queue or exchange.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Effective<'a> {
-    /// The policy.
+    /// The policy that applies in full.
     pub policy: Option<&'a Policy>,
-    /// The operator policy.
+    /// The operator policy that applies in full.
     pub operator: Option<&'a Policy>,
+    /// The class of a queue. The keys that it lacks do not count in those two policies.
+    pub class: Option<QueueClass>,
+    /// The keys that partial policies override. The last entry of a key counts.
+    pub partial: Vec<PartialKey<'a>>,
+    /// A partial policy matches, even if it gives no key.
+    pub has_partial: bool,
+}
+
+/// A key that has its value, or its absence, from a partial policy.
+#[derive(Clone, Copy)]
+pub(crate) struct PartialKey<'a> {
+    pub key: &'static str,
+    pub policy: &'a Policy,
+    pub is_operator: bool,
 }
 
 impl VHost {
-    /// The policies that a queue's record names.
-    pub(crate) fn policies_of_queue(&self, queue: &QueueInfo) -> Effective<'_> {
+    /// The policies that a queue's record names as applying in full.
+    pub(crate) fn whole_policies_of(&self, queue: &QueueInfo) -> Effective<'_> {
         let policy = queue.policy.as_ref();
         let operator = queue.operator_policy.as_ref();
         Effective {
             policy: policy.and_then(|name| self.policies.get(name)),
             operator: operator.and_then(|name| self.operator_policies.get(name)),
+            class: Some(queue.declared().class()),
+            ..Effective::default()
         }
+    }
+
+    /// All policies of a queue.
+    pub(crate) fn policies_of_queue(&self, queue: &QueueInfo) -> Effective<'_> {
+        let whole = self.whole_policies_of(queue);
+        if queue.partial_policies.is_none() {
+            return whole;
+        }
+        self.with_partial(whole, queue.declared())
     }
 }
 
 impl<'a> Effective<'a> {
     /// The value of a key after merging the policy and the operator policy.
     pub fn get(&self, row: &Setting) -> Option<&'a Value> {
-        let of = |policy: Option<&'a Policy>| policy?.definition.get(row.key);
-        match (of(self.policy), of(self.operator)) {
+        match (self.unmerged(row, false), self.unmerged(row, true)) {
             (Some(value), Some(limit)) => Some(merge_value(row, value, limit)),
             (value, limit) => value.or(limit),
         }
+    }
+
+    /// The value of a key among the policies, or among the operator policies.
+    pub fn unmerged(&self, row: &Setting, is_operator: bool) -> Option<&'a Value> {
+        let mut partial = self.partial.iter();
+        let partial = partial.rfind(|own| own.key == row.key && own.is_operator == is_operator);
+        let whole = if is_operator {
+            self.operator
+        } else {
+            self.policy
+        };
+        let whole = whole.filter(|_| self.class.is_none_or(|class| !row.skips_queue(class)));
+        let policy = partial.map(|own| own.policy).or(whole)?;
+        policy.definition.get(row.key)
     }
 
     pub fn number(&self, row: &Setting) -> Option<u64> {
@@ -54,7 +92,7 @@ impl<'a> Effective<'a> {
     /// The settings of a queue with this type and these arguments.
     pub fn queue_settings(&self, kind: QueueType, arguments: &Arguments) -> EffectiveQueueSettings {
         let queue = Queue {
-            policies: *self,
+            policies: self,
             kind,
             arguments,
         };
@@ -122,7 +160,7 @@ impl<'a> Effective<'a> {
 
 /// Reads the settings of one queue, each by its row's merge rule.
 struct Queue<'a> {
-    policies: Effective<'a>,
+    policies: &'a Effective<'a>,
     kind: QueueType,
     arguments: &'a Arguments,
 }
@@ -220,17 +258,11 @@ fn larger_ha_params<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
 
 /// The effective definition of a policy and an operator policy, for listings.
 pub(crate) fn merged_definition(effective: Effective<'_>) -> Map<String, Value> {
-    let own = effective.policy.map(|policy| policy.definition.clone());
-    let mut merged = own.unwrap_or_default();
-    for (key, limit) in effective
-        .operator
-        .iter()
-        .flat_map(|policy| &policy.definition)
-    {
-        let value = Setting::of_key(key).and_then(|row| effective.get(row));
-        merged.insert(key.clone(), value.unwrap_or(limit).clone());
-    }
-    merged
+    let whole = effective.policy.into_iter().chain(effective.operator);
+    let policies = whole.chain(effective.partial.iter().map(|own| own.policy));
+    let rows = policies.flat_map(|policy| Setting::in_policy(&policy.definition));
+    rows.filter_map(|(row, _)| Some((row.key.to_owned(), effective.get(row)?.clone())))
+        .collect()
 }
 
 #[cfg(test)]
@@ -246,6 +278,7 @@ mod tests {
             definition: definition.as_object().unwrap().clone(),
             priority: 0,
             apply_to: ApplyTo::All,
+            kept_for: Vec::new(),
         }
     }
 
@@ -282,6 +315,7 @@ mod tests {
                 let effective = Effective {
                     policy: own.as_ref(),
                     operator: limit.as_ref(),
+                    ..Effective::default()
                 };
                 let settings = effective.queue_settings(QueueType::Classic, &arguments);
                 let actual = match key {
@@ -311,6 +345,7 @@ mod tests {
             let effective = Effective {
                 policy: Some(&own),
                 operator: Some(&limit),
+                ..Effective::default()
             };
             let settings = effective.queue_settings(QueueType::Classic, &arguments);
             assert_eq!(settings.delivery_limit, expected, "{arguments:?}");
@@ -325,6 +360,7 @@ mod tests {
         let effective = Effective {
             policy: Some(&own),
             operator: None,
+            ..Effective::default()
         };
         let plain = effective.queue_settings(QueueType::Classic, &Arguments::new());
         assert_eq!(plain.overflow, Overflow::RejectPublish);
@@ -348,6 +384,7 @@ mod tests {
             let effective = Effective {
                 policy,
                 operator: None,
+                ..Effective::default()
             };
             let mut arguments = Arguments::new();
             if let Some(age) = argument {
@@ -390,6 +427,7 @@ mod tests {
             let effective = Effective {
                 policy: Some(&own),
                 operator: Some(&limit),
+                ..Effective::default()
             };
             assert_eq!(
                 effective
@@ -408,6 +446,7 @@ mod tests {
         let merged = merged_definition(Effective {
             policy: Some(&own),
             operator: Some(&limit),
+            ..Effective::default()
         });
         let expected = serde_json::json!({"max-length": 5, "overflow": "drop-head", "expires": 7});
         assert_eq!(Value::Object(merged), expected);

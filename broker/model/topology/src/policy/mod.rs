@@ -1,10 +1,12 @@
 //! Policies: settings that apply to the queues and exchanges whose names match a pattern.
 //!
 //! `keys` validates definitions, and `merge` combines a policy, an operator policy and arguments.
-//! `ops::policies` applies a policy change to existing objects.
+//! `partial` has the rules for keys that a queue's type lacks. `ops::policies` applies a policy
+//! change to existing objects.
 
 mod keys;
 mod merge;
+mod partial;
 mod set;
 
 use serde::{Deserialize, Serialize};
@@ -12,11 +14,12 @@ use serde_json::{Map, Value};
 
 use crate::model::{Arguments, Name, QueueInfo, QueueType};
 use crate::pattern::Pattern;
-use crate::setting::Setting;
 
 pub(crate) use keys::validate_definition;
 pub use keys::{parse_max_age, policy_keys};
 pub(crate) use merge::{Effective, merged_definition};
+pub(crate) use partial::Declared;
+pub use partial::QueueClass;
 pub(crate) use set::PolicySet;
 
 /// The kinds of object that a policy applies to.
@@ -86,22 +89,27 @@ pub struct Policy {
     /// The kinds of objects that the policy applies to.
     #[serde(default, rename = "apply-to")]
     pub apply_to: ApplyTo,
+    /// The queues to which the policy applies in full although it has keys that they lack, mostly
+    /// because it did before it got those keys. It needs cluster version 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_for: Vec<QueueClass>,
 }
 
 impl Policy {
-    /// Whether the policy matches a queue of this name and type, regardless of priority.
+    /// Whether the policy applies in full to a queue of this name and type, regardless of priority.
     ///
     /// In RabbitMQ, a policy does not apply at all if the queue type lacks one of its keys.
-    /// Leveret's classic and quorum queues support all keys. The rule still holds for streams, and
-    /// for `delivery-limit` on classic queues, because that limit discards messages.
+    /// Leveret's classic and quorum queues support all keys, but streams do not, and `delivery-limit`
+    /// could make a classic queue discard messages. Such a policy applies only in part.
     pub fn matches_queue(&self, name: &str, kind: QueueType) -> bool {
         self.applies_to_queue(name, kind, &Arguments::new())
     }
 
-    /// Whether the policy matches a queue by the rules of the queue's mode, regardless of priority.
-    #[doc(hidden)]
+    /// Whether the policy applies to a queue in full, regardless of priority, or is the partial
+    /// policy that the queue lists.
     pub fn fits(&self, queue: &QueueInfo) -> bool {
         self.applies_to_queue(&queue.name, queue.kind, &queue.arguments)
+            || queue.listed_policy(false) == Some(&self.name)
     }
 
     /// Like [`Policy::matches_queue`], but for a queue that is marked for it, the rule holds for
@@ -112,15 +120,17 @@ impl Policy {
         kind: QueueType,
         arguments: &Arguments,
     ) -> bool {
+        self.is_whole_for(QueueClass::of(kind, arguments)) && self.covers_queue(name, kind)
+    }
+
+    /// Whether the pattern and `apply-to` select a queue, whatever the keys are.
+    pub(crate) fn covers_queue(&self, name: &str, kind: QueueType) -> bool {
         let is_exempt =
             crate::delay::belongs_to_exchange(name) || crate::ops::ending::is_ownerless(name);
         if is_exempt && !crate::is_restore_policy(&self.name) {
             return false;
         }
-        self.apply_to.covers_queues(kind)
-            && !Setting::in_policy(&self.definition)
-                .any(|(row, _)| row.skips_queue(kind, arguments))
-            && self.pattern.is_match(name)
+        self.apply_to.covers_queues(kind) && self.pattern.is_match(name)
     }
 
     /// Whether the policy matches an exchange of this name, regardless of priority.

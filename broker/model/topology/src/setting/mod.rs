@@ -23,6 +23,7 @@ use serde_json::{Map, Value};
 pub use self::table::*;
 pub(crate) use self::value::Type;
 use crate::model::{Arguments, QueueType};
+use crate::policy::QueueClass;
 
 /// A queue argument, a policy key, or both. If it is only one of them, both names are equal.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ pub struct Setting {
     policy_wins: Option<Queues>,
     /// `None` if an operator policy refuses the key.
     pub(crate) operator: Option<Operator>,
-    /// The queues to which a policy with the key does not apply at all.
+    /// The queues that lack the key. A policy with it applies to them only in part.
     skips: &'static [Queues],
     /// The feature that a policy with the key needs.
     pub(crate) feature: Option<ClusterFeature>,
@@ -167,8 +168,7 @@ impl Types {
 }
 
 impl Queues {
-    fn include(self, kind: QueueType, arguments: &Arguments) -> bool {
-        let is_strict = arguments.marks().has_strict_policies;
+    fn include(self, QueueClass { kind, is_strict }: QueueClass) -> bool {
         match self {
             Queues::Classic => kind == QueueType::Classic,
             Queues::Stream => kind == QueueType::Stream,
@@ -257,10 +257,9 @@ impl Setting {
         self.argument_type.accepts_text(text)
     }
 
-    /// Whether a policy with this key does not apply to a queue.
-    pub(crate) fn skips_queue(&self, kind: QueueType, arguments: &Arguments) -> bool {
-        let mut skipped = self.skips.iter();
-        skipped.any(|queues| queues.include(kind, arguments))
+    /// Whether the queues of `class` lack this policy key.
+    pub(crate) fn skips_queue(&self, class: QueueClass) -> bool {
+        self.skips.iter().any(|queues| queues.include(class))
     }
 
     /// Chooses between the values of an argument and of the policies, if the rule is the same for
@@ -279,7 +278,7 @@ impl Setting {
         policy: Option<T>,
     ) -> Option<T> {
         match self.policy_wins {
-            Some(queues) if queues.include(kind, arguments) => policy.or(argument),
+            Some(queues) if queues.include(QueueClass::of(kind, arguments)) => policy.or(argument),
             _ => self.merge.apply(argument, policy),
         }
     }

@@ -129,7 +129,7 @@ fn reference() -> String {
         });
         Vec::from_iter(rule.map(str::to_owned))
     });
-    let headings = ["Keys that do not fit a queue", "the policy skips", "keys"];
+    let headings = ["Keys that do not fit a queue", "the queue", "keys"];
     text += &section(headings, Setting::keys(), |row| {
         Vec::from_iter(row.skips.iter().map(|skipped| queues(*skipped).to_owned()))
     });

@@ -321,6 +321,7 @@ fn put_vhost(name: &str) -> PutVhost {
         tracing: None,
         protected_from_deletion: None,
         user: Some(Name::from("guest")),
+        ..Default::default()
     }
 }
 

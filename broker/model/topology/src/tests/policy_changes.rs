@@ -65,7 +65,14 @@ fn change() -> impl Strategy<Value = Command> {
     let set = (
         object.clone(),
         select(vec!["", "^a", "b$", "^ab$", "none"]),
-        select(vec!["max-length", "delivery-limit", "alternate-exchange"]),
+        select(vec![
+            "max-length",
+            "delivery-limit",
+            "alternate-exchange",
+            "dead-letter-exchange",
+            "dead-letter-exchange delivery-limit max-length",
+            "delivery-limit max-length",
+        ]),
         0..3_i64,
         select(vec![
             ApplyTo::All,
@@ -74,12 +81,13 @@ fn change() -> impl Strategy<Value = Command> {
         ]),
     );
     prop_oneof![
-        3 => set.prop_map(|((name, operator), pattern, key, priority, apply_to)| {
-            let value = if key == "alternate-exchange" { json!(name) } else { json!(priority + 1) };
-            let set = policy(name, pattern, json!({key: value}));
+        1 => Just(Command::SetStandaloneVersion(10)),
+        9 => set.prop_map(|((name, operator), pattern, keys, priority, apply_to)| {
+            let value = |key: &str| if key.ends_with("exchange") { json!(name) } else { json!(priority + 1) };
+            let set = policy(name, pattern, keys.split(' ').map(|key| (key, value(key))).collect());
             Command::SetPolicy(SetPolicy { operator, priority, apply_to, ..set })
         }),
-        1 => object.prop_map(|(name, operator)| {
+        3 => object.prop_map(|(name, operator)| {
             Command::DeletePolicy(DeletePolicy { vhost: "/".into(), name: name.into(), operator })
         }),
     ]
@@ -100,6 +108,10 @@ proptest! {
         });
         let delete = Command::DeleteVhost(crate::DeleteVhost { name: "/".into() });
         for (index, command) in (1000..).zip(changes.into_iter().chain([delete])) {
+            if matches!(command, Command::SetStandaloneVersion(_)) && index > 1000 {
+                // A new version is applied in one step.
+                continue;
+            }
             let Ok(expected) = command.apply(&mut whole, index) else { continue };
             let (mut outcome, rest) = Unfinished::begin(&command, &mut sliced, index, max).unwrap();
             if let Some(mut rest) = rest {
@@ -123,7 +135,7 @@ proptest! {
     ) {
         let mut state = State::new();
         for name in ["a", "ab", "b"] {
-            state.apply(queue(name));
+            state.apply(queue(name).durable());
             state.apply(queue(&format!("a{name}b")).arg("x-queue-type", "quorum"));
             state.apply(exchange(name, "direct"));
         }

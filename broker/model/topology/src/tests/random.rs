@@ -140,35 +140,36 @@ fn command() -> impl Strategy<Value = Command> {
         json!({"alternate-exchange": "a"}),
     ]);
     prop_oneof![
-        8 => declare_queue().prop_map(Command::from),
-        8 => declare_exchange().prop_map(Command::from),
-        16 => change_binding().prop_map(Command::Bind),
-        4 => change_binding().prop_map(Command::Unbind),
-        2 => (vhost(), name())
-            .prop_map(|(vhost, name)| Command::DeleteQueue(DeleteQueue { vhost, name, id: None })),
-        2 => (vhost(), name(), any::<bool>()).prop_map(|(vhost, name, if_unused)| {
-            Command::DeleteExchange(DeleteExchange { vhost, name, if_unused })
-        }),
-        1 => (name(), definitions)
-            .prop_map(|(name, definition)| Command::SetPolicy(policy(&name, &name, definition))),
-        1 => name().prop_map(|name| {
-            let vhost = Name::from("/");
-            Command::DeletePolicy(DeletePolicy { vhost, name, operator: false })
-        }),
-        1 => (1..3u128).prop_map(|connection| {
-            Command::CloseConnection(CloseConnection { connection: OwnerId(connection) })
-        }),
-        1 => Just(Command::PutVhost(PutVhost {
-            name: Name::from("v"),
-            description: String::new(),
-            tags: Vec::new(),
-            default_queue_type: None,
-            tracing: None,
-            protected_from_deletion: None,
-            user: None,
-        })),
-        1 => Just(Command::DeleteVhost(DeleteVhost { name: Name::from("v") })),
-    ]
+            8 => declare_queue().prop_map(Command::from),
+            8 => declare_exchange().prop_map(Command::from),
+            16 => change_binding().prop_map(Command::Bind),
+            4 => change_binding().prop_map(Command::Unbind),
+            2 => (vhost(), name())
+                .prop_map(|(vhost, name)| Command::DeleteQueue(DeleteQueue { vhost, name, id: None })),
+            2 => (vhost(), name(), any::<bool>()).prop_map(|(vhost, name, if_unused)| {
+                Command::DeleteExchange(DeleteExchange { vhost, name, if_unused })
+            }),
+            1 => (name(), definitions)
+                .prop_map(|(name, definition)| Command::SetPolicy(policy(&name, &name, definition))),
+            1 => name().prop_map(|name| {
+                let vhost = Name::from("/");
+                Command::DeletePolicy(DeletePolicy { vhost, name, operator: false })
+            }),
+            1 => (1..3u128).prop_map(|connection| {
+                Command::CloseConnection(CloseConnection { connection: OwnerId(connection) })
+            }),
+            1 => Just(Command::PutVhost(PutVhost {
+                name: Name::from("v"),
+                description: String::new(),
+                tags: Vec::new(),
+                default_queue_type: None,
+                tracing: None,
+                protected_from_deletion: None,
+                user: None,
+    ..Default::default()
+            })),
+            1 => Just(Command::DeleteVhost(DeleteVhost { name: Name::from("v") })),
+        ]
 }
 
 struct Headers(FieldTable);

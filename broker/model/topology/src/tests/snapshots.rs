@@ -21,6 +21,7 @@ fn furnished() -> State {
         tracing: Some(true),
         protected_from_deletion: Some(true),
         user: Some(Name::from("guest")),
+        ..Default::default()
     }));
     state.apply(Command::SetTopicPermissions(SetTopicPermissions {
         user: Name::from("guest"),

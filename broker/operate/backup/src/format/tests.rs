@@ -204,6 +204,7 @@ fn contradictions_are_refused_despite_correct_checksums() {
         definition: serde_json::Map::new().into_iter().collect(),
         priority: 0,
         apply_to: ApplyTo::Queues,
+        is_explicit: false,
     });
     let cut = Record::Message(MessageRecord {
         properties: &[0x10, 0],

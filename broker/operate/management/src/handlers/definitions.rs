@@ -1,6 +1,6 @@
 //! Export and import of definitions, for the cluster or one virtual host.
 
-use leveret_topology::{Topology, definitions_text};
+use leveret_topology::{Topology, definitions_text, json_input};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -62,7 +62,7 @@ pub fn import(call: &Call) -> Result {
         return Ok(Reply::Done);
     }
     let body = text.as_bytes();
-    if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
+    if json_input::check_syntax(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
     }
     crate::restrictions::check_import(&call.api.settings.restrictions().api, body, vhost)?;

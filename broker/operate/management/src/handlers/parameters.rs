@@ -65,18 +65,17 @@ pub fn put(call: &Call) -> Result {
     let exists = find(call).is_ok();
     let vhost = Name::from(call.vhost());
     call.parent_vhost()?;
-    let body = call.json()?;
-    let [value] = json::fields(&body, ["value"])?;
+    let mut body = call.json()?;
+    json::fields(&body, ["value"])?;
     let mut set = SetParameter {
         vhost,
         component: Name::from(call.param("component")),
         name: Name::from(call.param("name")),
-        value: value.clone(),
+        value: body.remove("value").unwrap_or_default(),
     };
-    let given = Command::SetParameter(set.clone());
     call.api
         .metadata
-        .check_parameter(&given, &call.caller.name)?;
+        .check_parameter(&Command::SetParameter(set.clone()), &call.caller.name)?;
     if !call.caller.is_admin() {
         super::link_users::confine(call, &mut set)?;
         if !exists {

@@ -99,6 +99,7 @@ fn put_of(call: &Call, operator: bool) -> Result {
         definition: definition.clone(),
         priority,
         apply_to,
+        is_explicit: true,
     };
     if is_dry_run(call)? {
         return preview(call, &Command::SetPolicy(set));

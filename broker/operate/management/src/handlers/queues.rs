@@ -65,7 +65,11 @@ fn basic(queue: &QueueInfo, place: &Place, version: &str) -> Map<String, Value> 
     set(&mut out, "arguments", arguments);
     set(&mut out, "type", queue.kind.as_str());
     set(&mut out, "node", place.leader.clone());
-    set(&mut out, "policy", queue.policy.as_deref());
+    set(
+        &mut out,
+        "policy",
+        queue.listed_policy(false).map(|name| name.as_str()),
+    );
     out
 }
 
@@ -88,7 +92,11 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
             "down"
         },
     );
-    set(out, "operator_policy", queue.operator_policy.as_deref());
+    set(
+        out,
+        "operator_policy",
+        queue.listed_policy(true).map(|name| name.as_str()),
+    );
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
     if let Some(status) =

@@ -1,5 +1,6 @@
 //! Members of queues. The routes run the command line's verbs.
 
+use leveret_topology::json_input::excerpt;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -54,7 +55,7 @@ fn expect_queue(call: &Call) -> Result<()> {
 fn node(call: &Call) -> Result<String> {
     let body = call.json()?;
     let [node] = json::fields(&body, ["node"])?;
-    Ok(json::text(node, "node")?.to_owned())
+    Ok(excerpt(json::text(node, "node")?).into_owned())
 }
 
 pub fn add(call: &Call) -> Result {

@@ -58,6 +58,7 @@ impl<B: Backend> Operations<B> {
             tracing: change.tracing,
             protected_from_deletion: change.protected_from_deletion,
             user: change.creator.map(Name::from),
+            ..Default::default()
         }))?;
         Ok(is_new)
     }

@@ -9,7 +9,6 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_protocol::ReplyCode;
 use leveret_topology::internal::{Command, MoveDestination, Moves};
 use leveret_topology::{Name, QueueInfo, Refusal, Topology};
 use serde::Serialize;
@@ -107,7 +106,7 @@ impl PolicyPreview {
         };
         admin.metadata.check_proposal(command, 0)?;
         let _one_at_a_time = admin.preview_lock.lock();
-        let (mut topology, index) = copy_metadata(admin)?;
+        let (mut topology, index) = admin.base.topology.copy()?;
         let queues = topology
             .vhost(vhost)
             .map(|vhost| vhost.queues())
@@ -119,23 +118,17 @@ impl PolicyPreview {
         let earlier: BTreeMap<Name, Earlier> = earlier.collect();
         command.apply(&mut topology, index)?;
 
-        let policy_of = |queue: &QueueInfo| {
-            if is_operator {
-                queue.operator_policy.clone()
-            } else {
-                queue.policy.clone()
-            }
-        };
+        let policy_of = |queue: &QueueInfo| queue.listed_policy(is_operator).cloned();
         let (mut preview, mut moving, mut limited) = (Self::default(), Vec::new(), Vec::new());
         for (before, destination) in earlier.into_values() {
             let Some(after) = topology.queue_by_id(before.id) else {
                 continue;
             };
             let (policy_before, policy_after) = (policy_of(&before), policy_of(after));
-            if [&policy_before, &policy_after]
+            let is_named = [&policy_before, &policy_after]
                 .iter()
-                .any(|policy| policy.as_ref() == Some(name))
-            {
+                .any(|policy| policy.as_ref() == Some(name));
+            if is_named || before.settings != after.settings {
                 preview.queues.push(PreviewedQueue {
                     name: after.name.clone(),
                     policy_before,
@@ -179,18 +172,4 @@ impl PolicyPreview {
         self.moves.truncate(LISTED_MAX);
         self.drops.truncate(LISTED_MAX);
     }
-}
-
-/// A copy of the metadata, and the index of its next command.
-fn copy_metadata(admin: &Admin) -> Result<(Topology, u64), Refusal> {
-    let metadata = admin.base.topology.lock_metadata();
-    let (frozen, index) = (admin.base.topology().freeze(), metadata.next_index);
-    drop(metadata);
-    let copy = Topology::restore(&frozen.encode()).map_err(|error| {
-        Refusal::new(
-            ReplyCode::InternalError,
-            format!("cannot copy the metadata: {error}"),
-        )
-    })?;
-    Ok((copy, index))
 }

@@ -178,6 +178,7 @@ impl Upgrade {
                 .try_for_each(|set| self.set_durably(set))?;
         }
         self.raise_data_version(target)?;
+        self.metadata.record_standalone_version()?;
         let deadline = leveret_host::now() + FINALIZE_TIMEOUT;
         while self.base.cluster_version() < target {
             if leveret_host::now() >= deadline {

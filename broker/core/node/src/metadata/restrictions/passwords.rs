@@ -2,6 +2,7 @@
 
 use leveret_config::{AccessConfig, Restrictions};
 use leveret_topology::{HashingAlgorithm, Pattern};
+use leveret_topology::{Sections, definitions_text};
 use serde_json::Value;
 
 use super::Rules;
@@ -97,14 +98,11 @@ impl Rules {
         if rules.length_min.is_none() && rules.pattern.is_none() {
             return Ok(());
         }
-        let file: Value = serde_json::from_slice(file)
-            .map_err(|error| format!("definitions: not JSON: {error}"))?;
-        for user in file
-            .get("users")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-        {
+        let invalid = |reason| format!("definitions: {reason}");
+        let text = definitions_text(file).map_err(invalid)?;
+        let sections = Sections::parse(&text).map_err(invalid)?;
+        // The import itself refuses a user that cannot be parsed.
+        for user in sections.items("users").into_iter().flatten().flatten() {
             let field = |name: &str| user.get(name).and_then(Value::as_str);
             if let Some(Err(reason)) = field("password").map(|password| rules.check(password)) {
                 let name = field("name").unwrap_or_default();

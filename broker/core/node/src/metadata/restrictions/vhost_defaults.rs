@@ -3,8 +3,8 @@
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
 use leveret_topology::internal::{Command, setting};
 use leveret_topology::{
-    ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal, SetPermissions,
-    SetPolicy, SetVhostLimits, Topology,
+    ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, PutVhost, Refusal,
+    SetPermissions, SetPolicy, SetVhostLimits, Topology,
 };
 use serde_json::{Map, Value};
 
@@ -65,6 +65,21 @@ impl VhostDefaults {
         }
         Ok(defaults)
     }
+
+    fn limits_of(&self, vhost: &str) -> Option<Map<String, Value>> {
+        let mut all = self.limits.iter();
+        let (_, limits) = all.find(|(pattern, _)| pattern.is_match(vhost))?;
+        Some(limits.clone())
+    }
+
+    fn policies_of(&self, vhost: &Name) -> impl Iterator<Item = SetPolicy> {
+        let all = self.policies.iter();
+        let matching = all.filter(|(pattern, _)| pattern.is_match(vhost));
+        matching.map(|(_, set)| SetPolicy {
+            vhost: vhost.clone(),
+            ..set.clone()
+        })
+    }
 }
 
 /// Builds the command for a default policy, and tries it on a scratch topology.
@@ -92,6 +107,7 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
         priority: 0,
         apply_to: ApplyTo::from_name(apply_to)
             .ok_or_else(|| format!("`{apply_to}` is not a value of `apply_to`"))?,
+        is_explicit: false,
     };
     let mut commands = content.default_commands(Default::default());
     commands.push(Command::SetPolicy(set.clone()));
@@ -104,30 +120,24 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
 }
 
 impl Rules {
+    /// Adds the default limits and operator policies to the creation of a virtual host.
+    pub(crate) fn with_default_limits(&self, put: &PutVhost) -> PutVhost {
+        PutVhost {
+            limits: self.vhost_defaults.limits_of(&put.name).unwrap_or_default(),
+            policies: self.vhost_defaults.policies_of(&put.name).collect(),
+            ..put.clone()
+        }
+    }
+
     /// The commands that give a new virtual host its defaults. Limits and policies come first, so
     /// that no default user can enter before they apply.
     pub(crate) fn vhost_defaults(&self, base: &Base, vhost: &Name) -> Vec<Command> {
         let defaults = &self.vhost_defaults;
-        let mut commands = Vec::new();
-        let limits = defaults
-            .limits
-            .iter()
-            .find(|(pattern, _)| pattern.is_match(vhost));
-        commands.extend(limits.map(|(_, limits)| {
-            let (vhost, limits) = (vhost.clone(), limits.clone());
+        let mut commands = Vec::from_iter(defaults.limits_of(vhost).map(|limits| {
+            let vhost = vhost.clone();
             Command::SetVhostLimits(SetVhostLimits { vhost, limits })
         }));
-        for (_, set) in defaults
-            .policies
-            .iter()
-            .filter(|(pattern, _)| pattern.is_match(vhost))
-        {
-            let vhost = vhost.clone();
-            commands.push(Command::SetPolicy(SetPolicy {
-                vhost,
-                ..set.clone()
-            }));
-        }
+        commands.extend(defaults.policies_of(vhost).map(Command::SetPolicy));
         for (_, name, user) in defaults
             .users
             .iter()

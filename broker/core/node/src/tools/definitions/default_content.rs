@@ -72,6 +72,15 @@ impl Definitions {
         let configured = self.default_content().unwrap_or_default();
         let topology = self.base.topology();
         let snapshot = topology.snapshot();
+        // A standalone node records its version, whatever its content is.
+        let empty = || {
+            let mut empty = Topology::new();
+            if let Some(version) = topology.standalone_version() {
+                // An empty topology refuses no version.
+                let _ = Command::SetStandaloneVersion(version).apply(&mut empty, 0);
+            }
+            empty
+        };
         let matches = |user: &str, password: &str, commands: Vec<Command>| {
             let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
                 return false;
@@ -87,12 +96,12 @@ impl Definitions {
             let others = commands
                 .iter()
                 .filter(|command| !matches!(command, Command::PutUser(_)));
-            let mut expected = Topology::new();
+            let mut expected = empty();
             let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
             commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
                 && expected.snapshot() == snapshot
         };
-        snapshot == Topology::new().snapshot()
+        snapshot == empty().snapshot()
             || matches(&access.default_user, &access.default_pass, configured)
             || matches(
                 &built_in.user,

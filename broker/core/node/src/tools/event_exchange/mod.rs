@@ -83,6 +83,7 @@ impl EventExchange {
                 tracing: None,
                 protected_from_deletion: None,
                 user: None,
+                ..Default::default()
             }))?;
         }
         let declare = Command::from(DeclareExchange {

@@ -302,7 +302,7 @@ impl Messages {
 
 fn parse<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
     let json = if request.is_empty() { b"{}" } else { request };
-    serde_json::from_slice(json)
+    leveret_topology::json_input::parse_as(json)
         .map_err(|error| Refusal::precondition(format!("the request is invalid: {error}")))
 }
 

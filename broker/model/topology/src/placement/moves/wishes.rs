@@ -126,9 +126,9 @@ impl Topology {
         policies: Effective<'_>,
         request: Option<ReplicaRequest>,
     ) -> Option<ReplicaRequest> {
-        let both = policies.policy.into_iter().chain(policies.operator);
-        let sizes =
-            both.filter_map(|policy| policy.definition.get(TARGET_GROUP_SIZE.key)?.as_u64());
+        let both =
+            [false, true].map(|is_operator| policies.unmerged(TARGET_GROUP_SIZE, is_operator));
+        let sizes = both.into_iter().filter_map(|size| size?.as_u64());
         match (request, sizes.max().filter(|_| self.has_moves())) {
             (None, size) => size.map(ReplicaRequest::Count),
             (Some(ReplicaRequest::Count(count)), Some(size)) => {
@@ -154,7 +154,7 @@ impl Topology {
             let policies = vhost.replica_policies(&queue.name, queue.kind, &queue.arguments);
             return self.request_under(policies, &queue.arguments);
         }
-        let policies = vhost.policies_of_queue(queue);
+        let policies = vhost.whole_policies_of(queue);
         self.with_target_size(policies, queue.requested_replicas())
     }
 

@@ -265,6 +265,7 @@ fn unfinished_restore_or_pending_restart_refuses_the_conversion() {
         definition: [("max-length".to_owned(), 9.into())].into_iter().collect(),
         priority: 0,
         apply_to: ApplyTo::Queues,
+        is_explicit: false,
     };
     node.propose(&Command::SetPolicy(hold)).expect("valid");
     let refusal = node.formation().accept(&joiner).expect_err("held");
