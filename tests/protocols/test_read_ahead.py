@@ -1,10 +1,12 @@
-"""A blocked worker finishes its jobs: the publishes before an ack are admitted with it, within bounds."""
+"""A blocked worker finishes its jobs: the publishes before an ack are admitted with it, within bounds. So are those of a client that has hung up."""
 
+import re
 import socket
 import threading
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 from types import SimpleNamespace
+from urllib.parse import quote
 
 import pytest
 from harness import amqp10
@@ -70,7 +72,7 @@ def prepare(node, channel, name, jobs, vhost="%2F"):
 
 
 def await_blocked(node, count=1):
-    node.api.eventually("/connections", lambda rows: sum(row["state"] == "blocked" for row in rows) == count)
+    return node.api.eventually("/connections", lambda rows: sum(row["state"] == "blocked" for row in rows) == count)
 
 
 @pytest.mark.parametrize("kind", ALARMS)
@@ -215,6 +217,94 @@ def test_workers_together_get_16_mib_in_each_alarm(node, name):
                 until(lambda queue=queues.jobs: other.declare(queue, passive=True).message_count == 8, "the jobs are requeued")
                 queues.reach(8, 16)
             other.delete(queues.results)
+
+
+def test_workers_that_send_together_do_not_starve_each_other(node, name):
+    """Half of all results is more than the node reads ahead."""
+    with channel_of(node) as other, ExitStack() as stack:
+        queues = prepare(node, other, name, 24)
+        workers = [stack.enter_context(channel_of(node)) for _ in range(24)]
+        for worker in workers:
+            worker.get(queues.jobs, no_ack=False)
+        second_half = threading.Event()
+
+        def work(worker):
+            worker.publish("", queues.results, bytes(950_000))
+            second_half.wait()
+            worker.publish("", queues.results, bytes(950_000))
+            worker.ack(1)
+
+        with alarm(node), ExitStack() as senders:
+            for worker in workers:
+                senders.enter_context(sending(worker, lambda worker=worker: work(worker)))
+            senders.callback(second_half.set)
+            await_blocked(node, 24)
+            second_half.set()
+            queues.reach(16, 16)
+        other.delete(queues.results)
+
+
+def start_publishing(node, protocol, key, bodies):
+    """Publishes without waiting for an answer, and returns the socket."""
+    if protocol == "amqp091":
+        channel = Wire.opened(Broker.parse(node.server.url())).channel()
+        for body in bodies:
+            channel.publish("amq.topic", key, body)
+        return channel.wire.sock
+    if protocol == "mqtt":
+        wire = MqttWire(node.server, key)
+        for body in bodies:
+            wire.start(key, body, qos=0)
+    elif protocol == "stomp":
+        wire = StompWire(node.server.ports["stomp"])
+        wire.connect(login="guest", passcode="guest")
+        for body in bodies:
+            wire.send("SEND", body, destination=f"/topic/{key}")
+    return wire.socket
+
+
+def dropped(node, since):
+    """The publishes that the log reports as dropped after its first `since` bytes."""
+    lines = node.server.log_path.read_bytes()[since:].decode().splitlines()
+    return sum(int(re.search(r"publishes=(\d+)", line)[1]) for line in lines if "dropped the unread publishes" in line)
+
+
+@pytest.mark.parametrize("kind", ALARMS)
+def test_publishes_of_clients_that_hang_up_arrive(node, name, kind):
+    with channel_of(node) as other, amqp10.Raw(node.server) as sender:
+        queues = prepare(node, other, name, 0)
+        sender.send(amqp10.attach(0, f"/queues/{queues.results}", False))
+        sender.next(amqp10.FLOW)
+        with alarm(node, kind):
+            sockets = [start_publishing(node, protocol, queues.results, [b"x"] * 3) for protocol in ("amqp091", "mqtt", "stomp")]
+            # AMQP 1.0 accepts the first three as transfers in flight.
+            message = amqp10.encode(amqp10.DATA, RESULT[:100_000])
+            sender.send(*[amqp10.frame(amqp10.TRANSFER, 0, number, b"tag", 0, True, payload=message) for number in range(4)])
+            await_blocked(node, 4)
+            for sock in *sockets, sender.socket:
+                sock.close()
+            queues.reach(0, 13)
+
+
+@pytest.mark.parametrize("protocol", ["amqp091", "mqtt", "stomp"])
+def test_publishes_beyond_8_mib_or_of_a_closed_connection_are_counted(node, name, protocol):
+    since = node.server.log_path.stat().st_size
+    with channel_of(node) as other:
+        queues = prepare(node, other, name, 0)
+        with alarm(node):
+            for _ in range(85):
+                with start_publishing(node, protocol, queues.results, [bytes(33_500)] * 3) as sock:
+                    sock.shutdown(socket.SHUT_WR)
+                    while sock.recv(4096):
+                        pass
+            arrived = other.declare(queues.results, passive=True).message_count
+            assert 248 <= arrived <= 250
+            until(lambda: dropped(node, since) == 255 - arrived, "the rest is counted")
+            with start_publishing(node, protocol, queues.results, [b"x"] * 3):
+                (blocked,) = [row for row in await_blocked(node) if row["state"] == "blocked"]
+                node.api.delete(f"/connections/{quote(blocked['name'])}")
+                until(lambda: dropped(node, since) == 258 - arrived, "those of the closed connection are counted")
+        other.delete(queues.results)
 
 
 def test_ack_more_than_4_mib_behind_a_publish_waits(node, name):

@@ -4,6 +4,7 @@
 //! processes its outbox and writes the output. The task sleeps when the socket is not readable, no
 //! output can be written and the outbox is empty.
 
+mod hang_up;
 mod timeouts;
 
 use std::cell::Cell;
@@ -82,6 +83,8 @@ struct Task<S, C: ProtocolConnection + ?Sized> {
     has_unprocessed: bool,
     /// The peer has closed its side. Its earlier input is still processed.
     peer_closed: bool,
+    /// An alarm has held the input back, and the connection has not caught up since.
+    was_blocked: bool,
     /// The stream may still buffer written bytes.
     unflushed: bool,
     /// A standalone node delivers in the publisher's poll, so the order of polls matters there.
@@ -148,6 +151,7 @@ where
         received: (start.input.len() as u64, u64::from(!start.input.is_empty())),
         partial: start.input,
         peer_closed: false,
+        was_blocked: false,
         unflushed: false,
         is_standalone: node.cluster().is_none(),
         has_yielded: false,
@@ -170,6 +174,7 @@ where
 
 impl<S, C: ProtocolConnection + ?Sized> Drop for Task<S, C> {
     fn drop(&mut self) {
+        self.drop_rest();
         // Release consumers and exclusive queues even if the task is cancelled.
         self.connection.release();
     }
@@ -223,6 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                     self.connection.poll_unwoken();
                 }
             }
+            self.note_close();
             progress |= self.write(cx);
             ticked = self.tick(cx, is_first);
             progress |= ticked;
@@ -320,6 +326,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         let mut reading = self.connection.reading();
         let mut reads_ahead = false;
         if reading == Reading::No {
+            self.was_blocked |= self.connection.flow() == Flow::Blocked;
             reads_ahead = self.connection.read_ahead(&self.partial);
             reading = self.connection.reading();
         }
@@ -378,7 +385,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             self.count_read(read);
             match ready {
                 Poll::Ready(Err(_)) if is_watching && has_backlog => self.peer_closed = true,
-                Poll::Pending if start == 0 || !has_backlog => return false,
+                Poll::Pending if start == 0 || !has_backlog => {
+                    self.was_blocked &= !accepts_input;
+                    return false;
+                }
                 Poll::Pending => {}
                 Poll::Ready(Ok(()))
                     if read == 0 && (accepts_input || self.connection.flow() == Flow::Blocked) =>
@@ -518,24 +528,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         })
     }
 
-    fn hung_up(&mut self, why: &str) {
-        self.connection.abort(why);
-        self.connection.discard_output();
-        self.unflushed = false;
-        if self.connection.lifecycle() == Lifecycle::Finishing {
-            self.stage = Stage::Detached;
-            self.closing_since_ms = Some(self.node.now_ms());
-            self.timer.as_mut().reset(Instant::now());
-            self.connection.client().outbox().wake();
-        } else {
-            self.stage = Stage::Draining;
-            self.closing_since_ms = Some(0);
-        }
-    }
-
     /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.stage == Stage::Detached {
+        if self.stage == Stage::Detached || self.connection.client().has_hung_up() {
             self.connection.discard_output();
             return false;
         }

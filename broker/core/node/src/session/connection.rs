@@ -66,6 +66,15 @@ pub trait ProtocolConnection: Send {
         false
     }
 
+    /// Lets the input that a blocked client has left behind pass the alarm, within a bound.
+    /// `unparsed` is all of it. Returns the length of the part that the task must still pass to
+    /// `input`, and logs the publishes in the rest. The connection encodes no further deliveries.
+    fn admit_rest(&mut self, unparsed: &[u8]) -> usize;
+
+    /// Counts and logs the publishes in the input of a connection that has ended while it was
+    /// blocked.
+    fn drop_rest(&mut self, unparsed: &[u8]);
+
     /// Whether `input` left a complete frame unconsumed. The task then passes it again as soon as
     /// [`Reading::Yes`] holds, without waiting for new bytes. Clears the flag.
     fn take_input_deferred(&mut self) -> bool;

@@ -22,6 +22,8 @@ pub struct Sessions {
     pub(super) incoming: Arc<IncomingBodies>,
     /// The input that blocked connections have read ahead.
     pub(super) read_ahead_bytes: Arc<AtomicU64>,
+    /// The blocked publishes that ended with their connections.
+    pub(super) dropped_publishes: AtomicU64,
     pub(super) finder: Arc<Finder>,
     pub(crate) history: Arc<super::history::History>,
     pub(crate) peers: Peers,
@@ -60,6 +62,7 @@ impl Sessions {
             metadata: Arc::clone(metadata),
             incoming: Arc::clone(incoming),
             read_ahead_bytes: Arc::default(),
+            dropped_publishes: AtomicU64::new(0),
             finder: Arc::new(Finder::new(base, queues)),
             history: Arc::new(super::history::History::new(base, mode, queues, metadata)),
             peers: Peers::new(base, mode),

@@ -1,12 +1,14 @@
 //! Presents a [`Connection`] to the driver.
 
-use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
+use leveret_node::session::driver::{
+    ClientProtocol, Notice, OutputRef, Parsed, Reaction, Skimmed, Status,
+};
 use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, WriteProgress,
 };
 use leveret_protocol::encode::put_heartbeat;
-use leveret_protocol::frame::{FRAME_HEAD, METHOD, frame_size};
-use leveret_protocol::method::{BasicAck, BasicNack, BasicReject, TxCommit};
+use leveret_protocol::frame::{BODY, FRAME_HEAD, HEADER, METHOD, frame_size};
+use leveret_protocol::method::{BasicAck, BasicNack, BasicPublish, BasicReject, TxCommit};
 
 use super::frames::set_redelivered;
 use super::{Connection, Phase};
@@ -58,16 +60,24 @@ impl ClientProtocol for Connection {
         self.next_frames(bytes)
     }
 
-    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+    fn skim(&mut self, bytes: &[u8], is_first: bool) -> Option<(usize, Skimmed)> {
         let size = frame_size(bytes)?;
-        if bytes.first() != Some(&METHOD) {
-            return Some((size, false));
-        }
-        let id = bytes.get(FRAME_HEAD..size)?.first_chunk();
-        // In a transaction, only the commit settles.
-        let settling = [BasicAck::ID, BasicNack::ID, BasicReject::ID, TxCommit::ID];
-        let settles = id.is_some_and(|id| settling.contains(&u32::from_be_bytes(*id)));
-        Some((size, settles))
+        let kind = match *bytes.first()? {
+            METHOD => match (bytes.get(FRAME_HEAD..size)?.first_chunk())
+                .map(|id| u32::from_be_bytes(*id))
+            {
+                Some(BasicPublish::ID) => Skimmed::Publishes(1),
+                // In a transaction, only the commit settles.
+                Some(BasicAck::ID | BasicNack::ID | BasicReject::ID | TxCommit::ID) => {
+                    Skimmed::Settlement
+                }
+                _ => Skimmed::Other,
+            },
+            // The method of this publish is handled already.
+            HEADER | BODY if is_first => Skimmed::Publishes(1),
+            _ => Skimmed::Other,
+        };
+        Some((size, kind))
     }
 
     #[inline]

@@ -15,9 +15,9 @@ mod publish;
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::descriptor::DISPOSITION;
+use leveret_amqp10_codec::descriptor::{DISPOSITION, TRANSFER};
 use leveret_amqp10_codec::{Frame, HEARTBEAT, Value};
-use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, Reaction, Status};
+use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, Reaction, Skimmed, Status};
 use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
@@ -141,6 +141,8 @@ impl Connection {
     fn release(&mut self) {
         self.flush();
         (self.hold, self.is_suspended) = (None, false);
+        let held = self.incoming_links(crate::link::Incoming::holds_settled);
+        self.client.note_dropped_publishes(held.len() as u64);
         self.intake = intake::Intake::default();
         self.wire.sessions.clear();
         self.client.release(&mut self.channels);
@@ -171,13 +173,16 @@ impl ClientProtocol for Connection {
         self.next_frame(bytes)
     }
 
-    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, Skimmed)> {
         let frame = Frame::parse(bytes, self.frame_max).ok()??;
-        let is_of_receiver = matches!(frame.performative.fields(), Ok([Value::Bool(true)]));
-        Some((
-            frame.size,
-            frame.code == Some(DISPOSITION) && is_of_receiver,
-        ))
+        let kind = match (frame.code, frame.performative.fields()) {
+            (Some(DISPOSITION), Ok([Value::Bool(true), _, _, _, _, _])) => Skimmed::Settlement,
+            // The sixth field says that more frames of the message follow.
+            (Some(TRANSFER), Ok([_, _, _, _, _, Value::Bool(true)])) => Skimmed::Other,
+            (Some(TRANSFER), _) => Skimmed::Publishes(1),
+            _ => Skimmed::Other,
+        };
+        Some((frame.size, kind))
     }
 
     fn announced_size(&self, partial: &[u8]) -> Option<usize> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use leveret_config::{Protocol, Protocols};
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
+    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Skimmed, Status,
 };
 use leveret_node::session::{
     Channels, ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions,
@@ -341,10 +341,15 @@ impl ClientProtocol for Connection {
         parsed
     }
 
-    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, bool)> {
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, Skimmed)> {
         let (_, size) = wire::sizes(bytes).ok()??;
-        let settles = matches!(*bytes.first()?, packet::PUBACK | packet::PUBREC);
-        (!settles || size <= bytes.len()).then_some((size, settles))
+        match *bytes.first()? {
+            packet::PUBACK | packet::PUBREC => {
+                (size <= bytes.len()).then_some((size, Skimmed::Settlement))
+            }
+            first if first & 0xf0 == packet::PUBLISH => Some((size, Skimmed::Publishes(1))),
+            _ => Some((size, Skimmed::Other)),
+        }
     }
 
     fn announced_size(&self, partial: &[u8]) -> Option<usize> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_config::Protocol;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
+    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Skimmed, Status,
 };
 use leveret_node::session::{
     ClientSession, Fault, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
@@ -231,30 +231,40 @@ impl ClientProtocol for Connection {
         read.map_or(Parsed::Incomplete, Parsed::Consumed)
     }
 
-    fn skim(&mut self, bytes: &[u8], is_first: bool) -> Option<(usize, bool)> {
+    fn skim(&mut self, bytes: &[u8], is_first: bool) -> Option<(usize, Skimmed)> {
+        let kind_of = |frame: &Frame| match frame.command {
+            "SEND" => Skimmed::Publishes(1),
+            "ACK" | "NACK" | "COMMIT" => Skimmed::Settlement,
+            _ => Skimmed::Other,
+        };
+        let mut kind = Skimmed::Other;
         if is_first {
-            // The head of the blocked frame is parsed already.
-            let frame = self.incoming.as_ref()?;
+            self.is_skimming_body = false;
+        }
+        // The head of a blocked frame is parsed already.
+        if let Some(frame) = self.incoming.as_ref().filter(|_| is_first) {
+            kind = kind_of(frame);
             self.is_skimming_body = frame.content_length.is_none();
             if let Some(length) = frame.content_length {
-                return Some((length - frame.body.len() + 1, false));
+                return Some((length.saturating_sub(frame.body.len()) + 1, kind));
             }
         }
         if self.is_skimming_body {
             let end = bytes.iter().position(|byte| *byte == 0);
             self.is_skimming_body = end.is_none();
-            return Some((end.map_or(bytes.len(), |at| at + 1), false));
+            return Some((end.map_or(bytes.len(), |at| at + 1), kind));
         }
         if let skipped @ 1.. = padding(bytes) {
-            return Some((skipped, false));
+            return Some((skipped, Skimmed::Other));
         }
         let bytes_max = self.writer.settings.stomp.max_frame_size as usize;
         let (frame, size) = Frame::parse_head(bytes, self.writer.version, bytes_max).ok()??;
-        if matches!(frame.command, "ACK" | "NACK" | "COMMIT") {
-            return Some((size, true));
+        let kind = kind_of(&frame);
+        if kind == Skimmed::Settlement {
+            return Some((size, kind));
         }
         self.is_skimming_body = frame.content_length.is_none();
-        Some((size + frame.content_length.unwrap_or(0), false))
+        Some((size + frame.content_length.unwrap_or(0), kind))
     }
 
     fn resume(&mut self) -> bool {
@@ -315,7 +325,8 @@ impl ClientProtocol for Connection {
         self.lifecycle = Lifecycle::Closed;
         self.steps.clear();
         self.transactions.clear();
-        (self.incoming, self.reservation) = (None, None);
+        // `skim` needs `incoming` to count the publishes that are left.
+        self.reservation = None;
         self.client.flush(|_| 0);
         self.client.release(&mut self.channels);
     }

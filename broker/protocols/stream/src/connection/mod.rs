@@ -19,7 +19,9 @@ use std::sync::Arc;
 
 use leveret_config::internal::StreamSettings;
 use leveret_node::Reservation;
-use leveret_node::session::driver::{ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Status};
+use leveret_node::session::driver::{
+    ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Skimmed, Status,
+};
 use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
@@ -35,6 +37,8 @@ use crate::writer::Writer;
 
 /// The number of the connection's one channel, which is also its index in [`ChannelSlots`].
 const CHANNEL: u16 = 1;
+/// The offset of the publisher's id in a Publish frame, after the size, the key and the version.
+const PUBLISHER_AT: usize = SIZE_BYTES + 4;
 
 type ChannelSlots = [Option<Box<SessionChannel>>; 2];
 
@@ -136,7 +140,9 @@ impl Connection {
             .reservation
             .as_ref()
             .filter(|_| !self.frame.has_batches);
-        if Key(u16::from_be_bytes(*key)) == Key::PUBLISH && self.client.blocks_publish(arriving) {
+        if Key(u16::from_be_bytes(*key)) == Key::PUBLISH
+            && (self.client.blocks_publish(arriving) || self.is_abandoned(input))
+        {
             self.client.end_request();
             self.frame.is_repeated = false;
             return Some(Parsed::Blocked);
@@ -146,6 +152,16 @@ impl Connection {
             return self.frame.reservation.is_none().then_some(Parsed::Deferred);
         }
         None
+    }
+
+    /// Whether this frame of a named publisher is left behind in an alarm. That publisher may have
+    /// continued on another node, where the stream would take its new messages for duplicates.
+    fn is_abandoned(&self, publish: &[u8]) -> bool {
+        self.client.has_hung_up()
+            && self.client.alarm().is_some()
+            && (publish.get(PUBLISHER_AT))
+                .and_then(|id| self.publishers.get(id))
+                .is_some_and(publish::Publisher::is_named)
     }
 
     /// The stream of each publisher and subscription.
@@ -243,6 +259,18 @@ impl ClientProtocol for Connection {
         // The task collects a large frame without a further `parse`, so `hold` needs the key first.
         let has_key = partial.len() >= SIZE_BYTES + size_of::<Key>();
         (has_key && size <= self.input_frame_max).then_some(SIZE_BYTES + size)
+    }
+
+    fn skim(&mut self, bytes: &[u8], _: bool) -> Option<(usize, Skimmed)> {
+        let size = self.announced_size(bytes)?;
+        let key = Key(u16::from_be_bytes(*bytes.get(SIZE_BYTES..)?.first_chunk()?));
+        if key != Key::PUBLISH {
+            return Some((size, Skimmed::Other));
+        }
+        let entries = u32::from_be_bytes(*bytes.get(PUBLISHER_AT + 1..)?.first_chunk()?);
+        // An entry has an id of 8 bytes, which bounds a wrong count.
+        let entries_max = u32::try_from(size / 8).unwrap_or(u32::MAX);
+        Some((size, Skimmed::Publishes(entries.min(entries_max))))
     }
 
     fn parse(&mut self, input: &[u8]) -> Parsed {

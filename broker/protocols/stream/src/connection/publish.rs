@@ -26,6 +26,10 @@ impl Publisher {
     pub fn stream(&self) -> &Arc<QueueInfo> {
         self.session.stream()
     }
+
+    pub fn is_named(&self) -> bool {
+        !self.reference.is_empty()
+    }
 }
 
 impl Connection {

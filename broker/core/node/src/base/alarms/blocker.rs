@@ -28,7 +28,8 @@ pub(crate) struct Blocker {
     /// Notified when an alarm of this node or of a peer changes.
     pub(crate) changed: tokio::sync::Notify,
     pub(crate) vhosts: VhostBlocks,
-    /// The input that was admitted during the current alarm, because acks were behind it.
+    /// The input that was admitted during the current alarm, because acks were behind it or its
+    /// client had hung up.
     pub(crate) admitted_bytes: AtomicU64,
 }
 

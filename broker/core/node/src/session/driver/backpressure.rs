@@ -136,8 +136,7 @@ pub(super) fn reading(protocol: &impl ClientProtocol) -> Reading {
 #[inline]
 pub(super) fn flow(protocol: &impl ClientProtocol) -> Flow {
     let client = protocol.parts().0;
-    // The task drops the unread input of a blocked client that hangs up, so a client whose input
-    // waits for another reason does not count as blocked.
+    // A client whose input waits for another reason does not count as blocked.
     let lacks_credit = || reading(protocol) == Reading::Yes && protocol.withholds_credit();
     match client.alarm() {
         Some(_) if is_blocked(protocol) || lacks_credit() => Flow::Blocked,

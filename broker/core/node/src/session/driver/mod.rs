@@ -11,6 +11,7 @@
 
 mod backpressure;
 mod consumers;
+mod hang_up;
 mod protocol;
 mod read_ahead;
 mod vhost_block;
@@ -29,7 +30,7 @@ use super::{
 use crate::clients::outbox::Event;
 
 pub use backpressure::RESERVED_BYTES_MIN;
-pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
+pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Skimmed, Status};
 
 /// The driver's state of one connection. The session stores it.
 #[derive(Debug)]
@@ -48,6 +49,8 @@ pub(super) struct DriverState {
     retries_blocked: bool,
     /// Present once the connection was blocked while it held deliveries.
     read_ahead: Option<Box<ReadAhead>>,
+    /// See [`ClientSession::has_hung_up`].
+    has_hung_up: bool,
     body: Option<AwaitedBody>,
     /// The last input left a complete frame.
     is_input_deferred: bool,
@@ -73,6 +76,7 @@ impl DriverState {
             is_blocked: false,
             retries_blocked: false,
             read_ahead: None,
+            has_hung_up: false,
             body: None,
             is_input_deferred: false,
             has_confirmed_rpc: false,
@@ -178,6 +182,14 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         search == Search::NeedsInput
     }
 
+    fn admit_rest(&mut self, unparsed: &[u8]) -> usize {
+        hang_up::admit(self, unparsed)
+    }
+
+    fn drop_rest(&mut self, unparsed: &[u8]) {
+        hang_up::drop_all(self, unparsed);
+    }
+
     fn take_input_deferred(&mut self) -> bool {
         std::mem::take(&mut self.client_mut().driver.is_input_deferred)
     }
@@ -196,7 +208,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
             client.outbox.has_consumer_check() || client.checks.is_cancelling;
         loop {
             advance(self);
-            let may_deliver = self.resume();
+            let may_deliver = self.resume() && !self.client().has_hung_up();
             check_consumers_if_due(self);
             if self.client().has_rechecks() {
                 recheck_permissions(self);

@@ -59,13 +59,11 @@ pub trait ClientProtocol: Send {
     }
 
     /// Passes over input that follows a blocked publish, without handling it. Returns the size of the
-    /// frame or part with which `bytes` start, and whether it settles deliveries. Only a part that
-    /// does not may be larger than `bytes`. Returns `None` if it needs more bytes.
+    /// frame or part with which `bytes` start, and its kind. A settlement must not be larger than
+    /// `bytes`. Returns `None` if it needs more bytes.
     ///
     /// `bytes` follow the part of the previous call, or are the blocked input itself if `is_first`.
-    fn skim(&mut self, _bytes: &[u8], _is_first: bool) -> Option<(usize, bool)> {
-        None
-    }
+    fn skim(&mut self, bytes: &[u8], is_first: bool) -> Option<(usize, Skimmed)>;
 
     /// Adds to the batch what the protocol has collected from one read.
     fn after_input(&mut self) {}
@@ -175,6 +173,18 @@ pub enum Parsed {
     Deferred,
     /// The frame publishes during an alarm. It is passed again when the alarm changes.
     Blocked,
+}
+
+/// The kind of a part of the input that [`ClientProtocol::skim`] has passed over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Skimmed {
+    /// It stands for this many publishes, none of which takes effect without it. Each publish has
+    /// one such part.
+    Publishes(u32),
+    /// It settles deliveries.
+    Settlement,
+    /// It is anything else.
+    Other,
 }
 
 /// What the driver needs to know of a protocol's state.
