@@ -169,3 +169,42 @@ def test_change_of_leader(cluster_of, change):
         for bodies in got.values():
             receive(channel, bodies, sent)
     cluster.start()
+
+
+@pytest.mark.parametrize("change", ["drain", "kill"])
+def test_change_of_leader_with_keys_and_rates(cluster_of, change):
+    """The burst stands for messages that have waited for the change. A failure also empties the buckets of the rates."""
+    cluster = cluster_of(SETTINGS)
+    keyed = {"x-message-key": "routing-key"}
+    rules = [{"x-delivery-rate": 20}, {**keyed, "x-key-delivery-rate": 20}, {**keyed, "x-key-concurrency": 1}]
+    queues = {f"q{at}-{next(iter(limit))}": {**rule, **limit} for at, rule in enumerate(rules) for limit in (TTL, LIMIT)}
+    for queue, arguments in queues.items():
+        fill(cluster.nodes[0], queue, [], arguments)
+    leader = leader_of(cluster, next(iter(queues)))
+    node = next(other for other in cluster.nodes if other is not leader)
+    with connect(node) as connection:
+        channel, got = connection.channel(), {queue: [] for queue in queues}
+
+        def take_and_ack(channel, method, _, body):
+            got[method.consumer_tag].append(body)
+            channel.basic_ack(method.delivery_tag)
+
+        def publish(bodies):
+            for body in bodies:
+                channel.basic_publish("amq.fanout", "key", body, PERSISTENT)
+
+        for queue in queues:
+            channel.queue_bind(queue, "amq.fanout")
+            channel.basic_consume(queue, take_and_ack, consumer_tag=queue)
+        sent = numbered(31)
+        publish(sent[:1])
+        for bodies in got.values():
+            receive(channel, bodies, sent[:1])
+        if change == "drain":
+            ctl(leader, "drain")
+        else:
+            leader.kill()
+        publish(sent[1:])
+        for bodies in got.values():
+            receive(channel, bodies, sent)
+    cluster.start()

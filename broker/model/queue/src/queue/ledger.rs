@@ -1,7 +1,8 @@
 //! Keeps the tokens of a queue's rates in a form that outlasts its key index and its leader.
 //!
 //! Each delivery under a slow rate is logged. A fast rate is logged only for a planned handover.
-//! After a failure its buckets start empty, which delays a message by at most a second.
+//! After a failure its buckets start empty, and TTLs and length limits spare the messages that this
+//! delays.
 
 use super::{Ctx, Queue};
 use crate::Seq;
@@ -67,6 +68,9 @@ impl Queue {
                 && before.rules.key_rate().is_some()
                 && source(&before.rules) != source(rules)
         });
+        if rules.rate.is_some_and(is_unknown) || rules.key_rate().is_some_and(is_unknown) {
+            self.waiting.excuse_limits(ctx.now_ms);
+        }
         let ledger = &mut **self.ledger.get_or_insert_default();
         let Tokens {
             queue,

@@ -140,9 +140,11 @@ impl Queue {
         let admitted = Length::of(self.admitted);
         let next = self.deliverable().minus(exempt).plus(admitted);
         let may_wait = self.may_wait();
-        let room = match self.serves_consumers() && !may_wait && !self.waiting.is_overdue(now_ms) {
-            true => self.consumers.room(next.messages + u64::from(new)),
-            false => 0,
+        let serves = self.serves_consumers(now_ms) && !may_wait && !self.waiting.is_overdue(now_ms);
+        let room = if serves {
+            self.consumers.room(next.messages + u64::from(new))
+        } else {
+            0
         };
         let taken = next.part(room);
         let length = self.length().plus(admitted).minus(exempt).minus(taken);

@@ -35,6 +35,9 @@ pub(super) struct Waiting {
 struct Events {
     /// Until this time, consumers work off what arrived during a change of leader.
     catch_up_until_ms: u64,
+    /// Until this time, a message that waits for its key or for a rate may do so only because a
+    /// handover has caused a backlog or has emptied the buckets.
+    limits_excused_until_ms: u64,
     /// The time of the last requeue, and the end of all requeued sequence numbers.
     requeued: (u64, Seq),
     /// When the backlog was found to exceed a length limit, and the queue's `turn` at which it is
@@ -92,6 +95,17 @@ impl Waiting {
             .is_some_and(|it| now_ms < it.catch_up_until_ms)
     }
 
+    /// Counts a wait for a key or a rate as the broker's own, for the next [`WAIT_MS_MAX`].
+    pub(super) fn excuse_limits(&mut self, now_ms: u64) {
+        let events = self.events.get_or_insert_default();
+        events.limits_excused_until_ms = now_ms.saturating_add(WAIT_MS_MAX);
+    }
+
+    fn excuses_limits(&self, now_ms: u64) -> bool {
+        let events = self.events.as_ref();
+        events.is_some_and(|events| now_ms < events.limits_excused_until_ms)
+    }
+
     /// Records messages that return to the ready list. No consumer was ready for them before.
     pub(super) fn note_requeued(&mut self, back: &[Hot], now_ms: u64) {
         if let Some(last) = back.iter().map(|hot| hot.seq).max() {
@@ -115,12 +129,12 @@ impl Waiting {
 impl Queue {
     /// Whether the queue gives messages to consumers that have room, and removes them for good.
     #[inline]
-    pub(super) fn serves_consumers(&self) -> bool {
+    pub(super) fn serves_consumers(&self, now_ms: u64) -> bool {
         let is_yielding = self.ready.is_rabbitmq_4() && self.consumers.is_yielding();
         self.consumers.attached > 0
             && !self.is_paused
             && self.stream.is_none()
-            && !self.ready.is_limited()
+            && (!self.ready.is_limited() || self.waiting.excuses_limits(now_ms))
             && !self.consumers.awaits_predecessor()
             && !is_yielding
     }
@@ -128,7 +142,7 @@ impl Queue {
     /// Records whether a consumer is ready. Call it before and after deliveries.
     #[inline]
     pub(super) fn observe_consumers(&mut self, now_ms: u64) {
-        let is_ready = self.serves_consumers()
+        let is_ready = self.serves_consumers(now_ms)
             && (self.waiting.is_catching_up(now_ms) || self.consumers.has_ready(now_ms));
         let waiting = &mut self.waiting;
         (waiting.since_ms, waiting.arrived_from) = match is_ready {
@@ -168,10 +182,12 @@ impl Queue {
     }
 
     /// Takes over the consumers that have reattached to a new leader. If one is ready, the messages
-    /// have waited for the change, and its prefetch may be too small to take them all at once.
+    /// have waited for the change, and its prefetch, their keys or a rate may not let it take them
+    /// all at once.
     pub fn resume_after_leader_change(&mut self, now_ms: u64) {
         if self.consumers.has_ready(now_ms) {
             self.waiting.since_ms = 0;
+            self.waiting.excuse_limits(now_ms);
             let events = self.waiting.events.get_or_insert_default();
             events.catch_up_until_ms = now_ms.saturating_add(STALL_MS);
         }
