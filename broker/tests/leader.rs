@@ -1339,40 +1339,71 @@ fn delete(queue: QueueId, if_empty: bool) -> ToLeader {
     }
 }
 
+/// Takes the numbers of the batches that were reported with refused publishes.
+fn refused_batches(group: &Group) -> Vec<u64> {
+    let mut batches = Vec::new();
+    group.world.told.lock().retain(|(_, down)| {
+        let FromLeader::Committed { refused, .. } = down else {
+            return true;
+        };
+        batches.extend(refused.iter().map(|(batch, _)| *batch));
+        false
+    });
+    batches
+}
+
 /// Otherwise confirmed messages would be deleted with the queue.
 #[test]
-fn publishes_wait_during_a_delete_if_empty() {
-    for is_refused in [false, true] {
-        let (group, deletes) = claimed();
+fn publishes_are_refused_during_and_after_a_conditional_delete() {
+    for if_empty in [true, false] {
+        let (mut group, deletes) = claimed();
         let publisher = session(1, 1);
         group.claims(publisher, 0, Vec::new());
-        group.hears(deletes, delete(QUEUE, true));
-        group.commit();
-        assert_eq!(*group.world.unused.lock(), [QUEUE]);
-        assert!(group.group.should_delete(QUEUE));
+        group.hears(deletes, delete(QUEUE, if_empty));
         group.publishes(publisher, 1);
-        // This publish is for another queue, but must keep its order.
+        // A publish for another queue does not wait.
         group.publishes_to(SINGLE, publisher, 2);
         group.commit();
-        // A metadata change does not release it either.
-        group.group.metadata_applied(101, NOW_MS);
-        group.commit();
-        if is_refused {
-            // An earlier leader's proposal may still be in flight.
-            assert!(!group.group.delete_finished(QUEUE, NOW_MS));
-            group.group.retry_delete(QUEUE);
-            assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
-            group.commit();
-        }
-        assert_eq!(group.last_number(publisher), 0);
+        assert_eq!(*group.world.unused.lock(), [QUEUE]);
+        assert_eq!((group.last_number(publisher), group.messages()), (2, 0));
+        assert_eq!(refused_batches(&group), [1]);
+        // An earlier leader's proposal may still be in flight.
+        assert!(!group.group.delete_finished(QUEUE, NOW_MS));
+        group.group.retry_delete(QUEUE);
+        assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
         assert_eq!(told_of_delete(&group), []);
         group.group.remove(QUEUE);
         assert!(group.group.delete_finished(QUEUE, NOW_MS));
         assert_eq!(told_of_delete(&group), [(true, 0)]);
+        group.publishes(publisher, 3);
         group.commit();
-        assert_eq!(group.last_number(publisher), 2);
-        assert_eq!(group.messages(), 0);
+        assert_eq!(refused_batches(&group), [3]);
+        group.leads(&[]);
+        let late = session(3, 1);
+        group.claims(late, 0, Vec::new());
+        group.publishes(late, 1);
+        group.commit();
+        assert_eq!(refused_batches(&group), [1]);
     }
+}
+
+/// A fanout would otherwise fail whenever one of its temporary queues ends.
+#[test]
+fn publish_that_meets_an_unconditional_delete_is_confirmed() {
+    let (mut group, publisher) = claimed();
+    group.group.remove(QUEUE);
+    group.publishes(publisher, 1);
+    group.commit();
+    group.leads(&[]);
+    let late = session(3, 1);
+    group.claims(late, 0, Vec::new());
+    group.publishes(late, 1);
+    group.commit();
+    assert_eq!(
+        [publisher, late].map(|from| group.last_number(from)),
+        [1, 1]
+    );
+    assert!(refused_batches(&group).is_empty());
 }
 
 /// Otherwise the old leader's delete would remove messages that the new leader confirmed.
@@ -1401,10 +1432,8 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.consumes(consumer, 7, QUEUE);
         group.hears(deletes, delete(QUEUE, if_empty));
         group.commit();
-        assert_eq!(group.last_number(publisher), u64::from(!if_empty));
-        let is_confirm =
-            |(_, down): &(SessionId, FromLeader)| matches!(down, FromLeader::Committed { .. });
-        assert!(group.world.told.lock().iter().all(is_confirm));
+        assert_eq!(refused_batches(&group), [1]);
+        assert!(group.world.told.lock().is_empty());
         group.group.remove(QUEUE);
         group.group.delete_finished(QUEUE, NOW_MS);
         group.commit();
@@ -1450,10 +1479,7 @@ fn no_consumer_attaches_during_a_delete_if_unused() {
     group.commit();
     group.hears(deletes, delete(QUEUE, false));
     group.consumes(other, 7, QUEUE);
-    // Published messages are deleted with the queue.
-    group.publishes(other, 2);
-    group.commit();
-    assert_eq!(group.messages(), 2);
+    assert_eq!(group.messages(), 1);
     assert_eq!(group.delivered(), []);
     group.group.remove(QUEUE);
     group.group.delete_finished(QUEUE, NOW_MS);

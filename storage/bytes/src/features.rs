@@ -277,5 +277,7 @@ features! {
         ManyStreamReferences = 9,
         /// A stream's leader counts the messages from given offsets on.
         StreamCounts = 9,
+        /// A session reports when a client settles deliveries that their queue has taken back.
+        LostDeliveries = 10,
     }
 }

@@ -1153,7 +1153,7 @@ def test_a_queue_that_others_delete_and_declare_anew_is_in_nobodys_exclusive_use
 
 
 def test_no_message_is_confirmed_that_goes_with_an_empty_queue(nodes, name):
-    """The leader of the metadata hangs, so that a delete takes its time: what is published meanwhile waits for it."""
+    """The leader of the metadata hangs, so that a delete takes its time: what is published meanwhile is refused."""
     names = [f"{name}-{at}" for at in range(MANY)]
     channel = Wire.opened(Broker.parse(nodes[0].url())).channel()
     for queue in names:
@@ -1164,15 +1164,13 @@ def test_no_message_is_confirmed_that_goes_with_an_empty_queue(nodes, name):
     others = [node for at, node in enumerate(nodes) if at != victim]
     deletes, publishes = (Wire.opened(Broker.parse(node.url())).channel() for node in others)
     publishes.confirm()
-    began = time.monotonic()
     nodes[victim].signal(signal.SIGSTOP)
     try:
         deletes.send("queue.delete", queue=led[0], if_empty=True)
         # It has been counted by then; and nobody else leads the metadata before the lease is over, of which 0.6 s are left at least.
         time.sleep(0.45)
         publishes.publish("", led[0], b"x", delivery_mode=2)
-        publishes.expect("basic.ack")
-        assert time.monotonic() > began + 0.6
+        publishes.expect("basic.nack")
         assert deletes.expect("queue.delete-ok").message_count == 0
     finally:
         nodes[victim].signal(signal.SIGCONT)

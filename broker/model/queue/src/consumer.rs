@@ -179,6 +179,9 @@ pub(crate) struct Consumer {
     /// Unacked messages numbered below `base`, moved here when `unacked` became sparse.
     stragglers: BTreeMap<u64, Hot>,
     pub unacked_len: u32,
+    /// Deliveries that the queue has taken back after a failure, and that the client has not
+    /// settled. They keep their prefetch slots.
+    pub lost: u32,
     /// Messages reserved until the consumer's session answers a request for prefetch slots.
     pub promised: u32,
     /// Where its deliveries are staged.
@@ -394,7 +397,9 @@ impl Consumer {
     pub fn window_left(&self) -> u32 {
         match self.spec.prefetch {
             0 => u32::MAX,
-            max => max.saturating_sub(self.unacked_len),
+            max => max
+                .saturating_sub(self.unacked_len)
+                .saturating_sub(self.lost),
         }
     }
 
@@ -417,7 +422,7 @@ impl Consumer {
     }
 
     pub fn window_full(&self) -> bool {
-        let taken = self.unacked_len + self.promised;
+        let taken = self.lost.saturating_add(self.unacked_len + self.promised);
         !self.spec.no_ack && self.spec.prefetch > 0 && taken >= self.spec.prefetch
     }
 }
@@ -479,6 +484,7 @@ impl Consumers {
             base: 1,
             stragglers: BTreeMap::new(),
             unacked_len: 0,
+            lost: 0,
             promised: 0,
             stage: Place::default(),
             arrival: 0,

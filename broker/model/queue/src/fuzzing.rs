@@ -213,7 +213,10 @@ pub fn batch(data: &[u8]) {
             } => again.create(*queue, *max_priority),
             Part::Remove(queue) => again.remove(*queue),
             Part::Used(queue) => again.used(*queue),
-            Part::Leaving { queue, is_empty } => again.leaving(*queue, *is_empty),
+            Part::Leaving {
+                queue,
+                is_conditional,
+            } => again.leaving(*queue, *is_conditional),
             Part::Begin { session, number } => again.begin(*session, *number),
             Part::Check { session, number } => again.check(*session, *number),
         }

@@ -42,6 +42,8 @@ pub enum PartOutcome {
 /// The result of applying a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
+    /// The queues that the entry has removed after a conditional delete.
+    pub conditional_deletes: Vec<QueueId>,
     /// The batch's parts and their outcomes, in order.
     pub parts: Vec<(Part, PartOutcome)>,
 }
@@ -62,7 +64,7 @@ struct Mirrored {
     max_priority: u8,
     /// It has had a consumer ([`Part::Used`]).
     used: bool,
-    /// Set if the queue is marked for deletion ([`Part::Leaving`]); true for an if-empty delete.
+    /// Set if the queue is marked for deletion ([`Part::Leaving`]); true for a conditional delete.
     leaving: Option<bool>,
     state: QueueState,
     notes: Option<Box<Notes>>,
@@ -260,7 +262,7 @@ impl Replica {
         self.queues.get(&id).is_some_and(|q| q.used)
     }
 
-    /// The queues marked for deletion, unordered, each with its if-empty flag.
+    /// The queues marked for deletion, unordered, each with whether its delete is conditional.
     pub fn leaving(&self) -> impl Iterator<Item = (QueueId, bool)> {
         let queues = self.queues.iter();
         queues.filter_map(|(id, queue)| Some((*id, queue.leaving?)))
@@ -328,6 +330,10 @@ impl Replica {
                     PartOutcome::Applied
                 }
                 Part::Remove(queue) => {
+                    let leaving = self.queues.get(queue).and_then(|stored| stored.leaving);
+                    if leaving == Some(true) {
+                        applied.conditional_deletes.push(*queue);
+                    }
                     self.remove(*queue);
                     PartOutcome::Applied
                 }
@@ -341,9 +347,12 @@ impl Replica {
                     }
                     PartOutcome::Applied
                 }
-                Part::Leaving { queue, is_empty } => {
+                Part::Leaving {
+                    queue,
+                    is_conditional,
+                } => {
                     if let Some(queue) = self.queues.get_mut(queue) {
-                        queue.leaving = Some(*is_empty);
+                        queue.leaving = Some(*is_conditional);
                     }
                     PartOutcome::Applied
                 }

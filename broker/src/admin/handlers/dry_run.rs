@@ -106,7 +106,8 @@ fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
             let deleted = queues::to_delete(node, command)?;
             if let Some(view) = node.queue_reports().view_everywhere(&deleted) {
                 let (if_empty, if_unused) = (command.flag("if-empty"), command.flag("if-unused"));
-                check_delete(if_empty, if_unused, view.depth.ready, view.depth.consumers)
+                let messages = view.depth.ready + view.depth.unacked;
+                check_delete(if_empty, if_unused, messages, view.depth.consumers)
                     .map_err(|refusal| failure(AdminError::QueueKept(refusal)))?;
             }
             Ok(dry_run.of_queues(|queue| (queue.id == deleted.id).then_some(Extent::All)))

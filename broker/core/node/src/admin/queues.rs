@@ -18,10 +18,10 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn check_delete(
     if_empty: bool,
     if_unused: bool,
-    ready: u64,
+    messages: u64,
     consumers: u32,
 ) -> Result<(), Refusal> {
-    match (ready, consumers) {
+    match (messages, consumers) {
         (_, 1..) if if_unused => Err(Refusal::precondition("Queue is in use")),
         (1.., _) if if_empty => Err(Refusal::precondition("Queue is not empty")),
         _ => Ok(()),
@@ -40,9 +40,11 @@ impl Admin {
         if_unused: bool,
     ) -> Result<u64, AdminError> {
         let check = |ready, consumers| check_delete(if_empty, if_unused, ready, consumers);
-        let (messages, record) = if let Some(deleted) = self.metadata.try_delete_if(queue, check) {
+        let is_conditional = if_empty || if_unused;
+        let local = self.metadata.try_delete_if(queue, is_conditional, check);
+        let (messages, record) = if let Some(deleted) = local {
             deleted.map_err(AdminError::QueueKept)?
-        } else if if_empty || if_unused {
+        } else if is_conditional {
             // The queue's leader checks the condition and deletes in one step, to avoid a race.
             match self.queues.delete_and_wait(queue, if_empty, if_unused) {
                 Some(Answer::Purged(messages)) => {

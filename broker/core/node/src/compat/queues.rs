@@ -66,8 +66,6 @@ forward! {
     pub fn close_owner(owner: OwnerId, proposed: bool);
     pub fn close_owner_for(owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer>;
     pub fn keep_cluster_name();
-    pub fn try_delete_if(queue: &QueueInfo, check: impl FnOnce(u64, u32) -> Result<(), Refusal>) -> Option<Result<(u64, Option<Location>), Refusal>>;
-    pub fn delete_if(queue: &QueueInfo, check: impl FnOnce(u64, u32) -> Result<(), Refusal>) -> Result<(u64, Option<Location>), Refusal>;
     pub fn delete_unused(id: u64);
     pub fn replace_topology(index: u64, topology: Topology);
 }

@@ -1,4 +1,7 @@
 //! Conditional deletes of local queues. The check and the delete share the topology's write lock.
+//!
+//! That lock does not stop a publish or a consumer that has already looked its queue up. The check
+//! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
 
 use leveret_storage::Location;
 use leveret_topology::{QueueInfo, Refusal};
@@ -7,8 +10,8 @@ use crate::queues::UnusedQueues;
 use crate::{FollowUp, MetadataLog};
 
 impl MetadataLog {
-    /// Deletes a queue at once if `check` accepts its numbers of ready messages and consumers. The
-    /// check and the delete are atomic.
+    /// Deletes a queue at once if `check` accepts its numbers of messages and consumers. The check
+    /// and the delete are atomic. `is_conditional` says that `check` can fail.
     ///
     /// Returns the number of deleted messages and the location that must be durable before the
     /// client is answered, or the refusal of `check` or of the topology. Returns `None` if only the
@@ -16,42 +19,45 @@ impl MetadataLog {
     pub fn try_delete_if(
         &self,
         queue: &QueueInfo,
+        is_conditional: bool,
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Option<Result<(u64, Option<Location>), Refusal>> {
         self.mode
             .is_standalone()
-            .then(|| self.delete_if(queue, check))
+            .then(|| self.delete_if(queue, is_conditional, check))
     }
 
-    /// Deletes a local queue if `check` accepts its numbers of ready messages and consumers. The
-    /// check and the delete are atomic.
-    ///
-    /// Returns the number of deleted messages and the location that must be durable before the
-    /// client is answered.
-    ///
-    /// # Errors
-    /// Returns the refusal of `check` or of the topology.
-    pub fn delete_if(
+    fn delete_if(
         &self,
         queue: &QueueInfo,
+        is_conditional: bool,
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<Location>), Refusal> {
-        let Some((_, command)) = self.queues.delete_command(queue.id.0) else {
+        let id = queue.id.0;
+        let Some(((_, command), group)) =
+            (self.queues.delete_command(id)).zip(self.queues.group(queue.group))
+        else {
             return Ok((0, self.unsynced_change()));
         };
         let mut messages = 0;
-        let (_, at) = self.submit_local_if(&command, || {
-            let (ready, consumers) = self.queues.counts(queue);
-            let retrying = |machine: &mut leveret_queue::Machine| {
-                machine
-                    .queue(queue.id.0)
-                    .map_or(0, |state| state.retrying() + state.stuck_dead_letters())
-            };
-            let group = self.queues.group(queue.group);
-            messages = ready + group.map_or(0, |group| group.with_machine(retrying));
-            check(messages, consumers)
-        })?;
-        Ok((messages, at))
+        let mut is_marked = false;
+        let submitted = self.submit_local_if(&command, || {
+            group.with_machine(|machine| {
+                let Some(state) = machine.queue(id) else {
+                    return Ok(());
+                };
+                let depth = state.depth();
+                check(state.messages_at_stake(), depth.consumers)?;
+                messages = depth.ready + state.retrying() + state.stuck_dead_letters();
+                is_marked = is_conditional;
+                machine.set_conditional_delete(id, is_conditional);
+                Ok(())
+            })
+        });
+        if submitted.is_err() && is_marked {
+            group.with_machine(|machine| machine.set_conditional_delete(id, false));
+        }
+        Ok((messages, submitted?.1))
     }
 }
 

@@ -563,9 +563,11 @@ impl ClientSession {
             Ok(())
         };
         let delete = || {
-            self.parts
-                .metadata
-                .try_delete_if(found.as_ref()?, check_conditions)
+            self.parts.metadata.try_delete_if(
+                found.as_ref()?,
+                if_empty || if_unused,
+                check_conditions,
+            )
         };
         if let Some(deleted) = self.base.events().on_behalf_of(&self.session.user, delete) {
             return Ok(deleted?);

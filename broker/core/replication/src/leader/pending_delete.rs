@@ -4,17 +4,17 @@
 //! A queue gets here when it expires, when it loses its last consumer, or when a client deletes it
 //! with `if-empty` or `if-unused`. The leader both checks the condition and requests the delete, so
 //! nothing can come between the two. It first commits its decision to the group's log, so that a
-//! leader elected in the meantime blocks the queue too.
+//! leader elected in the meantime blocks the queue too. From a client's delete on, the queue refuses
+//! publishes.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, QueueId, QueueRef};
+use leveret_queue::QueueId;
 
 use super::ReplicatedGroup;
 use super::actions::Action;
 use super::state::LeaderState;
-use crate::protocol::{BatchContent, FromLeader, SessionId, ToLeader};
+use crate::protocol::{FromLeader, SessionId, ToLeader};
 
 /// A client's request, as (session, request id).
 type Requester = (SessionId, u64);
@@ -50,17 +50,13 @@ pub(super) struct PendingDelete {
     pub(super) waiting: Vec<(SessionId, ToLeader)>,
     /// The request to reply to, and the message count for the reply.
     reply_to: Option<(Requester, u64)>,
-    /// The delete is `if-empty`, so publishes to the queue wait too, with everything that their
-    /// sessions send afterwards.
-    is_empty: bool,
 }
 
 impl PendingDelete {
     /// A pending delete that a previous leader wrote to the log.
-    pub(super) fn inherited(is_empty: bool) -> PendingDelete {
+    pub(super) fn inherited() -> PendingDelete {
         PendingDelete {
             cause: Cause::Accepted,
-            is_empty,
             ..PendingDelete::default()
         }
     }
@@ -70,7 +66,8 @@ impl PendingDelete {
 /// them, and as the next leader it would serve them again.
 #[derive(Default)]
 pub(super) struct RemovedQueues {
-    order: VecDeque<QueueId>,
+    /// Each queue, and whether its delete was conditional.
+    order: VecDeque<(QueueId, bool)>,
     ids: BTreeSet<QueueId>,
 }
 
@@ -78,12 +75,12 @@ impl RemovedQueues {
     /// The metadata of a serving node lag by less than a second, and an id is never used again.
     const COUNT_MAX: usize = 256;
 
-    pub(super) fn add(&mut self, id: QueueId) {
+    pub(super) fn add(&mut self, id: QueueId, is_conditional: bool) {
         if self.ids.insert(id) {
-            self.order.push_back(id);
+            self.order.push_back((id, is_conditional));
         }
         if self.order.len() > Self::COUNT_MAX
-            && let Some(oldest) = self.order.pop_front()
+            && let Some((oldest, _)) = self.order.pop_front()
         {
             self.ids.remove(&oldest);
         }
@@ -92,41 +89,18 @@ impl RemovedQueues {
     /// Forgets a queue that has moved back into the group.
     pub(super) fn forget(&mut self, id: QueueId) {
         if self.ids.remove(&id) {
-            self.order.retain(|other| *other != id);
+            self.order.retain(|(other, _)| *other != id);
         }
     }
 
     pub(super) fn contains(&self, id: QueueId) -> bool {
         self.ids.contains(&id)
     }
-}
 
-/// Returns a queue's message and consumer counts. Publishes that await their commit count as
-/// messages, and so do those that wait for a retry and stuck dead letters.
-fn counts(queue: &QueueRef<'_>) -> (u64, u32) {
-    let depth = queue.depth();
-    (
-        depth.ready + queue.admitted() + queue.retrying() + queue.stuck_dead_letters(),
-        depth.consumers,
-    )
-}
-
-impl LeaderState {
-    /// Whether the message publishes to a queue with a pending `if-empty` delete.
-    pub(super) fn publishes_to_pending_delete(&self, msg: &ToLeader) -> bool {
-        let ToLeader::Batch {
-            content: BatchContent::Publishes(entry),
-            ..
-        } = msg
-        else {
-            return false;
-        };
-        if self.pending_deletes.is_empty() {
-            return false;
-        }
-        let is_filled = |id| self.pending_deletes.get(&id).is_some_and(|l| l.is_empty);
-        let entry = EntryBuf::shared(entry.clone());
-        EntryReader::new(&entry).is_ok_and(|r| r.queues().any(|(id, _)| is_filled(id)))
+    /// The queues whose deletes had no condition.
+    pub(super) fn unconditional(&self) -> impl Iterator<Item = QueueId> {
+        let all = self.order.iter();
+        all.filter_map(|(id, is_conditional)| (!is_conditional).then_some(*id))
     }
 }
 
@@ -146,11 +120,11 @@ impl ReplicatedGroup {
             let messages = 0;
             return self.send(leading, session, FromLeader::Removed { request, messages });
         };
-        let messages = queue.depth().ready;
-        let (ready, consumers) = counts(&queue);
+        let messages = queue.depth().ready + queue.admitted();
+        let ready = queue.messages_at_stake();
         // Consumers on an unreachable node count until the node is marked down, although a new
         // leader does not know them.
-        let consumers = consumers.max(u32::from(leading.may_be_consumed(id)));
+        let consumers = (queue.depth().consumers).max(u32::from(leading.may_be_consumed(id)));
         if if_empty && ready > 0 || if_unused && consumers > 0 {
             let reply = FromLeader::Counts {
                 request,
@@ -161,7 +135,6 @@ impl ReplicatedGroup {
         }
         let pending = PendingDelete {
             reply_to: Some((requester, messages)),
-            is_empty: if_empty,
             ..PendingDelete::default()
         };
         leading.pending_deletes.insert(id, pending);
@@ -172,11 +145,12 @@ impl ReplicatedGroup {
     fn log_delete(&self, leading: &mut LeaderState, id: QueueId, now_ms: u64) {
         let pending = leading.pending_deletes.entry(id).or_default();
         pending.cause = Cause::Accepted;
-        let if_empty = pending.is_empty;
+        let is_conditional = pending.reply_to.is_some();
+        leading.machine.set_conditional_delete(id, is_conditional);
         leading.machine.close_permanently(id);
         leading.machine.announce(id, &mut leading.effects);
         self.collect_effects(leading, now_ms);
-        leading.batch.leaving(id, if_empty);
+        leading.batch.leaving(id, is_conditional);
         leading.propose_now();
     }
 
@@ -334,11 +308,6 @@ impl ReplicatedGroup {
                     }
                     msg => self.handle(leading, &state.replica, session, msg, now_ms),
                 }
-            }
-            if finished.is_empty && !self.retry_held_back(leading, &state.replica, now_ms) {
-                drop(guard);
-                self.step_down();
-                return true;
             }
         }
         self.unlock_and_flush(guard, now_ms);

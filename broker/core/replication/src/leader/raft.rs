@@ -55,7 +55,8 @@ impl ReplicatedGroup {
         }
         for (part, _) in &applied.parts {
             if let Part::Remove(queue) = part {
-                state.removed.add(*queue);
+                let is_conditional = applied.conditional_deletes.contains(queue);
+                state.removed.add(*queue, is_conditional);
             } else if let Part::Create { queue, .. } = part {
                 state.removed.forget(*queue);
             } else if let Part::Check { session, number } = part {
@@ -185,6 +186,10 @@ impl ReplicatedGroup {
         );
         machine.used_below(formed);
         moves.restore_uses(&mut machine);
+        for id in state.removed.unconditional() {
+            machine.note_unconditional_delete(id);
+        }
+        let leaving: FxHashMap<QueueId, bool> = state.replica.leaving().collect();
         let mut batch = BatchBuilder::default();
         let mut effects = Effects::default();
         machine.take_over(&mut effects);
@@ -197,6 +202,9 @@ impl ReplicatedGroup {
                 if self.host.has_queue(queue) {
                     // Another group has the messages.
                     continue;
+                }
+                if leaving.get(&queue) != Some(&true) {
+                    machine.note_unconditional_delete(queue);
                 }
                 let deleted = &mut state.accounts.deleted;
                 deleted.write_off(Reason::Deleted, stored.messages());
@@ -218,9 +226,10 @@ impl ReplicatedGroup {
             .lock()
             .push_back(Action::Propose(term, payload));
         let mut pending_deletes = FxHashMap::default();
-        for (id, is_empty) in state.replica.leaving().filter(|(id, _)| known.contains(id)) {
+        for (id, is_conditional) in leaving.into_iter().filter(|(id, _)| known.contains(id)) {
+            machine.set_conditional_delete(id, is_conditional);
             machine.close_permanently(id);
-            pending_deletes.insert(id, PendingDelete::inherited(is_empty));
+            pending_deletes.insert(id, PendingDelete::inherited());
         }
         if let Some(previous) = &state.leading {
             state

@@ -5,6 +5,7 @@
 
 use std::num::NonZeroU64;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_queue::{QueueId, Replica};
 use rustc_hash::FxHashSet;
 
@@ -42,7 +43,13 @@ impl ReplicatedGroup {
             );
             // Both sides number the unacked messages from 1. The session needs the numbers only if
             // some messages could not be restored.
-            if got.contains(&None) {
+            let lost = got.iter().filter(|number| number.is_none()).count();
+            if lost > 0 {
+                // An older session would never free the slots.
+                if self.store.has_feature(DataFeature::LostDeliveries) {
+                    let count = u32::try_from(lost).unwrap_or(u32::MAX);
+                    leading.machine.add_lost(queue, slot, count);
+                }
                 let numbers = got
                     .iter()
                     .map(|number| number.and_then(NonZeroU64::new))

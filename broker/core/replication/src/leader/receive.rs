@@ -82,8 +82,8 @@ impl ReplicatedGroup {
 
     /// Handles a session's message, or holds it back together with all that follow it.
     ///
-    /// A message is held back while it names a queue that the local metadata lacks, publishes to a
-    /// queue with a pending `if-empty` delete, or follows a reattach whose messages are being read.
+    /// A message is held back while it names a queue that the local metadata lacks, or follows a
+    /// reattach whose messages are being read.
     /// Returns `false` if the leader must step down and start a new era.
     pub(super) fn accept(
         &self,
@@ -136,9 +136,7 @@ impl ReplicatedGroup {
                 return true;
             }
         }
-        if leading.publishes_to_pending_delete(&msg)
-            || !self.load_settled(leading, session, &msg, now_ms)
-        {
+        if !self.load_settled(leading, session, &msg, now_ms) {
             let peer = leading.peers.entry(session).or_default();
             peer.held_back.push_back(msg);
             return true;

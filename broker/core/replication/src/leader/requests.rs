@@ -108,6 +108,10 @@ impl ReplicatedGroup {
                     ConsumerEvent::Responded => {
                         machine.set_late(queue, slot, None, now_ms, store, effects);
                     }
+                    ConsumerEvent::Lost { count } => machine.add_lost(queue, slot, count),
+                    ConsumerEvent::LostSettled { count } => {
+                        machine.settle_lost(queue, slot, count, now_ms, store, effects);
+                    }
                 }
             }
             // The remaining requests depend on which messages are ready, which is unknown until the

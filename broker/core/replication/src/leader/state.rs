@@ -470,6 +470,9 @@ impl LeaderState {
     /// none otherwise.
     pub(super) fn may_refuse(&self, entry: &Bytes) -> Vec<u32> {
         let refuses = |queue| {
+            if self.machine.is_refused_as_deleted(queue) {
+                return true;
+            }
             let queue = self.machine.queue(queue);
             // A queue that the group lacks may have moved away.
             let has_switched = super::moves::switches_of(self.epoch.era) > 0;

@@ -147,6 +147,8 @@ impl ConsumerEvent {
             ConsumerEvent::Detached => (Settle::Drop, (u64::MAX, 0, 0)),
             ConsumerEvent::Late { timeout_ms } => (Settle::Ack, (timeout_ms, 1, 0)),
             ConsumerEvent::Responded => (Settle::Ack, (0, 1, 0)),
+            ConsumerEvent::Lost { count } => (Settle::Ack, (count.into(), 2, 0)),
+            ConsumerEvent::LostSettled { count } => (Settle::Ack, (count.into(), 3, 0)),
         };
         Settlement {
             queue,
@@ -165,6 +167,12 @@ impl ConsumerEvent {
             (Settle::Drop, (u64::MAX, 0, 0)) => Some(ConsumerEvent::Detached),
             (Settle::Ack, (0, 1, 0)) => Some(ConsumerEvent::Responded),
             (Settle::Ack, (timeout_ms, 1, 0)) => Some(ConsumerEvent::Late { timeout_ms }),
+            (Settle::Ack, (count, 2, 0)) => Some(ConsumerEvent::Lost {
+                count: count.try_into().ok()?,
+            }),
+            (Settle::Ack, (count, 3, 0)) => Some(ConsumerEvent::LostSettled {
+                count: count.try_into().ok()?,
+            }),
             _ => None,
         }
     }

@@ -144,7 +144,8 @@ pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
         content,
     };
     samples! {
-        later StreamQuery { .. } | Deactivated { .. } | Replayed { .. },
+        later StreamQuery { .. } | Deactivated { .. } | Replayed { .. }
+            | Report { event: Lost { .. } | LostSettled { .. }, .. },
         reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
         unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
         transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
@@ -274,6 +275,19 @@ fn packed_messages_have_the_released_bytes() {
             FromLeader::from_unpacked(unpacked.unwrap().0).as_ref(),
             Some(msg)
         );
+    }
+}
+
+#[test]
+fn reports_of_lost_deliveries_decode_as_they_were_encoded() {
+    let (key, queue, count) = (7, 9, 3);
+    for event in [
+        ConsumerEvent::Lost { count },
+        ConsumerEvent::LostSettled { count },
+    ] {
+        let (msg, mut out) = (ToLeader::Report { queue, key, event }, Vec::new());
+        assert!(msg.encode(&mut out).is_none());
+        assert_eq!(ToLeader::decode(&Bytes::from(out)), Ok(msg));
     }
 }
 

@@ -84,6 +84,17 @@ pub enum ConsumerEvent {
     },
     /// The client of a late consumer has responded.
     Responded,
+    /// The client holds deliveries that the consumer lost in earlier reattaches. The leader counts
+    /// those of the current reattach itself.
+    Lost {
+        /// Their number.
+        count: u32,
+    },
+    /// The client has settled lost deliveries, which frees their prefetch slots.
+    LostSettled {
+        /// Their number.
+        count: u32,
+    },
 }
 
 /// The bytes of deliveries that the leader may send to a consumer that has just attached.

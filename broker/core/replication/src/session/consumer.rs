@@ -7,7 +7,7 @@ use leveret_queue::internal::{MemberLink, SettleCause};
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
-use crate::protocol::{Attach, ConsumerKey, InitialCredit, Item};
+use crate::protocol::{Attach, ConsumerEvent, ConsumerKey, InitialCredit, Item, ToLeader};
 
 /// An unacked message.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +93,21 @@ impl Consumer {
     pub(super) fn prefetch_slots(&self) -> u32 {
         let unacked = if self.spec.no_ack { 0 } else { self.held.len() };
         u32::try_from(unacked).unwrap_or(u32::MAX) + self.granted
+    }
+
+    /// Whether the consumer has a prefetch window of its own, which the leader keeps.
+    pub(super) fn has_own_window(&self) -> bool {
+        self.spec.prefetch > 0 && !self.spec.no_ack
+    }
+
+    /// The report that frees the prefetch slots of lost deliveries, if the leader needs one.
+    pub(super) fn lost_settled(&self, count: usize) -> Option<ToLeader> {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        (count > 0 && self.has_own_window()).then_some(ToLeader::Report {
+            queue: self.queue,
+            key: self.key,
+            event: ConsumerEvent::LostSettled { count },
+        })
     }
 
     pub(super) fn attach(&self, key: ConsumerKey) -> Attach {

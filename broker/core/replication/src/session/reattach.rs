@@ -112,7 +112,7 @@ impl Session {
         let before = inner.last_leader.replace(next);
         let failover = before.is_some_and(|l| (l.node, l.term) != (next.node, next.term));
         let mut claims = Vec::new();
-        let mut late = Vec::new();
+        let mut reports = Vec::new();
         let mut cancelled = Vec::new();
         let mut held_again: FxHashSet<(ConsumerKey, Seq)> = FxHashSet::default();
         let has_requeues = inner
@@ -153,12 +153,18 @@ impl Session {
                 None => consumer.owed.min(CONSUMER_CREDIT_BYTES),
             };
             let mut attach = consumer.attach(key);
-            if let Some(timeout_ms) = consumer.exceeded_ms {
-                let (queue, event) = (consumer.queue, ConsumerEvent::Late { timeout_ms });
-                late.push(ToLeader::Report { queue, key, event });
-                // A leader that already delivers would serve the consumer before it has the report.
+            let lost = consumer.held.len() - held.len();
+            let lost = (lost > 0 && consumer.has_own_window()).then(|| ConsumerEvent::Lost {
+                count: u32::try_from(lost).unwrap_or(u32::MAX),
+            });
+            let late = (consumer.exceeded_ms).map(|timeout_ms| ConsumerEvent::Late { timeout_ms });
+            if lost.is_some() || late.is_some() {
+                let queue = consumer.queue;
+                let events = lost.into_iter().chain(late);
+                reports.extend(events.map(|event| ToLeader::Report { queue, key, event }));
+                // A leader that already delivers would serve the consumer before it has the reports.
                 if let bytes @ 1.. = withhold(&mut attach.credit) {
-                    late.push(ToLeader::Credit { key, bytes });
+                    reports.push(ToLeader::Credit { key, bytes });
                 }
             }
             claims.push(Claim { attach, held });
@@ -189,7 +195,7 @@ impl Session {
             self.group,
             inner.uncommitted.len()
         );
-        let asked = u32::try_from(late.len() + inner.requests.len()).unwrap_or(u32::MAX);
+        let asked = u32::try_from(reports.len() + inner.requests.len()).unwrap_or(u32::MAX);
         inner.send(ToLeader::Reattach {
             next,
             last,
@@ -197,7 +203,7 @@ impl Session {
             claims,
         });
         let mut resent: Vec<ToLeader> = inner.uncommitted.iter().map(Batch::to_message).collect();
-        resent.append(&mut late);
+        resent.append(&mut reports);
         // Resend requests under new ids. The same leader's reply to the first attempt may still
         // arrive. It would be taken for the reply to the second, and a message in the real reply
         // would have no holder.

@@ -69,11 +69,16 @@ impl Session {
                     consumer.spec.link.mark_redelivered();
                     // The reattach numbered the unacked messages from 1. Some may have been settled
                     // since.
+                    let mut settled = numbers.iter().filter(|number| number.is_none()).count();
                     for held in consumer.held.iter_mut() {
                         let at = held.number.map(|number| (number.get() - 1) as usize);
                         if let Some(number) = at.and_then(|at| numbers.get(at)) {
                             held.number = *number;
+                            settled = settled.saturating_sub(usize::from(number.is_none()));
                         }
+                    }
+                    if let Some(report) = consumer.lost_settled(settled) {
+                        inner.send(report);
                     }
                 }
             }

@@ -495,15 +495,18 @@ impl SessionState {
             };
             let mut ranges = Vec::new();
             let mut taken = 0;
+            let mut lost = 0;
             for number in first..first.saturating_add(u64::from(count)) {
                 let Some(held) = consumer.held.take(number) else {
                     continue;
                 };
                 taken += 1;
-                if let Some(number) = held.number {
-                    add(&mut ranges, single(number.get(), held.seq, cause));
+                match held.number {
+                    Some(number) => add(&mut ranges, single(number.get(), held.seq, cause)),
+                    None => lost += 1,
                 }
             }
+            let report = consumer.lost_settled(lost);
             let over = consumer.state == State::Cancelled && consumer.held.is_empty();
             let is_stream = consumer.spec.start.is_some();
             let limiter = (consumer.spec.limiter.clone())
@@ -512,6 +515,9 @@ impl SessionState {
                 emptied.push(key);
             }
             self.free_slots(&limiter, taken);
+            if let Some(report) = report {
+                self.send(report);
+            }
             if ranges.is_empty() {
                 continue;
             }

@@ -28,7 +28,7 @@
 //!                                     group; length 0
 //!         6  Check                    each replica records its digest; the session and `number`
 //!                                     identify the request; length 0
-//!         7  Leaving                  marks the queue for deletion; argument 1: if-empty; length 0
+//!         7  Leaving                  marks the queue for deletion; argument 1: conditional; length 0
 //! ```
 
 use std::ops::Range;
@@ -108,13 +108,14 @@ pub enum Part {
     Remove(QueueId),
     /// A queue has had a consumer.
     Used(QueueId),
-    /// A conditional delete (if-empty, if-unused) passed its check. This leader or a later one has
+    /// The leader has decided to delete a queue. This leader or a later one has
     /// the queue deleted, and blocks its use until then.
     Leaving {
         /// Its id.
         queue: QueueId,
-        /// The delete is if-empty, so publishes are blocked too.
-        is_empty: bool,
+        /// A client has asked for the delete, so publishes are refused. Otherwise the queue has
+        /// expired or lost its last consumer.
+        is_conditional: bool,
     },
     /// Resumes an unknown session after `number`. Its earlier parts were lost with the group's log.
     Begin {
@@ -225,8 +226,8 @@ impl BatchBuilder {
     }
 
     /// Marks a queue for deletion.
-    pub fn leaving(&mut self, queue: QueueId, is_empty: bool) {
-        let argument = u8::from(is_empty);
+    pub fn leaving(&mut self, queue: QueueId, is_conditional: bool) {
+        let argument = u8::from(is_conditional);
         self.add(SessionId::LEADER, queue, WHAT_LEAVING, argument, &[]);
     }
 
@@ -291,7 +292,7 @@ impl PartHeader {
             WHAT_USED => Part::Used(self.number),
             WHAT_LEAVING => Part::Leaving {
                 queue: self.number,
-                is_empty: self.argument == 1,
+                is_conditional: self.argument == 1,
             },
             WHAT_BEGIN => Part::Begin {
                 session: self.session,

@@ -28,6 +28,10 @@ impl Machine {
         let is_mirrored = self.lead != Lead::Local;
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
         self.decide_on_overhead(entry, restores, effects);
+        let meets_deletion = entry.queues().any(|id| self.is_refused_as_deleted(id));
+        if meets_deletion {
+            self.refuse_deleted(entry, &mut outcome);
+        }
         let offers = (is_observed() && !restores).then(|| Offers::of(entry));
         if is_mirrored {
             if !restores {
@@ -57,6 +61,9 @@ impl Machine {
                 tracked.add_to(entry);
                 outcome.refused.sort_unstable();
             }
+        }
+        if meets_deletion {
+            outcome.refused.sort_unstable();
         }
         let (mut has_stream, mut ttls) = (false, 0);
         for slot in &mut entry.slots {

@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl Machine {
-    /// basic.consume. Returns `None` on an exclusivity conflict, or if the queue does not exist.
+    /// basic.consume. Returns `None` on an exclusivity conflict, or if the queue is being deleted
+    /// or does not exist.
     pub fn consume(
         &mut self,
         id: QueueId,
@@ -142,6 +143,31 @@ impl Machine {
             if timeout_ms.is_none() {
                 queue.run(ctx);
             }
+        });
+    }
+
+    /// Says that a consumer's client holds `count` further deliveries that the queue has taken back.
+    /// They keep their prefetch slots until [`Machine::settle_lost`].
+    pub fn add_lost(&mut self, id: QueueId, slot: ConsumerSlot, count: u32) {
+        let queue = self.queues.get_mut(&id);
+        if let Some(consumer) = queue.and_then(|queue| queue.consumers.find(slot)) {
+            consumer.lost = consumer.lost.saturating_add(count);
+        }
+    }
+
+    /// Frees the prefetch slots of `count` deliveries of [`Machine::add_lost`].
+    pub fn settle_lost(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        count: u32,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.settle_lost(slot, count);
+            queue.run(ctx);
         });
     }
 

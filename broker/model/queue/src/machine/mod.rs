@@ -19,6 +19,7 @@ mod changes;
 mod damage;
 mod dead_letters;
 mod dedup;
+mod deletion;
 mod entries;
 mod export;
 pub(crate) mod handover;
@@ -197,8 +198,7 @@ impl Effects {
 pub struct Outcome {
     /// Numbers of Enqueue ops that a queue refused, ascending; once for each refusing queue.
     pub refused: Vec<u32>,
-    /// Queues of a replicated group that this node does not know. Their messages are lost if the
-    /// entry is proposed.
+    /// Queues of a replicated group that this node does not know. They store no message.
     pub unknown: Vec<QueueId>,
 }
 
@@ -258,6 +258,7 @@ pub struct Machine {
     totals: Totals,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
+    unconditional_deletes: deletion::UnconditionalDeletes,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
     duplicates: Vec<(u32, usize)>,
 }
@@ -290,6 +291,7 @@ impl Machine {
             staging: Staging::default(),
             totals: Default::default(),
             deleted: Tally::default(),
+            unconditional_deletes: Default::default(),
             duplicates: Vec::new(),
         }
     }
@@ -327,6 +329,9 @@ impl Machine {
     pub fn remove(&mut self, id: QueueId, store: &dyn Store) -> Option<Removed> {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
+        if !queue.has_conditional_delete {
+            self.note_unconditional_delete(id);
+        }
         let depth = queue.depth();
         queue.depart_deleted();
         self.deleted.absorb(queue.tally.account());

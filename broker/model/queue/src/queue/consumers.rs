@@ -8,8 +8,8 @@ use crate::settled::SettledRange;
 use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Seq, StoreError};
 
 impl Queue {
-    /// Attaches a consumer; fails on an exclusivity conflict. `before` is its status under an
-    /// earlier leader.
+    /// Attaches a consumer; fails on an exclusivity conflict, and during a conditional delete.
+    /// `before` is its status under an earlier leader.
     pub fn attach(
         &mut self,
         spec: ConsumerSpec,
@@ -21,7 +21,8 @@ impl Queue {
         }
         let is_sole_consumer =
             self.consumers.attached == 0 && !self.settings.single_active_consumer;
-        if self.consumers.exclusive || (spec.exclusive && !is_sole_consumer) {
+        let has_conflict = self.consumers.exclusive || (spec.exclusive && !is_sole_consumer);
+        if has_conflict || self.has_conditional_delete {
             return Err(());
         }
         self.used(now_ms);
@@ -279,6 +280,16 @@ impl Queue {
             && self.consumers.single != Some(slot.index)
         {
             self.consumers.remove(slot.index);
+        }
+    }
+
+    /// See [`crate::Machine::settle_lost`].
+    pub fn settle_lost(&mut self, slot: ConsumerSlot, count: u32) {
+        if let Some(consumer) = self.consumers.find(slot) {
+            consumer.lost = consumer.lost.saturating_sub(count);
+            if consumer.state == State::Prefetch && !consumer.window_full() {
+                self.consumers.activate(slot.index);
+            }
         }
     }
 

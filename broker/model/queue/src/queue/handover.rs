@@ -41,6 +41,8 @@ impl Queue {
             planned,
             has_loaded_rules,
             awaits_reattach,
+            // The log has it as `Part::Leaving`.
+            has_conditional_delete: _,
             // Sessions reattach their consumers, with their unacked messages, active roles and
             // stream offsets. The notes add the round robin.
             consumers,

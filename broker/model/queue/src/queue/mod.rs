@@ -163,6 +163,8 @@ pub(crate) struct Queue {
     /// The queue stays armed after its group has resumed.
     /// See [`crate::Machine::await_late_reattach`].
     pub awaits_reattach: bool,
+    /// See [`crate::Machine::set_conditional_delete`].
+    pub has_conditional_delete: bool,
     /// After the last run, messages waited while no consumer could take one.
     is_blocked: bool,
     /// The store may have other rules for the queue than it last loaded.
@@ -260,6 +262,7 @@ impl Queue {
             reserved: None,
             is_paused,
             awaits_reattach: false,
+            has_conditional_delete: false,
             is_blocked: false,
             has_stale_rules: true,
             has_loaded_rules: false,

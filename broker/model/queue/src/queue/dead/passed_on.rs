@@ -46,6 +46,11 @@ impl Queue {
         &mut self.dead.get_or_insert_default().admitted
     }
 
+    /// The value of [`Queue::admitted_letters`].
+    pub fn letters_in_admission(&self) -> u64 {
+        self.dead.as_ref().map_or(0, |dead| dead.admitted)
+    }
+
     /// Takes a passed-on message of an entry that is being applied.
     pub fn take_passed_on(&mut self, mut hot: Hot, ctx: &mut Ctx<'_>) {
         if hot.location.is_journaled() {
