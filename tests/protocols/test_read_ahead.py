@@ -281,8 +281,8 @@ def test_publishes_of_clients_that_hang_up_arrive(node, name, kind):
             message = amqp10.encode(amqp10.DATA, RESULT[:100_000])
             sender.send(*[amqp10.frame(amqp10.TRANSFER, 0, number, b"tag", 0, True, payload=message) for number in range(4)])
             await_blocked(node, 4)
-            for sock in *sockets, sender.socket:
-                sock.close()
+            for end in *sockets, sender.input, sender.socket:
+                end.close()
             queues.reach(0, 13)
 
 

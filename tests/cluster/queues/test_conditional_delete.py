@@ -13,7 +13,7 @@ pytestmark = pytest.mark.leveret_only
 def nodes(request, launch, pytestconfig, tmp_path_factory):
     if request.param == "one":
         with launch("deletes", **{"leveret.worker_threads": 8}) as server:
-            yield [server]
+            yield [server.start()]
     else:
         with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("deletes"))) as cluster:
             yield cluster.start().nodes

@@ -46,6 +46,7 @@ names! {
     BackoffGrows = "an exponential backoff does not grow",
     BridgeMarks = "a bridged message is repeated without a mark",
     CommandOnce = "a metadata command is applied twice",
+    ConditionHolds = "if-empty deletes a queue with a confirmed message",
     ConfirmOrder = "confirms are out of order",
     ConfirmedKept = "a confirmed message is lost or stuck",
     ConnectionStays = "a connection fails without a fault",

@@ -1,5 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
+use leveret_cluster::internal::DataFeature;
 use leveret_cluster::version::V7;
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
@@ -28,6 +29,8 @@ pub(crate) struct Faults {
     pub(super) starts_with_version_7: bool,
     /// Leaders have handed their notes over from the start.
     pub(super) starts_with_notes: bool,
+    /// Lost deliveries have kept their prefetch slots from the start.
+    pub(super) counts_lost_deliveries: bool,
     /// The times at which a shovel or link moved to another node.
     pub(super) mover_moves_ms: Vec<u64>,
 }
@@ -44,6 +47,7 @@ impl Faults {
             member_since_ms: crate::logs::first_member_ms(),
             starts_with_version_7: world.plan().starts_with(V7),
             starts_with_notes: world.plan().starts_with(V7 + 1),
+            counts_lost_deliveries: (world.plan()).starts_with(DataFeature::LostDeliveries.since()),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }
     }

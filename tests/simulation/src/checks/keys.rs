@@ -235,13 +235,23 @@ impl Checker<'_> {
     }
 
     /// Whether the queue may have rebuilt its index or emptied its token buckets in this period.
-    pub(super) fn may_have_reset(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> bool {
+    fn may_have_reset(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> bool {
         let stage = Stage::Queue(queue);
-        let (mut takeovers, mut purges) =
-            (self.ledger.takeovers.iter(), self.history.purges.iter());
+        let mut takeovers = self.ledger.takeovers.iter();
         // A new leader delivers only once the consumers have reattached.
         takeovers.any(|it| it.0 == stage && it.1 <= until_ms && !self.faults.is_over(it.1, from_ms))
-            || purges.any(|it| it.stage == stage && it.overlaps(from_ms, until_ms))
+            || self.may_have_changed_index(queue, from_ms, until_ms)
+    }
+
+    /// Whether a purge or a change of the rules may have reset the key index in this period.
+    pub(super) fn may_have_changed_index(
+        &self,
+        queue: QueueId,
+        from_ms: u64,
+        until_ms: u64,
+    ) -> bool {
+        let mut purges = self.history.purges.iter();
+        purges.any(|purge| purge.stage == Stage::Queue(queue) && purge.overlaps(from_ms, until_ms))
             || self
                 .constant(queue, from_ms, until_ms, |it| Some((it.by_key, it.rate)))
                 .is_none()

@@ -5,9 +5,10 @@
 
 use super::faults::TRANSIT_MS;
 use super::ledger::MessageCopy;
+use super::removals::PROTECTED_MS;
 use super::{Checker, ConnectionId, ConnectionRecord, Subscription};
 use crate::workload::rules::{KeyRules, Rate};
-use crate::workload::topology::QueueId;
+use crate::workload::topology::{QueueId, Stage};
 
 /// The time that a change of leader may add to a delivery's way.
 pub(super) const FAILOVER_MS: u64 = 3000;
@@ -27,6 +28,16 @@ impl Checker<'_> {
         })
     }
 
+    /// Whether a consumer has been ready since a recent change of the queue's leader. A wait for a
+    /// key or a rate then counts as the broker's own.
+    fn follows_takeover(&self, queue: QueueId, at_ms: u64) -> bool {
+        self.ledger.takeovers.iter().any(|&(stage, began_ms)| {
+            stage == Stage::Queue(queue)
+                && (began_ms..began_ms + PROTECTED_MS).contains(&at_ms)
+                && self.free_slots(queue, began_ms, at_ms) > Some(0)
+        })
+    }
+
     /// Whether `copy` may have waited for its key or for a rate at some time in this period. A ready
     /// consumer does not protect it then.
     pub(super) fn may_be_held_back(
@@ -36,6 +47,9 @@ impl Checker<'_> {
         from_ms: u64,
         until_ms: u64,
     ) -> bool {
+        if self.follows_takeover(queue, until_ms) {
+            return false;
+        }
         // The copies of the queue, or those with the same key in a header.
         let rivals = |header: Option<usize>| {
             Vec::from_iter(self.ledger.copies.iter().filter(|it| {
@@ -47,7 +61,7 @@ impl Checker<'_> {
             let since_ms = from_ms.saturating_sub(Rate::PERIOD_MS / rate.0 + TRANSIT_MS);
             let mut deliveries = rivals(header).into_iter().flat_map(|it| &it.deliveries);
             deliveries.any(|ms| (since_ms..=until_ms).contains(ms))
-                || self.may_have_reset(queue, since_ms, until_ms)
+                || self.may_have_changed_index(queue, since_ms, until_ms)
         };
         let may_take_slot = |it: &&MessageCopy| {
             let is_delivered = it.deliveries.first().is_some_and(|ms| *ms <= until_ms);

@@ -28,7 +28,7 @@ use crate::workload::topology::{Inlet, QueueId, Stage};
 use crate::world::DisturbanceKind;
 
 /// A ready consumer protects a message for 10 s at most. The model judges a second less.
-const PROTECTED_MS: u64 = 9000;
+pub(super) const PROTECTED_MS: u64 = 9000;
 
 type Judged = Result<(), Check>;
 

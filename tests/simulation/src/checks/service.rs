@@ -85,7 +85,13 @@ impl Checker<'_> {
         // One refused message fails a whole transaction.
         let is_in_refused_unit = message.transaction.is_some()
             && self.topology.heads(message.route).any(Queue::may_refuse);
-        Check::RefusalCause.judge(has_refused || is_in_refused_unit)
+        // A leader refuses messages for a deleted queue if it does not remember the deletion.
+        let mut heads = self.topology.routes[message.route].chains.iter();
+        let meets_deletion = heads.any(|chain| {
+            let period = publish.at_ms.saturating_sub(TRANSIT_MS)..=at_ms;
+            (self.ledger.deletions_ms(Stage::Queue(chain.start))).any(|ms| period.contains(&ms))
+        });
+        Check::RefusalCause.judge(has_refused || is_in_refused_unit || meets_deletion)
     }
 
     fn check_consumers(&self) -> Checked {
@@ -98,20 +104,22 @@ impl Checker<'_> {
             let Some(subscription) = &connection.subscription else {
                 continue;
             };
-            if !self
-                .faults
-                .spares(connection.node, connection.opened_ms, delivery.at_ms)
-            {
+            let is_spared =
+                (self.faults).spares(connection.node, connection.opened_ms, delivery.at_ms);
+            let counts_lost = self.faults.counts_lost_deliveries;
+            if !is_spared && !counts_lost {
                 continue;
             }
-            // A message that its queue has lost, or that has timed out, takes no prefetch slot.
+            // A message that has timed out takes no prefetch slot. Before the finalize, neither does
+            // one that its queue has lost.
             let is_held_and_lost = |it: &&Delivery| {
                 it.connection == delivery.connection
                     && it.at_ms < delivery.at_ms
                     && it
                         .settlement
                         .is_none_or(|settled| settled.at_ms >= delivery.at_ms)
-                    && (self.may_have_lost(&self.history.messages[it.message], it.queue)
+                    && (!counts_lost
+                        && self.may_have_lost(&self.history.messages[it.message], it.queue)
                         || self.may_have_timed_out(it, delivery.at_ms))
             };
             let lost = self.history.deliveries.iter().filter(is_held_and_lost);
@@ -129,7 +137,7 @@ impl Checker<'_> {
                         }
             });
             Check::Prefetch.judge(fits).map_err(fail)?;
-            if self.topology.queues[subscription.queue].has_single_active_consumer {
+            if is_spared && self.topology.queues[subscription.queue].has_single_active_consumer {
                 // The last deliveries of a cancelled consumer can overlap the next one's first.
                 let is_leaving = connection
                     .ended_ms

@@ -7,7 +7,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use leveret_cluster::version::V6;
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
 use leveret_protocol::{Method, ReplyCode};
@@ -128,6 +128,10 @@ impl Metadata {
                 ..Pair::default()
             });
             tasks.push(cx.world.spawn(self.clone().step(cx.clone(), pair)));
+            if cx.one_in(4) {
+                let race = self.clone().race_delete(cx.clone(), tasks.len());
+                tasks.push(cx.world.spawn(async move { _ = race.await }));
+            }
             let longest_ms = if cx.one_in(2) { BURST_MS } else { pause_ms };
             cx.world.sleep(cx.between(1, longest_ms)).await;
         }
@@ -184,6 +188,46 @@ impl Metadata {
             pair.has_message |= results.contains(&Ok(true));
         }
         self.idle_pairs.borrow_mut().insert(0, pair);
+    }
+
+    /// Publishes to a new queue through one node, while another one deletes it with `if-empty`.
+    async fn race_delete(self: Rc<Self>, cx: Context, number: usize) -> Result<()> {
+        let name = format!("raced{number}");
+        let mut publisher = self.connection(&cx, cx.any_node()).await?;
+        let mut cleaner = self.connection(&cx, cx.any_node()).await?;
+        let declare = QueueDeclare {
+            queue: short(&name),
+            durable: true,
+            ..Default::default()
+        };
+        publisher.call(declare).await?;
+        let delete = |if_empty| QueueDelete {
+            queue: short(&name),
+            if_empty,
+            ..Default::default()
+        };
+        let (confirmed, deleted) = join(
+            async {
+                cx.world.sleep(cx.skewed(1, BURST_MS)).await;
+                publisher.probe(&Address::queue(name.clone())).await
+            },
+            async {
+                cx.world.sleep(cx.skewed(1, BURST_MS)).await;
+                (cleaner.try_call(delete(true), ReplyCode::PreconditionFailed)).await
+            },
+        )
+        .await;
+        let is_lost = confirmed? == Some(true) && deleted == Ok(true);
+        if !may_have_lost_probes(&cx) && !cx.may_have_lost_metadata(true) {
+            Check::ConditionHolds.enforce(!is_lost, || name.clone());
+        }
+        if !deleted? {
+            cleaner.call(delete(false)).await?;
+        }
+        self.idle_connections
+            .borrow_mut()
+            .extend([publisher, cleaner]);
+        Ok(())
     }
 
     /// Returns whether the queue confirmed a probe.
@@ -251,8 +295,7 @@ impl Metadata {
         cx.world
             .note(format_args!("if-empty delete of {name} succeeds"));
         if !may_have_lost_probes(cx) {
-            cx.world
-                .fail("if-empty deleted a queue with a confirmed message", name);
+            Check::ConditionHolds.enforce(false, || name);
         }
         Err(leveret_client::amqp::Closed::Lost(
             "the queue is deleted".to_owned(),

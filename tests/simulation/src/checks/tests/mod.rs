@@ -69,6 +69,7 @@ impl Run {
                 member_since_ms: 0,
                 starts_with_version_7: true,
                 starts_with_notes: false,
+                counts_lost_deliveries: true,
                 mover_moves_ms: Vec::new(),
             },
         }
@@ -361,12 +362,14 @@ fn consumer_settings_are_honoured() {
 }
 
 #[test]
-fn lost_message_frees_one_prefetch_slot() {
+fn lost_message_frees_one_prefetch_slot_only_before_the_finalize() {
     let mut run = Run::new(&[], 2);
     run.faults.may_have_lost = Box::new(|_, _| true);
     run.deliver(0, 1, None);
     run.ack(1).unsettled = 5;
     run.ack(0);
+    run.fails("prefetch");
+    run.faults.counts_lost_deliveries = false;
     run.passes();
     run.history.deliveries[1].unsettled = 6;
     run.fails("prefetch");
