@@ -158,6 +158,18 @@ fn migrate_command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("With --live: once the source has no clients, moves the backlogs and removes the bridge"),
         )
+        .arg(
+            Arg::new("leave-skipped")
+                .long("leave-skipped")
+                .action(ArgAction::SetTrue)
+                .help("Succeeds although skipped queues still have messages at the source"),
+        )
+        .arg(
+            Arg::new("allow-drops")
+                .long("allow-drops")
+                .action(ArgAction::SetTrue)
+                .help("Moves a queue although a length limit at the destination then drops messages"),
+        )
 }
 
 /// Runs the command line of this process.
@@ -273,6 +285,8 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
             .cloned()
             .unwrap_or_default(),
         dry_run: matches.get_flag("dry-run"),
+        leave_skipped: matches.get_flag("leave-skipped"),
+        allow_drops: matches.get_flag("allow-drops"),
     };
     match matches.get_flag("live") {
         true => leveret_shovel::migrate::run_live(&options, matches.get_flag("finish")),

@@ -64,6 +64,33 @@ def test_rerun_moves_messages_that_were_paused_or_unacked(pair):
     assert [queue["messages"] for queue in new.api.get("/queues").json] == [3, 3]
 
 
+def test_messages_of_skipped_queues_fail_the_migration_unless_they_may_stay(pair):
+    old, _, bridge = pair
+    reply = "reply_" + "a" * 32
+    with old.connect() as connection:
+        for queue, arguments in ("log", {"x-queue-type": "stream"}), (reply, None):
+            connection.channel().queue_declare(queue, durable=True, arguments=arguments)
+            publish(old, "", queue, range(20))
+    done = run(*bridge.migrate)
+    assert done.returncode == 1, done
+    assert f"/{reply}: 20 messages are left out" in done.stdout
+    assert "/log: 20 messages are left out" in done.stdout
+    assert [run(*bridge.migrate, *words).returncode for words in (["--dry-run"], ["--leave-skipped"])] == [1, 0]
+
+
+@pytest.mark.parametrize("limit", ["max-length", "max-length-bytes"])
+def test_limit_of_the_destination_drops_messages_only_if_that_is_allowed(pair, limit):
+    old, new, bridge = pair
+    Consumer(old, "jobs").connection.close()
+    publish(old, "", "jobs", range(10))
+    new.api.put("/policies/%2F/short", {"pattern": "jobs", "definition": {limit: 4}})
+    done = run(*bridge.migrate)
+    assert done.returncode == 1, done
+    assert f"its {limit} of 4 would drop" in done.stdout
+    assert old.api.get("/queues/%2F/jobs").json["messages"] == 10
+    assert run(*bridge.migrate, "--allow-drops").returncode == 0
+
+
 def test_finish_keeps_a_twin_that_has_retries(pair):
     old, new, bridge = pair
     Consumer(new, "retry", arguments=RETRY).connection.close()
@@ -89,4 +116,4 @@ def test_late_statistics_of_rabbitmq_hide_no_message(launch, tmp_path):
                 done = run(*bridge.migrate)
             assert done.returncode == 1, done
             assert f"/{queue}: 3 messages" in done.stdout
-            assert "/mine: 1 messages" not in done.stdout
+            assert "/mine: 1 messages are left out" in done.stdout

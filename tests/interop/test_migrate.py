@@ -137,14 +137,14 @@ def test_everything_that_can_be_here_comes(old, new, vhost, name, tmp_path):
     old.api.eventually(f"/queues/{v}/plain", lambda queue: queue.get("messages") == len(bodies))
     state = tmp_path / "state"
 
-    said = migrate(old, new, state, "--vhost", name, "--dry-run")
+    said = migrate(old, new, state, "--vhost", name, "--dry-run", "--leave-skipped")
     assert "Nothing was changed" in said
     assert new.api.get(f"/vhosts/{v}").status == 404
     assert depth(channel, "plain") == len(bodies)
     assert not state.exists()
 
     # Users are of no virtual host, so they come with all of them.
-    said = migrate(old, new, state)
+    said = migrate(old, new, state, "--leave-skipped")
     assert "s3cret" not in said + state.read_text()
     for words in (
         f"{vhost}/history is left out, with",
@@ -188,7 +188,7 @@ def test_everything_that_can_be_here_comes(old, new, vhost, name, tmp_path):
     channel.queue_declare("since", durable=True)
     channel.queue_bind("since", "x", "b.#")
     publish(channel, "since", [b"new"], delivery_mode=2)
-    said = migrate(old, new, state)
+    said = migrate(old, new, state, "--leave-skipped")
     assert "imported by the run before" in said
     assert [(body, properties.headers) for _, properties, body in drain(here, "plain")] == [(b"one more", None)]
     assert [body for _, _, body in drain(here, "since")] == [b"new"]

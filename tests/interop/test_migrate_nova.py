@@ -61,7 +61,7 @@ def test_nova_moves_without_a_failed_boot(pytestconfig, tmp_path, options):
             cloud.boot()
         bridge.expect("Clients on the old broker: 0")
         bridge.stop()
-        bridge.start("--finish", awaited="")
+        bridge.start("--finish", "--leave-skipped", awaited="")
         assert bridge.wait() == 0
         old.close()
         cloud.boot()

@@ -126,7 +126,7 @@ def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
             lambda: move("nova", old),
             lambda: move("neutron", new),
             three.nodes[0].kill,
-            lambda: (three.start(), bridge.stop(), bridge.start("--finish")),
+            lambda: (three.start(), bridge.stop(), bridge.start("--finish", "--leave-skipped")),
             lambda: move("nova", new),
         ):
             step()

@@ -33,6 +33,8 @@ pub struct Survey<'a> {
     pub vhost: Option<&'a str>,
     /// Whether a queue's messages have to move.
     pub covers: &'a dyn Fn(&Queue) -> bool,
+    /// Whether the messages of a queue that is not covered make the migration incomplete.
+    pub owes: &'a dyn Fn(&Queue) -> bool,
 }
 
 impl Survey<'_> {
@@ -75,12 +77,24 @@ impl Survey<'_> {
         for queue in queues::list_current(self.source, self.vhost).await? {
             if queue.is_delay_queue() || (self.covers)(&queue) {
                 found.extend(leftovers_of(&queue));
+            } else if queue.messages > 0 && (self.owes)(&queue) {
+                let (messages, why) = (queue.messages, queue.why_not.unwrap_or(ENDED));
+                found.push(Leftover {
+                    text: format!(
+                        "{queue}: {messages} messages are left out, because {why}. {SKIPPED}"
+                    ),
+                    // A stream keeps its messages when its clients stop.
+                    is_movable: !queue.is_stream,
+                });
             }
         }
         Ok(found)
     }
 }
 
+/// Why a bridge skips a queue that a migration with a pause would move.
+pub const ENDED: &str = "its consumers have ended";
+const SKIPPED: &str = "Take them there, or go on without them with --leave-skipped";
 const DELAYED: &str = "are delayed; wait until they are due";
 const PAUSED: &str = "are in a paused queue; resume it";
 const UNACKED: &str = "are unacked; stop the client that holds them";

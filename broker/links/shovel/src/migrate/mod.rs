@@ -13,6 +13,7 @@ mod dry_run;
 mod headers;
 mod http;
 mod leftovers;
+mod limits;
 mod live;
 mod mover;
 mod pair;
@@ -61,6 +62,10 @@ pub struct Options {
     pub state: PathBuf,
     /// Only print the plan, and check that both brokers allow it.
     pub dry_run: bool,
+    /// Succeed although skipped queues still have messages at the source.
+    pub leave_skipped: bool,
+    /// Move messages although a length limit at the destination then drops some.
+    pub allow_drops: bool,
 }
 
 /// Runs a migration and reports on standard output. The exit code is 0 if it is complete.
@@ -189,6 +194,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             streams: streams.as_ref(),
             is_live: false,
             empties_source: true,
+            leaves_skipped: options.leave_skipped,
         };
         return Ok(dry_run.run().await);
     }
@@ -220,12 +226,14 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             headers::AGAIN_HEADER
         );
     }
+    let is_copied = BTreeSet::from_iter(copied.iter().map(Queue::to_string));
     if let Some(streams) = &mut streams {
         streams.copy_all().await;
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
     let mover = Mover::new(
         &source,
+        (!options.allow_drops).then_some(&destination),
         amqp_from,
         amqp_to,
         may_say_who,
@@ -236,6 +244,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         source: &source,
         vhost: vhost.as_deref(),
         covers: &Queue::must_be_empty,
+        owes: &|queue| !options.leave_skipped && !is_copied.contains(&queue.to_string()),
     };
     let mut outcome = move_all(mover, &queues, &survey).await?;
     if let Some(streams) = &streams {

@@ -63,6 +63,8 @@ impl Outcome {
 /// Moves queues, one after the other.
 pub struct Mover<'a> {
     source_api: &'a Http,
+    /// The destination's API, unless its length limits may drop messages.
+    limits_api: Option<&'a Http>,
     from: Uri,
     to: Uri,
     may_say_who: bool,
@@ -125,6 +127,7 @@ impl<'a> Mover<'a> {
     /// Creates a mover between two brokers.
     pub fn new(
         source_api: &'a Http,
+        limits_api: Option<&'a Http>,
         from: Uri,
         to: Uri,
         may_say_who: bool,
@@ -133,6 +136,7 @@ impl<'a> Mover<'a> {
     ) -> Mover<'a> {
         Mover {
             source_api,
+            limits_api,
             from,
             to,
             may_say_who,
@@ -262,6 +266,9 @@ impl<'a> Mover<'a> {
             }
             if waiting == 0 {
                 break;
+            }
+            if let Some(api) = self.limits_api {
+                super::limits::check(self.source_api, api, queue, waiting).await?;
             }
             let may_be_here = match again {
                 Some(again) => again,

@@ -209,6 +209,8 @@ impl Migration {
             vhost: Some(VHOST.to_owned()),
             state: self.folder.path().join("state"),
             dry_run: false,
+            leave_skipped: true,
+            allow_drops: true,
         };
         world.note(format_args!(
             "operator: bridges {:?}, finish: {finish}",

@@ -52,6 +52,8 @@ pub struct DryRun<'a> {
     pub is_live: bool,
     /// Whether the real run fails if messages stay at the source.
     pub empties_source: bool,
+    /// Whether the messages of skipped queues may stay at the source.
+    pub leaves_skipped: bool,
 }
 
 /// The reasons why the real run would fail.
@@ -156,6 +158,8 @@ impl DryRun<'_> {
             source: self.source,
             vhost: self.vhost,
             covers: &|queue| queue.must_be_empty() && !(self.is_live && queue.is_of_bridge()),
+            // Only a running bridge knows which streams it copies.
+            owes: &|_| !self.leaves_skipped && !self.is_live && self.streams.is_none(),
         };
         let leftovers = problems.ok(SOURCE, survey.run().await).unwrap_or_default();
         for leftover in leftovers.iter().filter(|leftover| !leftover.is_movable) {

@@ -16,13 +16,13 @@ use super::broker::Broker;
 use super::control::Counts;
 use super::listing::{Listing, binding_method};
 use super::{NEW, OLD, PAUSE};
-use crate::migrate::leftovers::Survey;
+use crate::migrate::leftovers::{ENDED, Survey};
 use crate::migrate::mover::{Mover, Outcome};
 use crate::migrate::progress::Progress;
 use crate::migrate::queues::{self, OWN_PREFIX, Queue, SPARE_PREFIX, TAP_PREFIX};
 use crate::migrate::state::{Created, State};
 use crate::migrate::streams::Streams;
-use crate::migrate::{move_all, summary};
+use crate::migrate::{Options, move_all, summary};
 
 /// The time that the source may take to notice a dead connection of the bridge, and to report that.
 const REQUEUE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,6 +87,7 @@ async fn prepare(
 
 /// The links must have stopped. Nothing is removed unless all backlogs have arrived.
 pub async fn finish(
+    options: &Options,
     brokers: &[Rc<Broker>; 2],
     vhost: Option<&str>,
     bridges: &BTreeMap<String, Bridge>,
@@ -128,11 +129,23 @@ pub async fn finish(
         ));
     }
     for queue in &mut skipped {
-        queue.why_not.get_or_insert("its consumers have ended");
+        queue.why_not.get_or_insert(ENDED);
     }
     let (from, to) = (brokers[OLD].amqp().await?, brokers[NEW].amqp().await?);
+    // The bridge's own queues and twins hold copies, and a copied stream is at the destination.
+    let mut copies = BTreeSet::new();
+    for vhost in bridges.keys() {
+        let created = state.created(vhost);
+        let names = created.queues[OLD].iter().chain(&created.copies);
+        copies.extend(names.map(|name| (vhost.clone(), name.clone())));
+    }
+    let owes = |queue: &Queue| {
+        let key = (queue.vhost.clone(), queue.name.clone());
+        !options.leave_skipped && !queue.is_of_bridge() && !copies.contains(&key)
+    };
     let mover = Mover::new(
         &source,
+        (!options.allow_drops).then_some(&*destination),
         from,
         to,
         brokers[NEW].may_impersonate.get(),
@@ -143,6 +156,7 @@ pub async fn finish(
         source: &source,
         vhost,
         covers: &covers,
+        owes: &owes,
     };
     let mut outcome = move_all(mover, &queues, &survey).await?;
     if let Some(streams) = streams {

@@ -108,6 +108,7 @@ pub async fn run(
                 streams: None,
                 is_live: true,
                 empties_source: finish,
+                leaves_skipped: options.leave_skipped,
             };
             return Ok(dry_run.run().await);
         }
@@ -130,7 +131,7 @@ pub async fn run(
     tokio::select! {
         biased;
         stopped = stop => stopped?,
-        result = migration.run(finish) => return result,
+        result = migration.run(options, finish) => return result,
     }
     let last_rounds = async {
         for bridge in migration.bridges.values_mut() {
@@ -144,7 +145,7 @@ pub async fn run(
 }
 
 impl Migration {
-    async fn run(&mut self, finish: bool) -> Result<ExitCode, String> {
+    async fn run(&mut self, options: &Options, finish: bool) -> Result<ExitCode, String> {
         self.find_vhosts().await?;
         for bridge in self.bridges.values() {
             bridge.check().await?;
@@ -165,7 +166,14 @@ impl Migration {
             {
                 self.stop().await;
                 let vhost = self.vhost.as_deref();
-                return finish::finish(&self.brokers, vhost, &self.bridges, &mut self.state).await;
+                return finish::finish(
+                    options,
+                    &self.brokers,
+                    vhost,
+                    &self.bridges,
+                    &mut self.state,
+                )
+                .await;
             }
             let sum = |side: usize| self.bridges.values().map(|it| it.links[side].moved()).sum();
             self.report.traffic([OLD, NEW].map(sum));
