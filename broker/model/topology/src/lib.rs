@@ -81,9 +81,9 @@ pub use compat::{Command, ImportPlan, ImportStep, plan_import};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
+    DefinitionsError, Exported, ImportOptions, OMITTED_FIELD, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
     arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
-    keep_passwords, table_from_json,
+    keep_passwords, loses_password, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};

@@ -4,7 +4,7 @@ use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
-use leveret_topology::definitions_text;
+use leveret_topology::{OMITTED_FIELD, definitions_text};
 
 use crate::console::Console;
 use crate::protocol::{Failure, Output, REQUEST_BYTES_MAX, Request, exit};
@@ -94,6 +94,18 @@ pub(crate) fn warn_if_world_readable(request: &Request, console: &mut Console<'_
             console.err,
             "Warning: {path} is world-readable, and an export contains the users' password \
              hashes. Restrict it with `chmod 600`; later exports keep the file's mode."
+        );
+    }
+}
+
+/// Warns if an export lacks the passwords of links.
+pub(crate) fn warn_of_omitted_passwords(output: &Output, console: &mut Console<'_>) {
+    let field = format!("\"{OMITTED_FIELD}\":");
+    if matches!(output, Output::Report { text, .. } if text.contains(&field)) {
+        let _ = writeln!(
+            console.err,
+            "Warning: the export omits the passwords of shovels and federation upstreams, so they \
+             cannot log in after an import elsewhere. Add --secrets to include them."
         );
     }
 }

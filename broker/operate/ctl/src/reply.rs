@@ -9,7 +9,7 @@ use crate::banner::banner;
 use crate::commands::{Property, describe};
 use crate::console::{Console, print};
 use crate::enabled_plugins::change_offline;
-use crate::files::{warn_if_world_readable, write_definitions};
+use crate::files::{warn_if_world_readable, warn_of_omitted_passwords, write_definitions};
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
 use crate::plugin_listing::list_offline;
@@ -72,6 +72,7 @@ pub(crate) fn show(
             write_definitions(request, &output)?;
             if !quiet {
                 warn_if_world_readable(request, console);
+                warn_of_omitted_passwords(&output, console);
             }
             output = Output::Done;
         }

@@ -76,8 +76,9 @@ impl Node {
             .lock_metadata()
             .log_restart()
             .map_err(StartError::Metadata)?;
-        if self.base.topology.metadata_index() == 1 {
-            // No command was ever applied, so this is a new node.
+        // No command was ever applied, so this is a new node.
+        let is_new = self.base.topology.metadata_index() == 1;
+        if is_new {
             let raised = self
                 .base
                 .store
@@ -89,7 +90,8 @@ impl Node {
             let follow_up = group.tick(self.now_ms());
             self.queues.run_follow_up(follow_up, self.now_ms());
         }
-        if self.definitions.needs_default_content() {
+        // Any other node that lacks the default content has had it deleted.
+        if is_new && self.definitions.needs_default_content() {
             let commands = self.definitions.default_content()?;
             self.metadata
                 .submit_default_content(&commands)

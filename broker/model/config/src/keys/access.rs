@@ -115,7 +115,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "load_definitions",
         "",
         Kind::Existing(|c, path| c.definitions.path = Some(path)),
-        "A definitions file, or a directory of them, imported at every start. An empty node gets no default user and virtual host then.",
+        "A definitions file, or a directory of them. A start imports the objects that are new or changed in it. An empty node gets no default user and virtual host then.",
     ),
     KeySpec::used(
         "definitions.local.path",
@@ -145,6 +145,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         "definitions.skip_if_unchanged",
         "false",
         Kind::Flag(|c, on| c.definitions.skip_if_unchanged = on),
-        "Skips the import at startup if the definitions are unchanged, so that later changes to their objects stay.",
+        "Also skips the import at startup if `import_definitions --skip-if-unchanged` has imported the same file.",
     ),
 ];

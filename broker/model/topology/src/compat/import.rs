@@ -18,6 +18,7 @@ impl ImportStep {
         definitions::ImportStep {
             object: self.object.clone(),
             command: self.command.working(),
+            digest: 0,
         }
     }
 

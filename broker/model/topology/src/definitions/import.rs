@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::ReplyCode;
 use rustc_hash::FxHashSet;
 use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
 
 use super::file::Sections;
 use super::item::{Item, pairs};
@@ -82,6 +83,8 @@ pub struct ImportStep {
     pub object: String,
     /// The command.
     pub command: Command,
+    /// A hash of the object as the file has it. It is the same in every import and every release.
+    pub digest: u64,
 }
 
 impl ImportStep {
@@ -145,6 +148,7 @@ impl ImportPlan {
         let mut plan = Plan {
             options,
             hashing,
+            section: "",
             sections: &sections.by_name,
             done: ImportPlan::default(),
         };
@@ -153,6 +157,11 @@ impl ImportPlan {
         plan.done.version = version.map(str::to_owned).unwrap_or_default();
         if sections.by_name.is_empty() {
             plan.warn("definitions", "the file is empty");
+        }
+        if sections.by_name.contains_key(super::OMITTED_FIELD) {
+            let text = "the export omits the passwords of shovels and upstreams. Existing ones keep \
+                        theirs; set each new one again with its password";
+            plan.warn("definitions", text);
         }
         for name in &sections.repeated {
             plan.warn(name, "the key is repeated, and only its last value is read");
@@ -183,6 +192,8 @@ impl ImportPlan {
 struct Plan<'a, 'o> {
     options: ImportOptions<'o>,
     hashing: HashingAlgorithm,
+    /// The section that is being planned.
+    section: &'static str,
     sections: &'a Map<String, Value>,
     done: ImportPlan,
 }
@@ -191,7 +202,8 @@ type PlanItem = fn(&mut Plan<'_, '_>, &Item<'_>) -> Planned;
 type Planned = Result<(), DefinitionsError>;
 
 impl Plan<'_, '_> {
-    fn section(&mut self, name: &str, plan: PlanItem) -> Planned {
+    fn section(&mut self, name: &'static str, plan: PlanItem) -> Planned {
+        self.section = name;
         let sections = self.sections;
         let list = match sections.get(name) {
             None | Some(Value::Null) => return Ok(()),
@@ -262,9 +274,23 @@ impl Plan<'_, '_> {
     }
 
     fn add(&mut self, item: &Item<'_>, command: Command) {
+        // A user's limits and permissions are objects of their own.
+        let is_part = |key: &str| match command {
+            Command::PutUser(_) => !matches!(key, "limits" | "permissions"),
+            Command::SetUserLimits(_) => matches!(key, "name" | "limits"),
+            _ => true,
+        };
+        let mut hasher = Sha256::new_with_prefix(self.section);
+        for (key, value) in item.fields.iter().filter(|(key, _)| is_part(key)) {
+            hasher.update(format!("\n{key}={value}"));
+        }
+        let hash = hasher.finalize();
         self.done.steps.push(ImportStep {
             object: item.object.clone(),
             command,
+            digest: hash
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes)),
         });
     }
 

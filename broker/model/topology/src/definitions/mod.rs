@@ -16,7 +16,7 @@ pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_i
 pub use json::{
     arguments as arguments_from_json, exported as table_from_json, object as arguments_to_json,
 };
-pub use secrets::{hide_exported, hide_passwords, keep_passwords};
+pub use secrets::{OMITTED_FIELD, hide_exported, hide_passwords, keep_passwords, loses_password};
 
 #[cfg(test)]
 mod tests;

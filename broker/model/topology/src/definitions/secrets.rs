@@ -39,24 +39,72 @@ pub fn hide_passwords(value: &mut Value) {
     }
 }
 
-/// Removes the URI passwords from the parameters of exported definitions.
+/// The field by which an export says that it lacks passwords.
+pub const OMITTED_FIELD: &str = "omitted_passwords";
+
+/// Removes the URI passwords from the parameters of exported definitions, and says so if it has
+/// found any.
 pub fn hide_exported(definitions: &mut Value) {
     for section in ["parameters", "global_parameters"] {
-        if let Some(parameters) = definitions.get_mut(section) {
+        if let Some(parameters) = definitions
+            .get_mut(section)
+            .filter(|all| any_text(all, has_password))
+        {
             hide_passwords(parameters);
+            definitions[OMITTED_FIELD] = "The URIs of shovels and federation upstreams lack their \
+                passwords. Export with --secrets or ?secrets=true to include them."
+                .into();
         }
     }
 }
 
-/// Restores the password of each URI in `value` that is the redacted form of the one in `present`.
+fn has_password(uri: &str) -> bool {
+    bare(uri).is_some()
+}
+
+/// Whether a URI names a user on another broker, or a key file, and has no password for it.
+fn lacks_password(uri: &str) -> bool {
+    let rest = uri.split_once("://").map_or("", |(_, rest)| rest);
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let names_user = authority.contains('@') && !authority.ends_with('@');
+    let is_external = uri.contains("auth_mechanism=external") || uri.contains("sasl=external");
+    (names_user && !is_external || uri.contains("keyfile=")) && !has_password(uri)
+}
+
+fn any_text(value: &Value, holds: fn(&str) -> bool) -> bool {
+    match value {
+        Value::String(text) => holds(text),
+        Value::Array(items) => items.iter().any(|item| any_text(item, holds)),
+        Value::Object(fields) => fields.values().any(|field| any_text(field, holds)),
+        _ => false,
+    }
+}
+
+/// Whether a field of `value` has a URI that lacks its password, where `present` has a password.
+/// Call it after [`keep_passwords`].
+pub fn loses_password(value: &Value, present: &Value) -> bool {
+    let mut fields = value.as_object().into_iter().flatten();
+    fields.any(|(name, field)| {
+        let before = &present[name];
+        field != before && any_text(field, lacks_password) && any_text(before, has_password)
+    })
+}
+
+/// Restores the password of each URI in `value` that is the redacted form of one in the same field
+/// of `present`.
 pub fn keep_passwords(value: &mut Value, present: &Value) {
     match (value, present) {
         (Value::String(text), Value::String(present)) if bare(present).as_ref() == Some(text) => {
             text.clone_from(present);
         }
-        (Value::Array(items), Value::Array(present)) => {
-            let both = items.iter_mut().zip(present);
-            both.for_each(|(item, present)| keep_passwords(item, present));
+        (text @ Value::String(_), Value::Array(present)) => {
+            present.iter().for_each(|uri| keep_passwords(text, uri));
+        }
+        (Value::Array(items), present) => {
+            for (at, item) in items.iter_mut().enumerate() {
+                keep_passwords(item, &present[at]);
+                keep_passwords(item, present);
+            }
         }
         (Value::Object(fields), Value::Object(present)) => {
             for (name, value) in fields {

@@ -1,6 +1,7 @@
 //! Export and import of definitions, for the cluster or one virtual host.
 
 use leveret_topology::{Topology, definitions_text};
+use serde_json::Value;
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -50,6 +51,27 @@ fn uploaded(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Refuses a cluster's definitions for one virtual host. The policies and limits of the others would
+/// apply to its queues and drop their messages, and their shovels would run twice.
+fn check_one_vhost(body: &[u8], target: &str) -> std::result::Result<(), Failure> {
+    let file: Value = serde_json::from_slice(body).unwrap_or_default();
+    let items = |section: &str| file[section].as_array().into_iter().flatten();
+    let sections = ["exchanges", "policies", "parameters", "queues", "bindings"];
+    let objects = sections.into_iter().flat_map(items);
+    let mut named = objects.filter_map(|object| object["vhost"].as_str());
+    let is_of_cluster = items("vhosts").chain(items("users")).next().is_some();
+    let first = named.clone().next();
+    let is_mixed = named.clone().any(|name| Some(name) != first);
+    match named.find(|name| *name != target) {
+        Some(other) if is_of_cluster || is_mixed => Err(Failure::bad_request(format!(
+            "these are the definitions of a whole cluster: the policies, limits and queues of \
+             virtual host '{other}' would apply in '{target}', and could drop its messages. Import \
+             them into the cluster, or add ?force=true"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Imports definitions. Objects imported before an error are kept.
 pub fn import(call: &Call) -> Result {
     let vhost = call.optional("vhost");
@@ -64,6 +86,9 @@ pub fn import(call: &Call) -> Result {
     let body = text.as_bytes();
     if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
+    }
+    if let Some(vhost) = vhost.filter(|_| !call.is_set("force")) {
+        check_one_vhost(body, vhost)?;
     }
     crate::restrictions::check_import(&call.api.settings.restrictions().api, body, vhost)?;
     call.api

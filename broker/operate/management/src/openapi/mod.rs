@@ -359,6 +359,12 @@ fn operation(path: &str, op: &Op) -> Value {
     if path == "/queues/{vhost}/{queue}/peek" {
         parameters.extend(peeking());
     }
+    if op.method == "POST" && path == "/definitions/{vhost}" {
+        let about = "`true`: also imports the objects of other virtual hosts into this one.";
+        let schema = json!({"type": "string"});
+        parameters
+            .push(json!({"name": "force", "in": "query", "description": about, "schema": schema}));
+    }
     if op.method == "GET" && answers::kind_of(op.method, path) == Some("Definitions") {
         let about = "`true`: with the passwords in the URIs of shovels and federation upstreams.";
         let schema = json!({"type": "string"});

@@ -111,7 +111,7 @@ mod tests {
     use crate::Node;
 
     #[test]
-    fn changed_password_survives_deleting_the_last_vhost() {
+    fn deleted_vhost_and_changed_password_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let start = || {
             let mut config = Config::default();
@@ -136,7 +136,7 @@ mod tests {
         drop(node);
         let node = start();
         let topology = node.topology();
-        assert!(topology.vhost("/").is_some());
+        assert!(topology.vhost("/").is_none());
         assert!(topology.authenticate("guest", b"other").is_ok());
         assert!(topology.authenticate("guest", b"guest").is_err());
     }

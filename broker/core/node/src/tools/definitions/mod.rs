@@ -3,22 +3,21 @@
 mod batch;
 mod default_content;
 pub(crate) mod files;
+mod record;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
 use leveret_topology::internal::{Command, Compatibility, ImportPlan};
-use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords};
+use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords, loses_password};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use self::batch::Import;
-use self::files::failed;
-use crate::StartError;
 use crate::queues::partitions::bound_partition;
 use crate::{Base, MetadataLog, Queues, Rules, base::random};
 
@@ -88,57 +87,6 @@ impl Definitions {
         *self.validator.lock() = validator;
     }
 
-    /// Imports the configured definitions, unless `skip_if_unchanged` is set and their hash matches
-    /// the last import.
-    pub(crate) fn load_definitions(&self) -> Result<(), StartError> {
-        let Some(path) = &self.base.config.definitions.path else {
-            return Ok(());
-        };
-        let origin = Origin::new(Via::File, leveret_topology::INTERNAL_USER, path.display());
-        let mut pending = Pending::new(
-            &self.base.audit,
-            origin,
-            Action::named("import_definitions"),
-        );
-        pending.skip_plain_success();
-        let result = pending.run(|| self.import_path(path));
-        match &result {
-            Ok(()) => pending.finish_and_wait(Verdict::Ok, ""),
-            Err(error) => pending.finish_and_wait(Verdict::Failed, &error.to_string()),
-        }
-        result
-    }
-
-    fn import_path(&self, path: &std::path::Path) -> Result<(), StartError> {
-        let files = files::read(path)?;
-        let hash = (self.base.config.definitions.skip_if_unchanged)
-            .then(|| hash_of(files.iter().map(|(_, text)| text)));
-        if hash.is_some() && self.base.topology().imported_hash() == hash.as_deref() {
-            tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
-            return Ok(());
-        }
-        let mut import = Import::new(&self.base, &self.metadata);
-        for (file, text) in &files {
-            match self.import_file(&mut import, text, None, None) {
-                Ok(()) => tracing::info!(file = %file.display(), "definitions imported"),
-                Err(reason) if files::is_optional(path, file) => {
-                    let file = file.display();
-                    let warning = format!("{file}: the rest of the file is skipped: {reason}");
-                    import.warnings.push(warning);
-                }
-                Err(reason) => return Err(failed(file, reason)),
-            }
-        }
-        self.finish_import(import)
-            .map_err(|reason| failed(path, reason))?;
-        if let Some(hash) = hash {
-            self.metadata
-                .submit_and_wait(&Command::SetImportedHash(hash))
-                .map_err(StartError::Metadata)?;
-        }
-        Ok(())
-    }
-
     /// Imports definitions in RabbitMQ's JSON format, all of them or into one virtual host. `user`
     /// is granted all permissions in new virtual hosts.
     ///
@@ -166,17 +114,17 @@ impl Definitions {
         user: Option<&str>,
     ) -> Result<(Imported, Vec<String>), ImportError> {
         let mut import = Import::new(&self.base, &self.metadata);
-        self.import_file(&mut import, file, vhost, user)?;
-        self.finish_import(import)
+        let plan = self.plan(file, vhost, user)?;
+        self.import_plan(&mut import, plan)?;
+        self.finish_import(&mut import)
     }
 
-    fn import_file(
+    fn plan(
         &self,
-        import: &mut Import<'_>,
         file: &[u8],
         vhost: Option<&str>,
         user: Option<&str>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<ImportPlan, ImportError> {
         let options = ImportOptions {
             vhost,
             user,
@@ -191,6 +139,10 @@ impl Definitions {
                 .check_imported_passwords(text.as_bytes())
                 .map_err(ImportError::Invalid)?;
         }
+        Ok(plan)
+    }
+
+    fn import_plan(&self, import: &mut Import<'_>, plan: ImportPlan) -> Result<(), ImportError> {
         let source = Compatibility::of_version(&plan.version);
         import
             .warnings
@@ -224,6 +176,14 @@ impl Definitions {
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
                     crate::metadata::link_tls::keep_exempt_passwords(&mut set.value, present);
+                    if loses_password(&set.value, present) {
+                        import.warnings.push(format!(
+                            "{}: it stays unchanged, because the file has another URI without its \
+                             password",
+                            step.object
+                        ));
+                        continue;
+                    }
                 }
             }
             let mut checked = validate(&step.command.released());
@@ -251,7 +211,7 @@ impl Definitions {
     /// Retries the bindings that lacked an end, and logs the warnings.
     fn finish_import(
         &self,
-        mut import: Import<'_>,
+        import: &mut Import<'_>,
     ) -> Result<(Imported, Vec<String>), ImportError> {
         for (step, _) in std::mem::take(&mut import.unbound) {
             import.prepare_for(&step)?;
@@ -266,8 +226,8 @@ impl Definitions {
         import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
         let (objects, changed) = (import.imported.count, import.changed);
         leveret_audit::note(&format!("objects={objects} changed={changed}"));
-        let (imported, mut warnings) = (import.imported, import.warnings);
-        for (step, refusal) in import.unbound {
+        let (imported, mut warnings) = (import.imported, std::mem::take(&mut import.warnings));
+        for (step, refusal) in &import.unbound {
             warnings.push(format!("{}: skipped: {refusal}", step.object));
         }
         if let Some(more @ 1..) = warnings.len().checked_sub(WARNINGS_MAX) {
@@ -353,8 +313,8 @@ mod tests {
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann"]);
         drop(node);
-        // Changed definitions are imported, and so are unchanged ones without `skip_if_unchanged`.
-        write(r#"{"users": [{"name": "bob"}]}"#);
+        // An object that is changed or new in the file is imported.
+        write(r#"{"users": [{"name": "bob", "tags": "new"}]}"#);
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann", "bob"]);
         let name = Name::from("ann");
