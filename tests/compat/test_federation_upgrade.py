@@ -3,6 +3,8 @@
 import pytest
 from harness.cluster import ctl, name_of
 from harness.federation import channel_to, federate, running, set_upstream, take
+from harness.management import start
+from previous_release import RELEASES
 from test_stored_data import unpack  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.leveret_only
@@ -52,3 +54,21 @@ def test_finalize_starts_links_except_those_into_other_virtual_hosts(unpack, fix
     running(api, "mine", 2)
     secret.basic_publish("fed", "", b"allowed")
     assert take(mine, "inbox")[2] == b"allowed"
+
+
+def test_link_polls_an_auto_delete_queue_of_a_broker_that_would_end_it(launch):
+    up = launch("up")
+    up.binary = str(RELEASES[-1].binary())
+    down = start(launch, "down")
+    with up.start(), down.server:
+        upstream, downstream = channel_to(up.url()), channel_to(down.server.url())
+        upstream.queue_declare("fed", auto_delete=True)
+        downstream.queue_declare("fed")
+        federate(down.api, "%2F", up.url())
+        for _ in range(2):
+            for number in range(20):
+                upstream.basic_publish("", "fed", b"%d" % number, mandatory=True)
+            deliveries = downstream.consume("fed", auto_ack=True)
+            assert [int(next(deliveries)[2]) for _ in range(20)] == list(range(20))
+            downstream.cancel()
+            assert upstream.queue_declare("fed", passive=True).method.consumer_count == 0

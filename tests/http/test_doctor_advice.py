@@ -412,6 +412,20 @@ def test_failed_links(launch):
         cure(node, "shovel_down", by_hand=lambda: api.put("/vhosts/far"), client=client)
 
 
+def test_shovel_with_unroutable_messages(node):
+    node.stop()
+    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+    client = connect(node.start())
+    fill(client, "outbox")
+    client.declare("orders", durable=True)
+    client.bind("orders", "amq.direct", "other")
+    shovel = {"src-uri": "amqp://", "src-queue": "outbox", "dest-uri": "amqp://", "dest-exchange": "amq.direct"}
+    ctl(node, "set_parameter", "shovel", "move", json.dumps(shovel))
+    cure(node, "shovel_drops", "dropped 1 message", by_hand=lambda: ctl(node, "finalize_upgrade"), client=client)
+    fill(client, "outbox")
+    cure(node, "shovel_blocked", "no binding", by_hand=lambda: client.bind("orders", "amq.direct", "outbox"), client=client)
+
+
 def test_data_of_an_earlier_release(node):
     uri = f"amqps://127.0.0.1:{free_port()}"
 

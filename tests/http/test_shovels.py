@@ -332,7 +332,7 @@ def test_mover_passes_a_message_that_closes_the_channel(api, vhost, channel, man
 def test_mover_counts_the_drops_of_a_filter(api, vhost, channel):
     fill(channel, "from", 5)
     channel.queue_bind("from", "amq.direct", "another key")
-    shovel(api, vhost, src_queue="from", dest_exchange="amq.direct")
+    shovel(api, vhost, src_queue="from", dest_exchange="amq.direct", dest_unroutable="drop")
     until(lambda: [(s["state"], s["messages_dropped"]) for s in shovels(api, vhost)] == [("running", 5)])
 
 

@@ -11,6 +11,7 @@ mod moves;
 pub(crate) mod probe;
 pub(crate) mod service;
 mod settings;
+mod shovels;
 mod startup;
 mod stored_sizes;
 pub(crate) mod symptoms;
@@ -111,12 +112,7 @@ pub(crate) fn diagnose(
     );
     clients::gather(node, scope, &mut facts, &mut more);
     message_keys::gather(node, window_s, shows_keys, &mut more);
-    let shovels = queries::shovels(node)
-        .into_iter()
-        .filter(|shovel| shovel.state == "terminated");
-    more.failed_shovels = shovels
-        .map(|shovel| (shovel.vhost, shovel.name, shovel.reason))
-        .collect();
+    shovels::gather(node, &mut more);
     let stuck = node.queue_reports().stuck_reports_everywhere().into_iter();
     more.stuck_dead_letters = stuck
         .map(|(id, report)| (id, (report.messages, report.cause)))

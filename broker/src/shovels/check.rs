@@ -21,18 +21,20 @@ pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), R
         }
     };
     leveret_shovel::registry::check(command, &may_enter)?;
-    match command {
-        Command::SetParameter(set)
-            if set.component.as_str() == super::COMPONENT
-                && ["src", "dest"]
-                    .iter()
-                    .any(|side| speaks_amqp10(&set.value, side)) =>
-        {
-            node.base().require_version(
-                ClusterFeature::Amqp10Shovels.since(),
-                "a shovel with AMQP 1.0",
-            )
-        }
-        _ => Ok(()),
+    let Command::SetParameter(set) = command else {
+        return Ok(());
+    };
+    if set.component.as_str() != super::COMPONENT {
+        return Ok(());
     }
+    let base = node.base();
+    if speaks_amqp10(&set.value, "src") || speaks_amqp10(&set.value, "dest") {
+        let since = ClusterFeature::Amqp10Shovels.since();
+        base.require_version(since, "a shovel with AMQP 1.0")?;
+    }
+    if set.value.get("dest-unroutable").is_some() {
+        let since = ClusterFeature::KeptByShovels.since();
+        base.require_version(since, "a shovel with dest-unroutable")?;
+    }
+    Ok(())
 }

@@ -27,6 +27,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("routing_key", "dest-exchange-key"),
     ("source_address", "src-address"),
     ("target_address", "dest-address"),
+    ("unroutable", "dest-unroutable"),
 ];
 
 type Parsed<T> = Result<T, String>;

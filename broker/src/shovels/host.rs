@@ -77,6 +77,10 @@ impl Host for InProcess {
         ClusterFeature::Originals.is_on(self.node.base())
     }
 
+    fn keeps_unroutable(&self) -> bool {
+        ClusterFeature::KeptByShovels.is_on(self.node.base())
+    }
+
     fn stores_annotations(&self) -> bool {
         self.node.bodies().keeps_amendments()
     }

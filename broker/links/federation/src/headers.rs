@@ -77,10 +77,11 @@ pub(crate) fn add_queue_hop(headers: &mut FieldTable, hop: &FieldTable, delivery
             }
         }
     }
-    // The default exchange would route a copy to each queue that `CC` names.
+    // The default exchange would route a copy to each queue that `CC` or `BCC` names.
     while let Some(keys) = headers.remove("CC") {
         headers.insert("x-original-cc", keys);
     }
+    while headers.remove("BCC").is_some() {}
     let mut hop = hop.clone();
     hop.insert("redelivered", delivery.redelivered);
     hop.insert("visit-count", visits.saturating_add(1));

@@ -147,7 +147,13 @@ impl Supervisor {
             if now >= *due && leaves_objects(&link.spec, &self.plan) {
                 let topology = self.node.topology();
                 let has_exchange = topology.exchange(&key.vhost, &key.name).is_some();
-                let task = leveret_host::spawn(clean_up(Arc::clone(link), has_exchange));
+                let removed = Arc::clone(link);
+                let task = match &link.spec.downstream {
+                    Downstream::Exchange(_) => leveret_host::spawn(clean_up(removed, has_exchange)),
+                    Downstream::Queue(local) => {
+                        leveret_host::spawn(crate::queue::clean_up(removed, Arc::clone(local)))
+                    }
+                };
                 self.clean_ups.insert(key.clone(), task);
             }
             now < *due
@@ -221,8 +227,11 @@ fn leaves_objects(stopped: &LinkSpec, plan: &Plan) -> bool {
         let is_same_broker = spec.upstream.uris.iter().any(|uri| shares(&uri.shown));
         other == key || other.upstream_name == key.upstream_name && is_same_broker
     });
-    let is_exchange = matches!(stopped.downstream, Downstream::Exchange(_));
-    is_exchange && upstream.cleans_up && upstream.problem.is_none() && !is_used
+    let has_objects = match &stopped.downstream {
+        Downstream::Exchange(_) => true,
+        Downstream::Queue(queue) => queue.auto_delete,
+    };
+    has_objects && upstream.cleans_up && upstream.problem.is_none() && !is_used
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use crate::validate::{PROPERTIES, validate};
 
 /// The default limit on messages in flight.
-const PREFETCH: u16 = 1000;
+pub(crate) const PREFETCH: u16 = 1000;
 /// The default reconnect delay in seconds, as in RabbitMQ.
 const RECONNECT_S: f64 = 5.0;
 /// The maximum reconnect delay in seconds.
@@ -101,6 +101,8 @@ pub struct Definition {
     pub target: Target,
     /// When a message is acknowledged.
     pub ack_mode: AckMode,
+    /// A message that reaches no queue is dropped, instead of staying at the source.
+    pub drops_unroutable: bool,
     /// The delay before retrying after a failure; `None` disables retries.
     pub reconnect: Option<Duration>,
     /// Whether to add the `x-shovelled` header.
@@ -264,6 +266,7 @@ impl Definition {
             dest_uris: uris_of(fields, "dest")?,
             target,
             ack_mode,
+            drops_unroutable: text(fields, "dest-unroutable").as_deref() == Some("drop"),
             reconnect: (delay > 0.0).then(|| Duration::from_secs_f64(delay)),
             forward_headers: flag(fields, ["add-forward-headers", "dest-add-forward-headers"]),
             timestamp_header: flag(
@@ -285,6 +288,15 @@ impl Definition {
             AckMode::NoAck if self.has_local_source => AckMode::OnPublish,
             ack_mode => ack_mode,
         }
+    }
+
+    /// Whether the shovel keeps a message that matches no binding only from cluster version 10 on.
+    pub fn drops_until_finalize(&self) -> bool {
+        let has_bindings = match &self.target {
+            Target::Exchange(name, _) => name.as_deref() != Some("") && self.dest_address.is_none(),
+            Target::Queue(_) => false,
+        };
+        has_bindings && self.ack_mode == AckMode::OnConfirm && !self.drops_unroutable
     }
 
     /// The link from the source, if that speaks AMQP 1.0.
@@ -403,6 +415,10 @@ impl Definition {
         edit(added::without_failures);
         if names_queue {
             edit(without_extra_keys);
+        } else if self.dest_address.is_some() || matches!(self.target, Target::Exchange(_, Some(_)))
+        {
+            // A new routing key replaces those of `BCC`, and AMQP 1.0 has no place for them.
+            edit(without_bcc);
         }
         if !self.properties.is_empty() {
             // An AMQP 1.0 consumer would get the original's properties instead of the new ones.
@@ -506,6 +522,15 @@ pub struct Way<'a> {
     pub dest_uri: &'a str,
     /// Milliseconds since 1970.
     pub now_ms: u64,
+}
+
+/// Removes the header `BCC`. `None` if the message has none.
+pub(crate) fn without_bcc(properties: &[u8]) -> Option<Vec<u8>> {
+    let raw = PropertiesRef::new(properties).headers()?;
+    raw.get(b"BCC")?;
+    let mut headers = raw.decode().ok()?;
+    while headers.remove("BCC").is_some() {}
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
 }
 
 /// Renames `CC` and removes `BCC`, which would route copies to other queues and hide that the

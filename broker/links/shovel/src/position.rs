@@ -1,10 +1,13 @@
 //! A shovel's position in a stream. The host stores it, so it outlasts restarts and moves.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 use leveret_client::amqp::{Delivery, STREAM_OFFSET};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use serde::{Deserialize, Serialize};
+
+/// The most ranges in [`Position::passed`]. A restart repeats the messages that they do not cover.
+const RANGES_MAX: usize = 500;
 
 /// The offset of a message, and a hash of its id, timestamp, length and first 1,024 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +67,9 @@ pub(crate) struct Position {
     pub last: Option<Mark>,
     /// The source is known to be no stream.
     pub is_queue: bool,
+    /// The first and last offsets of the ranges behind `next` that the destination already has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub passed: Vec<(i64, i64)>,
 }
 
 impl Position {
@@ -87,7 +93,13 @@ impl Position {
 /// Follows the offsets of deliveries until they are acknowledged.
 #[derive(Default)]
 pub(crate) struct Offsets {
-    open: VecDeque<(u64, Mark)>,
+    open: BTreeMap<u64, Mark>,
+    /// The ranges of offsets that were acknowledged ahead of an older message, in ascending order.
+    pub passed: Vec<(i64, i64)>,
+    /// The highest delivered offset.
+    pub newest: Option<i64>,
+    /// A second consumer has started behind `newest`, so a message can come twice.
+    pub has_overlap: bool,
     /// The last acknowledged message.
     pub last: Option<Mark>,
     /// The message that the first delivery repeats, unless retention has removed it.
@@ -98,35 +110,67 @@ pub(crate) struct Offsets {
 }
 
 impl Offsets {
-    /// Whether this is the expected message, which the destination already has.
+    /// Whether the destination already has this message, or another delivery brings it there.
     pub fn is_repeat(&mut self, delivery: &Delivery) -> bool {
-        let Some((expected, first)) = self
-            .expected
-            .take()
-            .and_then(|it| Some((it, Mark::of(delivery)?)))
-        else {
+        if self.expected.is_none() && self.passed.is_empty() && !self.has_overlap {
+            return false;
+        }
+        let Some(mark) = Mark::of(delivery) else {
+            self.expected = None;
             return false;
         };
-        self.is_replaced = first != expected && first.0 <= expected.0;
-        self.last = Some(expected);
-        first == expected
+        if let Some(expected) = self.expected.take() {
+            self.is_replaced = mark != expected && mark.0 <= expected.0;
+            self.last = Some(expected);
+            if mark != expected {
+                // Nothing shows that the offsets are still those of the same messages.
+                self.passed.clear();
+            }
+            return mark == expected;
+        }
+        // Only a new consumer goes back. Messages of a queue can have any offsets in their headers.
+        if self.newest >= Some(mark.0) {
+            return self.has_overlap;
+        }
+        let at = self.passed.partition_point(|range| range.1 < mark.0);
+        self.passed.get(at).is_some_and(|range| range.0 <= mark.0)
     }
 
     pub fn delivered(&mut self, delivery: &Delivery) {
         if let Some(mark) = Mark::of(delivery) {
             self.next.get_or_insert(mark.0);
-            // The list fills up only behind a message that was set aside.
+            self.newest = self.newest.max(Some(mark.0));
+            // The map fills up only with messages that stay at the source.
             if self.open.len() < crate::transfer::UNCONFIRMED_MAX {
-                self.open.push_back((delivery.tag, mark));
+                self.open.insert(delivery.tag, mark);
             }
         }
     }
 
+    /// Records a delivery that was acknowledged ahead of an older one.
+    pub fn passed(&mut self, tag: u64) {
+        let Some(Mark(offset, _)) = self.open.remove(&tag) else {
+            return;
+        };
+        let at = self.passed.partition_point(|range| range.1 < offset);
+        self.passed.insert(at, (offset, offset));
+        self.passed.dedup_by(|later, earlier| {
+            let touches = later.0 <= earlier.1.saturating_add(1);
+            if touches {
+                earlier.1 = earlier.1.max(later.1);
+            }
+            touches
+        });
+        self.passed.truncate(RANGES_MAX);
+    }
+
     pub fn acknowledged(&mut self, tag: u64) {
-        while let Some(&(_, mark)) = self.open.front().filter(|it| it.0 <= tag) {
+        while let Some(first) = self.open.first_entry().filter(|first| *first.key() <= tag) {
+            let mark = first.remove();
             self.next = Some(mark.0.saturating_add(1));
             self.last = Some(mark);
-            self.open.pop_front();
         }
+        let next = self.next;
+        self.passed.retain(|range| Some(range.1) >= next);
     }
 }

@@ -104,6 +104,10 @@ pub enum Kind {
     QueueStalled,
     /// A shovel has failed.
     ShovelDown,
+    /// A shovel holds messages that its destination does not take.
+    ShovelBlocked,
+    /// A shovel drops the messages that match no binding, and will keep them after the finalize.
+    ShovelDrops,
     /// Clients are refused again and again.
     ClientsRefused,
     /// Clients wait for a node without progress.

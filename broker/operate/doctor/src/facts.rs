@@ -378,6 +378,10 @@ pub struct MoreFacts {
     pub paused_queues: BTreeSet<u64>,
     /// The virtual host, name and error of each shovel that has failed.
     pub failed_shovels: Vec<(String, String, String)>,
+    /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
+    pub blocked_shovels: Vec<(String, String, String, u64)>,
+    /// The virtual host, name and dropped messages of each shovel that the finalize makes keep them.
+    pub dropping_shovels: Vec<(String, String, u64)>,
     /// The nodes that run, and do not answer before they have finished starting.
     pub starting_nodes: Vec<String>,
     /// Where the node that gathered the facts runs.

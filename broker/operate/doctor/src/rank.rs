@@ -39,7 +39,7 @@ impl Harm {
                 NodeDown | NodeRefusesClients | AuthBackendFailing | ClientsWaiting
                 | ClientsRefused | LimitReached | SlowDisk | ConsumerStuck | QueueStalled
                 | QueuePaused | QueueFull | KeyBlocked | RedeliveryLoop | DeadLettersStuck
-                | FederationLinkDown | ShovelDown,
+                | FederationLinkDown | ShovelDown | ShovelBlocked,
             )
             | AnyKind::Later(CallsUnanswered | CallsFailing | MessagesDiscarded) => {
                 Harm::SomeClients

@@ -207,8 +207,12 @@ impl Client {
             .get("platform")
             .and_then(FieldValue::as_text);
         let version = platform.and_then(|it| it.strip_prefix("Leveret "));
-        self.serves_movers =
-            version.is_some_and(|it| !it.starts_with("0.1.") && !it.starts_with("0.2."));
+        let release = version.and_then(|version| {
+            let mut numbers = version.split('.').map(str::parse::<u32>);
+            Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+        });
+        self.serves_movers = release >= Some((0, 3));
+        self.spares_auto_delete_queues = release >= Some((0, 7));
         let offered = String::from_utf8_lossy(&start.mechanisms).into_owned();
         let mut wanted = login.mechanisms.iter().copied();
         let mechanism = wanted
@@ -279,6 +283,9 @@ fn properties(name: &str, asks_for_originals: bool) -> FieldTable {
     }
     if asks_for_originals {
         capabilities.insert("leveret.originals", true);
+    }
+    if asks_for_originals || name.starts_with("Shovel ") {
+        capabilities.insert("leveret.bcc", true);
     }
     let mut properties = FieldTable::new();
     properties.insert("product", "Leveret");

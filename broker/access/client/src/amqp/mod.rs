@@ -185,6 +185,7 @@ pub struct Client {
     /// A write failed. Input that the peer sent before is still read.
     write_failed: bool,
     serves_movers: bool,
+    spares_auto_delete_queues: bool,
     returned: Option<(BasicReturn, Content)>,
     consumer_tag: ShortStr,
     cluster_name: Option<String>,
@@ -233,6 +234,7 @@ impl Client {
             unflushed: false,
             write_failed: false,
             serves_movers: false,
+            spares_auto_delete_queues: false,
             returned: None,
             consumer_tag: ShortStr::default(),
             cluster_name: None,
@@ -251,6 +253,17 @@ impl Client {
     /// lets a mover's frames exceed the negotiated size by 64 KiB.
     pub fn serves_movers(&self) -> bool {
         self.serves_movers
+    }
+
+    /// Whether the connection speaks AMQP 1.0.
+    pub fn speaks_amqp10(&self) -> bool {
+        self.amqp10.is_some()
+    }
+
+    /// Whether the peer is Leveret 0.7.0 or later, where a mover's consumer never ends an
+    /// auto-delete queue.
+    pub fn spares_auto_delete_queues(&self) -> bool {
+        self.spares_auto_delete_queues
     }
 
     /// Lets messages keep their [originals](PropertiesRef::original). The peer must be the broker of

@@ -100,6 +100,10 @@ pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
     one_of(name, value, &["no-ack", "on-publish", "on-confirm"])
 }
 
+fn unroutable(name: &str, value: &Value) -> Wrong {
+    one_of(name, value, &["keep", "drop"])
+}
+
 fn protocol(name: &str, value: &Value) -> Wrong {
     match value.as_str() {
         Some("local") => None,
@@ -309,6 +313,7 @@ const COMMON: Fields = &[
     ("src-protocol", Some(protocol)),
     ("ack-mode", Some(ack_mode)),
     ("reconnect-delay", Some(number)),
+    ("dest-unroutable", Some(unroutable)),
     ("internal_owner", Some(table)),
     ("internal", Some(boolean)),
 ];

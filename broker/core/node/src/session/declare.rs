@@ -240,7 +240,10 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(&name)? {
             return Ok(address);
         }
-        let declare = self.placed_declare(&name, spec.clone(), false);
+        let mut placed = spec.clone();
+        // A mover's consumer ends no auto-delete queue, and no later connection knows this name.
+        placed.exclusive |= self.is_mover && server_named && spec.auto_delete;
+        let declare = self.placed_declare(&name, placed, false);
         let mut result = self.find_or_declare(&declare);
         while self.lost_durability_race(&result) {
             self.asked.clear();

@@ -202,6 +202,8 @@ pub struct ClientSession {
     carries_originals: bool,
     /// Deliveries keep their originals.
     gets_originals: bool,
+    /// Deliveries have their hidden routing keys in the header `BCC`.
+    gets_hidden_keys: bool,
     /// Submits the batch to the node.
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -322,6 +324,7 @@ impl ClientSession {
             is_migration: false,
             carries_originals: false,
             gets_originals: false,
+            gets_hidden_keys: false,
             tap_epoch: 0,
             calls: None,
             calls_epoch: 0,

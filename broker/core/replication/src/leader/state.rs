@@ -369,7 +369,7 @@ impl LeaderState {
         let queue = self.machine.queue(attach.queue);
         let is_single = queue.is_some_and(|q| q.settings().single_active_consumer);
         // A queue with a single active consumer refuses exclusive consumers.
-        let consumes = !(attach.passive || attach.exclusive && is_single);
+        let consumes = !(attach.passive || attach.is_mover || attach.exclusive && is_single);
         consumes && self.machine.note_use(attach.queue, &mut self.effects)
     }
 

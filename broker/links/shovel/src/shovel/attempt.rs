@@ -1,15 +1,15 @@
 //! One attempt of a shovel: connects both ends, and moves messages until it finishes or fails.
 
 use leveret_client::amqp::uri::VHOST;
-use leveret_client::amqp::{CloseCause, short};
-use leveret_protocol::method::QueueBind;
+use leveret_client::amqp::{CloseCause, STREAM_OFFSET, short};
+use leveret_protocol::method::{BasicCancel, QueueBind};
 
 use super::progress::Watching;
 use super::queues::{bind, binding, declare};
 use super::{Shovel, State};
 use crate::connect::Connector;
 use crate::declared::Declared;
-use crate::definition::{Definition, DeleteAfter, Source, Target};
+use crate::definition::{Definition, DeleteAfter, PREFETCH, Source, Target};
 use crate::position::{Offsets, Position};
 use crate::renewal::{Renewal, put_unless_behind};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
@@ -17,8 +17,16 @@ use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
 /// The interval at which a changed position is stored, and bindings are made again.
 const TICK: std::time::Duration = std::time::Duration::from_secs(1);
 
+/// How an attempt ends without a failure.
+pub(super) enum Attempt {
+    /// The shovel has reached its limit.
+    Finished,
+    /// The source has to deliver the unroutable messages again.
+    Again,
+}
+
 impl Shovel {
-    pub(super) async fn once(&self, attempt: usize) -> Result<(), Failure> {
+    pub(super) async fn once(&self, attempt: usize) -> Result<Attempt, Failure> {
         let definition = &self.definition;
         let connector = Connector {
             host: &*self.host,
@@ -143,14 +151,16 @@ impl Shovel {
         }
         let renewal = Renewal::new(connector, src_uri);
         let declared = [at_source, at_destination];
-        if let Err(failure) = self.drive(transfer, position, renewal, &declared).await {
+        let ended = self.drive(transfer, position, renewal, &declared).await;
+        if ended.is_err() {
             // A clean close makes the acknowledgements count, so no message comes twice.
             let _ = source.close_within(TICK).await;
-            return Err(failure);
+            return ended;
         }
         // Close the source first, so that its acks take effect.
         source.close().await.map_err(Failure::Source)?;
-        destination.close().await.map_err(Failure::Destination)
+        destination.close().await.map_err(Failure::Destination)?;
+        ended
     }
 
     async fn drive(
@@ -159,10 +169,19 @@ impl Shovel {
         mut position: Position,
         mut renewal: Renewal<'_>,
         [at_source, at_destination]: &[Declared; 2],
-    ) -> Result<(), Failure> {
+    ) -> Result<Attempt, Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
+        // The offsets of a remote stream count only after a known message has confirmed them.
+        if !position.is_queue && (position.stream_id.is_some() || position.last.is_some()) {
+            transfer.watch().offsets.passed.clone_from(&position.passed);
+        }
         let mut ticks = tokio::time::interval(TICK);
-        let (mut tag, mut passed) = (self.definition.consumer_tag.clone(), 0);
+        let mut tag = self.definition.consumer_tag.clone();
+        let mut held_back = 0;
+        let half_window = usize::from(match self.definition.prefetch {
+            0 => PREFETCH / 2,
+            prefetch => prefetch / 2,
+        });
         while !transfer.is_done() {
             let is_tick = tokio::select! {
                 stepped = transfer.step() => stepped.map(|()| false),
@@ -170,27 +189,24 @@ impl Shovel {
             };
             if transfer.watch().offsets.is_replaced {
                 (position.next, position.last) = (Some(0), None);
+                position.passed.clear();
                 self.store(&position).await?;
             }
             let is_tick = is_tick?;
-            let is_queue = position.is_queue || transfer.watch().offsets.next.is_none();
-            if is_queue
-                && transfer.set_aside_count() - passed > usize::from(self.definition.prefetch / 2)
-            {
-                // Messages that were set aside fill the prefetch window, and a new consumer has an
-                // empty one. It starts first, or an auto-delete queue would be deleted.
-                passed = transfer.set_aside_count();
-                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{passed}"));
-                let mut consume = transfer.consume(&tag)?;
-                consume.arguments = self.definition.consumer_arguments.clone();
-                transfer.source().put(consume);
-                transfer
-                    .source()
-                    .put(leveret_protocol::method::BasicCancel {
-                        consumer_tag: short(&old).map_err(Failure::Source)?,
-                        no_wait: false,
-                    });
+            if transfer.needs_redelivery() {
+                transfer.stop_taking();
             }
+            // No message can pass those that wait for the first binding of the only exchange.
+            let has_one_exchange = matches!(self.definition.target, Target::Exchange(Some(_), _));
+            if transfer.held_back_count() - held_back > half_window
+                && !(has_one_exchange && transfer.is_unbound())
+            {
+                held_back = transfer.held_back_count();
+                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{held_back}"));
+                self.replace_consumer(&mut transfer, &position, [&old, &tag])?;
+            }
+            let is_ending = transfer.needs_redelivery() && !transfer.awaits_confirms();
+            let is_tick = is_tick || is_ending;
             if is_tick {
                 for (name, count) in transfer.figures() {
                     let text = count.map_or("unlimited".to_owned(), |it| it.to_string());
@@ -209,17 +225,55 @@ impl Shovel {
                 } else {
                     self.definition.prefetch / 2
                 };
+                let passed = &transfer.watch().offsets.passed;
                 if position
                     .next
                     .is_none_or(|stored| stored.abs_diff(next) > step.into())
+                    || is_tick && position.passed != *passed
                 {
+                    position.passed.clone_from(passed);
                     position.next = Some(next);
                     let last = transfer.watch().offsets.last;
                     position.last = last.filter(|_| position.stream_id.is_none());
                     self.store(&position).await?;
                 }
             }
+            if is_ending {
+                return Ok(Attempt::Again);
+            }
         }
-        transfer.finish().await
+        transfer.finish().await.map(|()| Attempt::Finished)
+    }
+
+    /// Gives the transfer an empty prefetch window, because messages that stay at the source have
+    /// filled that of the `old` consumer. The `new` one starts first, or another broker would delete
+    /// an auto-delete queue.
+    fn replace_consumer(
+        &self,
+        transfer: &mut Transfer<'_, Watching<'_>>,
+        position: &Position,
+        [old, new]: [&str; 2],
+    ) -> Result<(), Failure> {
+        let mut consume = transfer.consume(new)?;
+        consume.arguments = self.definition.consumer_arguments.clone();
+        // An AMQP 1.0 link only gets more credit.
+        let is_one_link = transfer.source().speaks_amqp10();
+        let offsets = &mut transfer.watch().offsets;
+        if let Some(newest) = offsets
+            .newest
+            .filter(|_| !position.is_queue && !is_one_link)
+        {
+            // A queue refuses the offset and closes the channel, so it ignores any later ack.
+            consume
+                .arguments
+                .insert(STREAM_OFFSET, newest.saturating_add(1));
+            offsets.has_overlap = true;
+        }
+        transfer.source().put(consume);
+        transfer.source().put(BasicCancel {
+            consumer_tag: short(old).map_err(Failure::Source)?,
+            no_wait: false,
+        });
+        Ok(())
     }
 }

@@ -39,6 +39,10 @@ pub trait Host: Send + Sync + 'static {
     fn stores_originals(&self) -> bool {
         false
     }
+    /// Whether the shovels of every node keep a message that matches no binding.
+    fn keeps_unroutable(&self) -> bool {
+        true
+    }
     /// Whether every node can store the annotations that a shovel adds to a message.
     fn stores_annotations(&self) -> bool {
         false

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use leveret_client::amqp::uri::Uri;
 use parking_lot::Mutex;
 
+use self::attempt::Attempt;
 use crate::definition::Definition;
 
 pub use host::Host;
@@ -91,7 +92,8 @@ impl Shovel {
         loop {
             self.set(State::Starting, "", None);
             let failure = match self.once(attempt).await {
-                Ok(()) => {
+                Ok(Attempt::Again) => continue,
+                Ok(Attempt::Finished) => {
                     tracing::info!(vhost, name, "shovel finished");
                     return End::Done;
                 }

@@ -5,7 +5,7 @@ use leveret_client::amqp::{Closed, Delivery};
 use super::Shovel;
 use crate::definition::{Forward, Way};
 use crate::position::Offsets;
-use crate::transfer::Watch;
+use crate::transfer::{Unroutable, Watch};
 
 /// The entry of [`super::Status::ends`] that counts the messages which the destination routed nowhere.
 const DROPPED: &str = "messages_dropped";
@@ -39,8 +39,18 @@ impl Watch for Watching<'_> {
         self.offsets.is_repeat(delivery)
     }
 
-    fn waits_for_routes(&self) -> bool {
-        true
+    fn unroutable(&self) -> Unroutable {
+        if self.shovel.definition.drops_unroutable {
+            Unroutable::Drop
+        } else if self.shovel.host.keeps_unroutable() {
+            Unroutable::Keep
+        } else {
+            Unroutable::KeepIfUnbound
+        }
+    }
+
+    fn passed(&mut self, tag: u64) {
+        self.offsets.passed(tag);
     }
 
     fn moved(&mut self, messages: u64) {
@@ -80,7 +90,8 @@ impl Watch for Watching<'_> {
                 vhost = status.vhost,
                 name = status.name,
                 count,
-                "shovel dropped unroutable messages. Bind a queue to its destination to keep them"
+                "shovel dropped unroutable messages; they are lost. To keep them, clear its \
+                 dest-unroutable, or finalize the upgrade"
             );
         }
     }

@@ -8,7 +8,7 @@ use leveret_topology::internal::setting;
 
 use super::Shovel;
 use crate::connect::Connector;
-use crate::definition::{Definition, DeleteAfter, Queue, Source};
+use crate::definition::{AckMode, Definition, DeleteAfter, Queue, Source};
 
 impl Shovel {
     /// The durable queue that collects the messages of a `src-exchange`.
@@ -95,7 +95,8 @@ pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, C
     }
 }
 
-/// Binds the durable queue `buffer`, or else an exclusive one, and returns the queue's name.
+/// Binds the durable queue `buffer` and returns its name. An exclusive queue loses its messages at
+/// each reconnect, so it stands in for a refused `buffer` only if the `ack-mode` allows loss.
 pub(super) async fn bind(
     shovel: &crate::definition::Definition,
     client: &mut Client,
@@ -119,6 +120,12 @@ pub(super) async fn bind(
                     .map(|_| queue.name);
             }
             Err(closed) if closed.is(ReplyCode::AccessRefused) => {
+                if shovel.ack_mode == AckMode::OnConfirm {
+                    return Err(Closed::Lost(format!(
+                        "cannot declare the queue that collects the exchange's messages: {closed}. \
+                         Give the user all permissions on names that start with 'shovel: '"
+                    )));
+                }
                 tracing::warn!(
                     vhost = shovel.vhost,
                     name = shovel.name,

@@ -41,6 +41,7 @@ impl Shovel {
             since_s: self.host.now_ms() / 1000,
             next: None,
             last: None,
+            passed: Vec::new(),
             is_queue: stored.is_none()
                 || self.buffer_name().is_some()
                 || uri.host.is_none() && stream_id.is_none(),

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};
 use super::retry::ReturnCause;
-use super::{Failure, REFUSED_PAUSE, Transfer, Watch};
+use super::{Failure, Transfer, Watch};
 
 impl<W: Watch> Transfer<'_, W> {
     /// Acknowledges everything up to this message.
@@ -36,7 +36,11 @@ impl<W: Watch> Transfer<'_, W> {
                 self.in_flight.settle(ack.delivery_tag, ack.multiple, state);
             }
             Some(Event::Method(Method::BasicNack(nack))) => {
-                let state = State::Refused;
+                let state = if nack.requeue && self.destination.speaks_amqp10() {
+                    self.released()
+                } else {
+                    State::Refused
+                };
                 self.in_flight
                     .settle(nack.delivery_tag, nack.multiple, state);
             }
@@ -55,12 +59,12 @@ impl<W: Watch> Transfer<'_, W> {
             if let Some((_, content)) = kept.messages.get(&tag) {
                 kept.proven_bytes = kept.proven_bytes.max(content.body.len());
             }
-            kept.unrouted.remove(&tag);
             if state == State::Unrouted {
-                kept.unrouted.insert(tag);
-                kept.reroute_at
-                    .get_or_insert_with(|| Instant::now() + REFUSED_PAUSE);
-            } else if state == State::Refused {
+                self.hold_back(tag);
+                continue;
+            }
+            kept.unrouted.remove(tag);
+            if state == State::Refused {
                 kept.unsent
                     .insert(kept.unsent.partition_point(|it| *it < tag), tag);
                 if self.pause.is_none() {
@@ -74,17 +78,14 @@ impl<W: Watch> Transfer<'_, W> {
                 count += 1;
                 let is_oldest = kept.unsent.front().is_none_or(|first| *first > tag);
                 kept.pace.confirmed(is_oldest);
-                match kept
-                    .messages
-                    .keys()
-                    .next()
-                    .is_some_and(|first| *first < tag)
-                {
-                    true => self.source.put(BasicAck {
+                if kept.oldest().is_some_and(|first| first < tag) {
+                    self.watch.passed(tag);
+                    self.source.put(BasicAck {
                         delivery_tag: tag,
                         multiple: false,
-                    }),
-                    false => through = Some(tag),
+                    });
+                } else {
+                    through = Some(tag);
                 }
             }
         }

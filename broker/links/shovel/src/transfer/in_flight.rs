@@ -1,12 +1,13 @@
 //! The state of the messages that a transfer has taken and not yet acknowledged.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use leveret_client::amqp::Content;
 use leveret_protocol::method::BasicPublish;
 use tokio::time::Instant;
 
 use super::pace::Pace;
+use super::unrouted::Unrouted;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -37,12 +38,8 @@ pub(super) struct Kept {
     pub needs_route: bool,
     pub is_refused: bool,
     pub pace: Pace,
-    /// The tags that found no route. Messages with other routes pass them.
-    pub unrouted: BTreeSet<u64>,
-    /// Why the last of them found none.
-    pub no_route: String,
-    /// When they are published again.
-    pub reroute_at: Option<Instant>,
+    /// The messages that found no queue. Messages with other routes pass them.
+    pub unrouted: Unrouted,
     /// Why a message was set aside. It stays unacknowledged until the transfer ends.
     pub set_aside: Option<String>,
     /// The messages that were set aside. Each fills a place in its consumer's prefetch window.
@@ -50,13 +47,20 @@ pub(super) struct Kept {
 }
 
 impl Kept {
+    /// The tag of the oldest message that is not acknowledged.
+    pub fn oldest(&self) -> Option<u64> {
+        let uncopied = self.unrouted.uncopied.map(|(first, _)| first);
+        let copied = self.messages.keys().next().copied();
+        copied.into_iter().chain(uncopied).min()
+    }
+
     /// The limit on messages in flight for the next publishes.
     pub fn window(&mut self, in_flight: usize) -> usize {
         // Unroutable messages have their own timer, and their returns would never widen the window.
         if self
             .unsent
             .front()
-            .is_some_and(|tag| self.unrouted.contains(tag))
+            .is_some_and(|tag| self.unrouted.contains(*tag))
         {
             return usize::MAX;
         }

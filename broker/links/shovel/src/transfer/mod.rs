@@ -14,6 +14,7 @@ mod pace;
 mod plan;
 mod publish;
 mod retry;
+mod unrouted;
 mod wind_down;
 
 use std::collections::VecDeque;
@@ -24,7 +25,7 @@ use leveret_protocol::method::{BasicConsume, BasicQos, ConfirmSelect};
 use tokio::time::{Instant, sleep_until};
 
 use self::in_flight::{InFlight, Kept, Stall};
-pub use self::plan::{Failure, Plan, Watch};
+pub use self::plan::{Failure, Plan, Unroutable, Watch};
 use crate::definition::AckMode;
 
 /// The limit on unconfirmed messages.
@@ -33,6 +34,9 @@ pub const UNCONFIRMED_MAX: usize = 65_536;
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of unacknowledged messages from which no more are taken.
 const KEPT_BYTES_MAX: usize = 64 << 20;
+/// The limit on messages that stay unacknowledged while others pass them. Each takes memory in the
+/// source's broker.
+const HELD_BACK_MAX: usize = 1_000_000;
 /// The time without progress after which a destination is reported as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The consumer's tag.
@@ -164,7 +168,8 @@ impl<'a, W: Watch> Transfer<'a, W> {
         let is_paced = kept.is_refused && kept.pace.drains() && !self.plan.refusal_fails;
         self.to_take != Some(0)
             && (is_paced || self.pause.is_none() && kept.unsent.is_empty())
-            && kept.bytes < KEPT_BYTES_MAX
+            && kept.bytes - kept.unrouted.bytes < KEPT_BYTES_MAX
+            && kept.unrouted.len() < HELD_BACK_MAX
             && self.set_aside_count() < UNCONFIRMED_MAX
             && !self.destination.is_blocked()
             && self.destination.backlog() < BACKLOG_BYTES
@@ -189,7 +194,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         let wake = self.pause.or_else(|| self.patient_until(takes));
         let InFlight { kept, stall, .. } = &self.in_flight;
         let (reroute_at, stall_at) = (
-            kept.reroute_at,
+            kept.unrouted.due_at,
             stall.deadline.filter(|_| !stall.is_overdue),
         );
         let timer = |at| async move {
@@ -214,6 +219,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 Some(_) => self.last_activity = Instant::now(),
                 None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
             },
+        }
+        if self.in_flight.kept.unrouted.is_stage_answered() {
+            self.reroute();
         }
         self.send_kept();
         self.ack_written();
@@ -253,7 +261,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         } else if kept.is_refused && !kept.pace.drains() {
             Some("the destination refuses messages: a queue is full or has a duplicate")
         } else if !kept.unrouted.is_empty() {
-            Some(kept.no_route.as_str())
+            Some(kept.unrouted.cause.as_str())
         } else {
             kept.set_aside.as_deref()
         };
@@ -273,7 +281,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
     /// left of the plan's limit to take and to acknowledge. `None` means that there is no limit.
     pub(crate) fn figures(&self) -> [(&'static str, Option<u64>); 3] {
         let kept = &self.in_flight.kept;
-        let held = kept.messages.len() as u64;
+        let held = (kept.messages.len() + kept.unrouted.uncopied_count()) as u64;
         let published = self.in_flight.messages.len() as u64;
         [
             ("pending", Some(held.saturating_sub(published))),
@@ -289,7 +297,23 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Whether the plan's limit is reached, and all messages are acknowledged.
     pub(crate) fn is_done(&self) -> bool {
-        self.to_take == Some(0) && self.in_flight.kept.messages.is_empty()
+        self.to_take == Some(0) && self.in_flight.kept.oldest().is_none()
+    }
+
+    /// The number of deliveries so far that had to wait while others passed them.
+    pub(crate) fn held_back_count(&self) -> usize {
+        self.set_aside_count() + self.in_flight.kept.unrouted.added
+    }
+
+    /// Whether the last unroutable message met an exchange without any binding.
+    pub(crate) fn is_unbound(&self) -> bool {
+        self.in_flight.kept.unrouted.unbound.is_some()
+    }
+
+    /// Whether unroutable messages are due whose copies did not fit in memory. The owner gets them
+    /// again by ending the transfer and starting another.
+    pub fn needs_redelivery(&self) -> bool {
+        self.in_flight.kept.unrouted.needs_redelivery
     }
 
     pub(crate) async fn finish(mut self) -> Result<(), Failure> {

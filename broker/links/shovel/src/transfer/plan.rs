@@ -56,6 +56,17 @@ impl std::fmt::Display for Failure {
     }
 }
 
+/// What a transfer does with a message that the destination routes to no queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unroutable {
+    /// It is acknowledged at the source.
+    Drop,
+    /// It stays at the source, unless the exchange has bindings and none of them matches.
+    KeepIfUnbound,
+    /// It stays at the source.
+    Keep,
+}
+
 /// The caller's hooks for routing messages and observing progress.
 pub trait Watch {
     /// Where a message goes, and with which properties.
@@ -71,11 +82,13 @@ pub trait Watch {
     fn stalled(&mut self, _reason: Option<&str>) {}
     /// The destination exchange has routed a message to no queue. It also counts as moved.
     fn dropped(&mut self) {}
-    /// Whether a message waits if the queue that it names is missing, or its exchange has no
-    /// bindings. Otherwise it is dropped.
-    fn waits_for_routes(&self) -> bool {
-        false
+    /// What happens to a message that reaches no queue. With [`Unroutable::Keep`], the owner must
+    /// watch [`super::Transfer::needs_redelivery`].
+    fn unroutable(&self) -> Unroutable {
+        Unroutable::Drop
     }
+    /// A delivery is acknowledged ahead of an older one.
+    fn passed(&mut self, _tag: u64) {}
     /// Every delivery up to this tag is acknowledged.
     fn acknowledged(&mut self, _tag: u64) {}
     /// Whether a message is acknowledged at the source without being published.

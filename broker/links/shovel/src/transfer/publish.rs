@@ -6,6 +6,7 @@ use leveret_protocol::method::{BasicAck, BasicPublish};
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};
+use super::unrouted::Route;
 use super::{Failure, Transfer, Watch};
 use crate::definition::AckMode;
 
@@ -51,14 +52,11 @@ impl<W: Watch> Transfer<'_, W> {
         match self.plan.ack_mode {
             AckMode::OnConfirm => {
                 let kept = &mut self.in_flight.kept;
-                // A message keeps its place behind the last one that waits for the same route.
-                let last = kept.unrouted.last().and_then(|tag| kept.messages.get(tag));
-                let waits = kept.reroute_at.is_some()
-                    && last.is_some_and(|(last, _)| {
-                        last.exchange == publish.exchange
-                            && (!last.exchange.is_empty()
-                                || last.routing_key == publish.routing_key)
-                    });
+                let is_for_queue = publish.exchange.is_empty() && !self.destination.speaks_amqp10();
+                let waits = !kept.unrouted.is_empty() && {
+                    let route = Route::of(&publish, properties);
+                    kept.unrouted.is_ahead_of(&publish, route, is_for_queue)
+                };
                 let too_large = self.destination.why_too_large(&publish, properties, body);
                 kept.bytes += properties.len() + body.len();
                 let content = Content {
@@ -76,9 +74,7 @@ impl<W: Watch> Transfer<'_, W> {
                     ),
                 );
                 match too_large {
-                    None if waits => {
-                        kept.unrouted.insert(delivery.tag);
-                    }
+                    None if waits => self.hold_back(delivery.tag),
                     None => kept.unsent.push_back(delivery.tag),
                     Some(why) => self.set_aside(delivery.tag, why),
                 }

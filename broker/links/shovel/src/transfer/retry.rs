@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 
 use leveret_client::amqp::{Client, Closed};
+use leveret_protocol::PropertiesRef;
 use leveret_protocol::ReplyCode;
 use leveret_protocol::method::{BasicReject, ChannelOpen, ConfirmSelect};
+use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};
-use super::{Failure, Transfer, Watch};
+use super::unrouted::Route;
+use super::{Failure, Transfer, Unroutable, Watch};
+use crate::definition::without_bcc;
 
 /// Why the destination has returned a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,33 +32,43 @@ impl ReturnCause {
     }
 }
 
+/// The properties without the parts that a broker leaves out of a `basic.return`.
+fn visible(properties: &[u8]) -> Vec<u8> {
+    let plain = PropertiesRef::new(properties).without_original();
+    let plain = plain.unwrap_or_else(|| properties.to_vec());
+    without_bcc(&plain).unwrap_or(plain)
+}
+
 impl<W: Watch> Transfer<'_, W> {
-    /// Handles a message that the destination routed to no queue. Only a filter may drop it.
+    /// Handles a message that the destination routed to no queue.
     pub(super) fn returned(&mut self, cause: ReturnCause) {
+        let rule = self.watch.unroutable();
         let returned = self.destination.take_returned().filter(|(method, _)| {
-            match method.exchange.is_empty() {
+            if method.exchange.is_empty() {
                 // The client that asked for a direct reply never returns under that name.
-                true => !method
-                    .routing_key
-                    .as_bytes()
-                    .starts_with(b"amq.rabbitmq.reply-to"),
-                false => cause == ReturnCause::NoBindings,
+                let key = method.routing_key.as_bytes();
+                !key.starts_with(b"amq.rabbitmq.reply-to")
+            } else {
+                rule == Unroutable::Keep || cause == ReturnCause::NoBindings
             }
         });
-        let Some((method, content)) = returned.filter(|_| self.watch.waits_for_routes()) else {
+        let Some((method, content)) = returned.filter(|_| rule != Unroutable::Drop) else {
             return self.watch.dropped();
         };
         let InFlight { messages, kept, .. } = &mut self.in_flight;
-        kept.no_route = match method.exchange.is_empty() {
-            true => format!(
-                "the destination has no queue {:?}",
-                method.routing_key.to_string_lossy()
-            ),
-            false => format!(
-                "the destination exchange {:?} has no bindings",
-                method.exchange.to_string_lossy()
+        let exchange = method.exchange.to_string_lossy();
+        let key = method.routing_key.to_string_lossy();
+        kept.unrouted.cause = match cause {
+            _ if exchange.is_empty() => format!("the destination has no queue {key:?}"),
+            ReturnCause::NoBindings => {
+                format!("the destination exchange {exchange:?} has no bindings")
+            }
+            ReturnCause::NoMatch => format!(
+                "no binding of the destination exchange {exchange:?} matches a message with the \
+                 routing key {key:?}"
             ),
         };
+        kept.unrouted.unbound = (cause == ReturnCause::NoBindings).then(|| method.exchange.clone());
         // A return has no sequence number, and a broker may have changed its properties. Unless a
         // message is equal to it, all that have its route and body are published again.
         let mut similar = Vec::new();
@@ -67,7 +81,9 @@ impl<W: Watch> Transfer<'_, W> {
                     == (&method.exchange, &method.routing_key)
                 && sent.body == content.body
             {
-                if sent.properties == content.properties {
+                if sent.properties == content.properties
+                    || visible(&sent.properties) == visible(&content.properties)
+                {
                     *state = State::Unrouted;
                     return;
                 }
@@ -79,19 +95,48 @@ impl<W: Watch> Transfer<'_, W> {
         }
     }
 
-    /// Queues the messages that found no route for another attempt.
+    /// The state of a message that an AMQP 1.0 destination has released: it has reached no queue.
+    pub(super) fn released(&mut self) -> State {
+        if self.watch.unroutable() == Unroutable::Drop {
+            self.watch.dropped();
+            return State::Confirmed;
+        }
+        let cause = "the destination has released a message: no binding or queue matches it";
+        cause.clone_into(&mut self.in_flight.kept.unrouted.cause);
+        State::Unrouted
+    }
+
+    /// Leaves a message that has found no queue at the source, until a retry finds one.
+    pub(super) fn hold_back(&mut self, tag: u64) {
+        let kept = &mut self.in_flight.kept;
+        if kept.unrouted.contains(tag) {
+            return kept.unrouted.returned_again(tag);
+        }
+        let Some((publish, content)) = kept.messages.get(&tag) else {
+            return;
+        };
+        let route = Route::of(publish, &content.properties);
+        let bytes = content.properties.len() + content.body.len();
+        if kept.unrouted.has_room(route, bytes) || self.watch.unroutable() != Unroutable::Keep {
+            kept.unrouted.insert(tag, route, bytes);
+        } else {
+            kept.messages.remove(&tag);
+            kept.bytes -= bytes;
+            kept.unrouted.insert_uncopied(tag);
+        }
+    }
+
+    /// Queues the next of the messages that found no route for another attempt.
     pub(super) fn reroute(&mut self) {
-        let InFlight { messages, kept, .. } = &mut self.in_flight;
-        let in_flight: BTreeSet<u64> = messages.iter().map(|(tag, _)| *tag).collect();
-        let due = kept.unrouted.difference(&in_flight).chain(&kept.unsent);
-        let due: BTreeSet<u64> = due.copied().collect();
-        (kept.unsent, kept.reroute_at) = (due.into_iter().collect(), None);
+        let kept = &mut self.in_flight.kept;
+        kept.unsent.extend(kept.unrouted.next_stage(Instant::now()));
+        kept.unsent.make_contiguous().sort_unstable();
     }
 
     /// Requeues at the source the refused and unroutable messages whose routing key is obsolete.
     pub(crate) fn requeue_waiting(&mut self, is_obsolete: impl Fn(&[u8]) -> bool) {
         let InFlight { messages, kept, .. } = &mut self.in_flight;
-        let mut waiting = kept.unrouted.clone();
+        let mut waiting = BTreeSet::from_iter(kept.unrouted.tags());
         if kept.is_refused || kept.suspects > 0 {
             waiting.extend(&kept.unsent);
         }
@@ -104,7 +149,7 @@ impl<W: Watch> Transfer<'_, W> {
             {
                 kept.bytes -= content.properties.len() + content.body.len();
                 kept.messages.remove(&tag);
-                kept.unrouted.remove(&tag);
+                kept.unrouted.remove(tag);
                 self.source.put(BasicReject {
                     delivery_tag: tag,
                     requeue: true,
@@ -190,7 +235,7 @@ impl<W: Watch> Transfer<'_, W> {
         (*first, stall.deadline, stall.is_overdue) = (1, None, false);
         let tags = Vec::from_iter(messages.drain(..).map(|(tag, _)| tag));
         for tag in &tags {
-            kept.unrouted.remove(tag);
+            kept.unrouted.remove(*tag);
         }
         tags
     }

@@ -154,6 +154,7 @@ fn earlier_refusal_does_not_slow_the_retries_of_unroutable_messages() {
     kept.pace.refused(Instant::now(), true);
     kept.unsent.extend(1..500);
     assert_eq!(kept.window(0), 1);
-    kept.unrouted.extend(1..500);
+    let route = unrouted::Route::of(&Default::default(), &[0, 0]);
+    (1..500).for_each(|tag| kept.unrouted.insert(tag, route, 2));
     assert!(kept.window(0) >= 500);
 }

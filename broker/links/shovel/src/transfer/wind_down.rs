@@ -3,6 +3,11 @@
 use super::{Failure, Transfer, Watch};
 
 impl<W: Watch> Transfer<'_, W> {
+    /// Takes no further message from the source.
+    pub(crate) fn stop_taking(&mut self) {
+        self.to_take = Some(0);
+    }
+
     /// Takes no further message, and acknowledges those in flight once they have arrived. The
     /// caller then closes the source, which requeues the others.
     ///
@@ -10,7 +15,7 @@ impl<W: Watch> Transfer<'_, W> {
     /// See [`Failure`].
     #[doc(hidden)]
     pub async fn wind_down(mut self) -> Result<(), Failure> {
-        self.to_take = Some(0);
+        self.stop_taking();
         while self.awaits_confirms() || !self.destination.is_written() {
             self.step().await?;
         }

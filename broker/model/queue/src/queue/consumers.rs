@@ -25,7 +25,7 @@ impl Queue {
             return Err(());
         }
         self.used(now_ms);
-        self.had_consumer = true;
+        self.had_consumer |= !spec.link.is_mover();
         self.consumers.exclusive = spec.exclusive;
         let start = spec.start;
         let (index, slot) = self.consumers.add(spec);
@@ -91,10 +91,33 @@ impl Queue {
             if !ctx.is_armed && self.is_left() {
                 ctx.effects.unused.push(self.id);
             }
+            self.leave_to_movers(ctx);
         }
     }
 
-    /// Whether this is an auto-delete queue that has lost its last consumer.
+    /// Keeps an auto-delete queue whose remaining consumers are all movers until a client has
+    /// consumed again. A mover stops consuming whenever it pauses, reconnects or changes its node.
+    fn leave_to_movers(&mut self, ctx: &mut Ctx<'_>) {
+        if !self.settings.auto_delete || !self.had_consumer || self.consumers.attached == 0 {
+            return;
+        }
+        let has_client = self.consumers.iter().any(|(_, consumer)| {
+            consumer.state != State::Holding && !consumer.spec.link.is_mover()
+        });
+        if has_client {
+            return;
+        }
+        self.had_consumer = false;
+        // Creating the queue again clears the replicas' mark, since the version of amendments.
+        if self.use_recorded && ctx.store.keeps_amendments() {
+            self.use_recorded = false;
+            ctx.effects
+                .created
+                .push((self.id, self.settings.max_priority));
+        }
+    }
+
+    /// Whether this is an auto-delete queue that has lost its last consumer. Movers do not count.
     pub fn is_left(&self) -> bool {
         self.consumers.attached == 0 && self.settings.auto_delete && self.had_consumer
     }

@@ -25,7 +25,9 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
                     .iter()
                     .flat_map(|it| it.queues.iter().copied()),
             );
-            findings.push(close(finding, client, session, "no acknowledgements"));
+            if !super::federation::is_of_blocked_shovel(more, client) {
+                findings.push(close(finding, client, session, "no acknowledgements"));
+            }
         }
         let unsent = session.iter().flat_map(|it| &it.unsent);
         not_reading.extend(unsent.map(|queue| (*queue, (client, session))));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Facts, FailedLink, MoreFacts, Scope};
+use crate::facts::{Connection, Facts, FailedLink, MoreFacts, Scope};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
@@ -36,19 +36,68 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
 }
 
 pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    for (vhost, name, error) in &more.failed_shovels {
+    let subject =
+        |vhost: &str, name: &str| format!("Shovel {} in vhost {}", quoted(name), quoted(vhost));
+    let mut add = |vhost: &String, mut finding: Finding| {
         if scope.user.is_none() && scope.has(vhost) {
-            let subject = format!("Shovel {} in vhost {}", quoted(name), quoted(vhost));
-            let mut finding = Finding::new(Kind::ShovelDown, Warning, subject, "has failed")
-                .because(format!("Failure: {}.", quoted(error)))
-                .fix(
-                    "Check its two brokers and its definition. Then restart it.",
-                    ctl("restart_shovel", Some(("vhost", vhost)), &[name]),
-                );
             finding.vhost = Some(vhost.clone());
             findings.push(finding);
         }
+    };
+    for (vhost, name, error) in &more.failed_shovels {
+        let finding = Finding::new(
+            Kind::ShovelDown,
+            Warning,
+            subject(vhost, name),
+            "has failed",
+        )
+        .because(format!("Failure: {}.", quoted(error)))
+        .fix(
+            "Check its two brokers and its definition. Then restart it.",
+            ctl("restart_shovel", Some(("vhost", vhost)), &[name]),
+        );
+        add(vhost, finding);
     }
+    for (vhost, name, reason, waiting) in &more.blocked_shovels {
+        let predicate = format!("keeps {} at its source", counted(*waiting, "message"));
+        let finding = Finding::new(
+            Kind::ShovelBlocked,
+            Warning,
+            subject(vhost, name),
+            &predicate,
+        )
+        .because(format!("Cause: {}.", quoted(reason)))
+        .fix(
+            "Remove the cause at the destination; the messages then move by themselves. If the \
+                 bindings are meant as a filter, set the shovel's dest-unroutable to drop.",
+            ctl("shovel_status", None, &[]),
+        );
+        add(vhost, finding.weighing(*waiting));
+    }
+    for (vhost, name, dropped) in &more.dropping_shovels {
+        let severity = if *dropped > 0 { Warning } else { Notice };
+        let predicate =
+            "drops messages that match no binding, and will keep them after the finalize";
+        let count = counted(*dropped, "message");
+        let finding = Finding::new(Kind::ShovelDrops, severity, subject(vhost, name), predicate)
+            .because(format!(
+                "It has dropped {count} since it started on its node."
+            ))
+            .fix(
+                "If its destination's bindings are meant as a filter, set its dest-unroutable to \
+                 drop right after the finalize. Otherwise those messages collect at its source.",
+                ctl("list_parameters", Some(("vhost", vhost)), &[]),
+            );
+        add(vhost, finding.weighing(*dropped));
+    }
+}
+
+/// Whether a connection belongs to a shovel that has a finding for the messages that it holds.
+pub(super) fn is_of_blocked_shovel(more: &MoreFacts, client: &Connection) -> bool {
+    let name = client.client_name.as_deref();
+    let name = name.and_then(|name| name.strip_prefix("Shovel "));
+    let mut blocked = more.blocked_shovels.iter();
+    name.is_some_and(|name| blocked.any(|shovel| shovel.1 == name))
 }
 
 #[cfg(test)]

@@ -271,6 +271,9 @@ impl Connection {
         if self.core.client.is_mover() && handshake.has_capability("leveret.originals") {
             self.core.client.deliver_originals();
         }
+        if self.core.client.is_mover() && handshake.has_capability("leveret.bcc") {
+            self.core.client.deliver_hidden_keys();
+        }
         self.handshake = None;
         // A mover would lose the omitted headers for good.
         if !self.core.client.is_mover() && !is_in_process && self.core.frame_max != 0 {

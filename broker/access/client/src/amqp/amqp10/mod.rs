@@ -6,7 +6,7 @@
 //! | `basic.consume`, `basic.qos` | attach as a receiver; credit for the free prefetch slots |
 //! | its `basic.ack`, `basic.reject` | `accepted`, `released` |
 //! | `basic.publish` | a transfer, once there is credit |
-//! | the peer's `basic.ack`, `basic.nack` | `accepted`, any other outcome |
+//! | the peer's `basic.ack`, `basic.nack` | `accepted`, any other outcome; `requeue` marks `released` |
 //! | `channel.close`, `channel.open` | detach; attach a sender again |
 //!
 //! A message has its stored form, whose original keeps the sections.

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Uint};
-use leveret_amqp10_codec::descriptor::{ACCEPTED, DISPOSITION, RECEIVED, REJECTED, TRANSFER};
+use leveret_amqp10_codec::descriptor::{
+    ACCEPTED, DISPOSITION, RECEIVED, REJECTED, RELEASED, TRANSFER,
+};
 use leveret_amqp10_codec::message::outbound;
 use leveret_amqp10_codec::{begin_frame, end_frame, put_frame};
 use leveret_protocol::ReplyCode;
@@ -200,7 +202,8 @@ impl Connection {
                 .into(),
                 _ => BasicNack {
                     delivery_tag,
-                    ..Default::default()
+                    multiple: false,
+                    requeue: outcome == RELEASED,
                 }
                 .into(),
             };

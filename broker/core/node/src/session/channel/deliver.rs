@@ -70,6 +70,11 @@ impl SessionChannel {
         }
         let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
         let properties = amended.as_deref().unwrap_or(properties);
+        let revealed = client
+            .gets_hidden_keys
+            .then(|| super::mover::with_bcc(properties));
+        let revealed = revealed.flatten();
+        let properties = revealed.as_deref().unwrap_or(properties);
         let plain = if client.gets_originals {
             without_hidden_keys(properties)
         } else {

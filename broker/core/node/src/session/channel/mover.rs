@@ -1,7 +1,8 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
-use leveret_protocol::PropertiesRef;
+use leveret_amqp10_codec::internal::hidden_keys;
 use leveret_protocol::properties::PropertiesEdit;
+use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{DedupBy, QueueInfo};
 
 use super::consume::with_header;
@@ -11,6 +12,37 @@ use crate::session::{ClientSession, Fault};
 
 const MOVES: &str = "x-leveret-moves";
 const ORIGIN: &str = "x-leveret-origin";
+
+/// The tags that let a mover on another broker see hidden routing keys. Any client can call itself a
+/// mover, but a policymaker could also set a shovel here.
+const TRUSTED_TAGS: [&str; 3] = ["administrator", "impersonator", "policymaker"];
+
+impl ClientSession {
+    /// Gives a mover's deliveries the header `BCC`, if its user may see those keys.
+    pub fn deliver_hidden_keys(&mut self) {
+        let has_tag = |wanted: &str| match self.identity() {
+            Some(identity) => identity.tags().iter().any(|tag| tag == wanted),
+            None => {
+                let topology = self.base.topology();
+                let user = topology.user(&self.session.user);
+                user.is_some_and(|user| user.has_tag(wanted))
+            }
+        };
+        self.gets_hidden_keys = self.carries_originals() || TRUSTED_TAGS.into_iter().any(has_tag);
+    }
+}
+
+/// Adds the hidden routing keys as the header `BCC`. `None` if the message has no such keys.
+pub(super) fn with_bcc(properties: &[u8]) -> Option<Vec<u8>> {
+    let keys = hidden_keys(properties).map(|key| FieldValue::LongStr(key.to_vec()));
+    let keys = Vec::from_iter(keys);
+    if keys.is_empty() {
+        return None;
+    }
+    let mut headers = PropertiesRef::new(properties).decode_headers().ok()?;
+    headers.insert("BCC", keys);
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
+}
 
 /// Counts a move out of a queue with a deduplication window. The count is part of the message's
 /// key, so the queue takes the message again if it is moved back.

@@ -20,7 +20,7 @@ use crate::definition::{AckMode, Forward};
 use crate::migrate::headers::{mark_again, properties};
 use crate::migrate::mover::Outcome;
 use crate::migrate::queues::TAP_PREFIX;
-use crate::transfer::{Failure, Plan, Transfer, Watch};
+use crate::transfer::{Failure, Plan, Transfer, Unroutable, Watch};
 
 /// The limit on one queue's messages in flight, and so on its duplicates after a failure.
 pub const PREFETCH: u16 = 50;
@@ -381,7 +381,7 @@ impl Watch for Forwarder {
         }
     }
 
-    fn waits_for_routes(&self) -> bool {
-        true
+    fn unroutable(&self) -> Unroutable {
+        Unroutable::KeepIfUnbound
     }
 }

@@ -1,0 +1,48 @@
+//! Gathers the shovels that have failed, hold messages back or drop them.
+
+use leveret_cluster::internal::ClusterFeature;
+use leveret_doctor::facts::MoreFacts;
+use leveret_management::ShovelReport;
+use leveret_node::Node;
+use leveret_shovel::definition::Definition;
+
+use crate::shovels::{COMPONENT, configured};
+use crate::status::queries;
+
+pub(super) fn gather(node: &Node, more: &mut MoreFacts) {
+    let is_finalized = ClusterFeature::KeptByShovels.is_on(node.base());
+    for shovel in queries::shovels(node) {
+        if !is_finalized
+            && definition(node, &shovel).is_some_and(|found| found.drops_until_finalize())
+        {
+            let dropped = figure(&shovel, "messages_dropped");
+            more.dropping_shovels
+                .push((shovel.vhost.clone(), shovel.name.clone(), dropped));
+        }
+        let waiting = figure(&shovel, "pending");
+        if shovel.state == "terminated" {
+            more.failed_shovels
+                .push((shovel.vhost, shovel.name, shovel.reason));
+        } else if waiting > 0 && !shovel.reason.is_empty() {
+            more.blocked_shovels
+                .push((shovel.vhost, shovel.name, shovel.reason, waiting));
+        }
+    }
+}
+
+fn figure(shovel: &ShovelReport, name: &str) -> u64 {
+    let found = shovel.ends.iter().find(|(key, _)| key == name);
+    found.and_then(|(_, count)| count.parse().ok()).unwrap_or(0)
+}
+
+/// The shovel's parameter, or its entry in this node's configuration.
+fn definition(node: &Node, ShovelReport { vhost, name, .. }: &ShovelReport) -> Option<Definition> {
+    if vhost.is_empty() {
+        let mut all = node.base().behaviour().static_shovels.iter();
+        let (_, term) = all.find(|(known, _)| known.as_str() == name.as_str())?;
+        return configured::parse(name, term).ok();
+    }
+    let topology = node.topology();
+    let value = topology.vhost(vhost)?.parameter(COMPONENT, name)?;
+    Definition::parse(vhost, name, value).ok()
+}
