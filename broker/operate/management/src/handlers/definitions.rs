@@ -1,6 +1,6 @@
 //! Export and import of definitions, for the cluster or one virtual host.
 
-use leveret_topology::{Topology, definitions_text, json_input};
+use leveret_topology::{Sections, Topology, definitions_text, json_input};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -50,6 +50,30 @@ fn uploaded(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Refuses a cluster's definitions for one virtual host. The policies and limits of the others would
+/// apply to its queues and drop their messages, and their shovels would run twice.
+fn check_one_vhost(text: &str, target: &str) -> std::result::Result<(), Failure> {
+    // The import itself reports a malformed file.
+    let file = Sections::parse(text).unwrap_or_default();
+    let items = |section| file.items(section).into_iter().flatten().flatten();
+    let sections = ["exchanges", "policies", "parameters", "queues", "bindings"];
+    let named = || {
+        let objects = sections.into_iter().flat_map(items);
+        objects.filter_map(|object| Some(object["vhost"].as_str()?.to_owned()))
+    };
+    let is_of_cluster = items("vhosts").chain(items("users")).next().is_some();
+    let first = named().next();
+    let is_mixed = named().any(|name| Some(name) != first);
+    match named().find(|name| name != target) {
+        Some(other) if is_of_cluster || is_mixed => Err(Failure::bad_request(format!(
+            "these are the definitions of a whole cluster: the policies, limits and queues of \
+             virtual host '{other:.255}' would apply in '{target}', and could drop its messages. Import \
+             them into the cluster, or add ?force=true"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Imports definitions. Objects imported before an error are kept.
 pub fn import(call: &Call) -> Result {
     let vhost = call.optional("vhost");
@@ -64,6 +88,9 @@ pub fn import(call: &Call) -> Result {
     let body = text.as_bytes();
     if json_input::check_syntax(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
+    }
+    if let Some(vhost) = vhost.filter(|_| !call.is_set("force")) {
+        check_one_vhost(&text, vhost)?;
     }
     crate::restrictions::check_import(&call.api.settings.restrictions().api, body, vhost)?;
     call.api
