@@ -179,8 +179,8 @@ def test_restored_link_fetches_what_waited_on_the_upstream(launch, managed, site
     up, upstream = site("up")
     original, copy = start(launch, "original"), start(launch, "copy")
 
-    def run(verb, node):
-        subprocess.run([node.server.binary, verb, tmp_path / "backup", "--data-dir", node.server.data_dir], capture_output=True, timeout=150, check=True)
+    def run(verb, node, *words):
+        subprocess.run([node.server.binary, verb, *words, tmp_path / "backup", "--data-dir", node.server.data_dir], capture_output=True, timeout=150, check=True)
 
     with original.server, copy.server:
         ctl(original.server, "set_cluster_name", "paris")
@@ -196,7 +196,7 @@ def test_restored_link_fetches_what_waited_on_the_upstream(launch, managed, site
         upstream.basic_publish("fed", "k", b"for the exchange")
         upstream.basic_publish("", "fed.q", b"for the queue")
 
-        run("restore", copy)
+        run("restore", copy, "--yes")
         assert {link["id"] for link in running(copy.api, "%2F", 2)} == {link["id"] for link in before}
         channel = channel_to(copy.server.url())
         assert take(channel, "inbox")[2] == b"for the exchange"

@@ -123,8 +123,8 @@ def test_remote_stream_resumes_unless_it_is_replaced(api, vhost, channel, manage
 def test_restored_shovel_resumes_its_stream(api, name, vhost, channel, managed, launch, tmp_path):
     move_from_stream(api, vhost, channel)
     with closing(start(launch, "restored").server) as restored:
-        for server, verb in ((managed.server, "backup"), (restored, "restore")):
-            subprocess.run([server.binary, verb, tmp_path / "file", "--vhost", name, "--data-dir", server.data_dir], check=True, timeout=DEADLINE_S)
+        for server, words in ((managed.server, ["backup"]), (restored, ["restore", "--yes"])):
+            subprocess.run([server.binary, *words, tmp_path / "file", "--vhost", name, "--data-dir", server.data_dir], check=True, timeout=DEADLINE_S)
         there = channel_to(restored.url(vhost))
         with there.connection:
             there.queue_declare("to")

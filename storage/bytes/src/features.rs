@@ -188,6 +188,8 @@ features! {
         KeptMessages = 10,
         /// A shovel that waits for confirms keeps a message that reaches no queue.
         KeptByShovels = 10,
+        /// A restored stream continues far above its last offset, also if it has messages.
+        RestoredOffsets = 10,
         /// A policy applies to a queue although it has keys that the queue's type does not support.
         PartialPolicies = 10,
         /// The condition of a queue's deletion is checked at the entry that closes the queue.

@@ -225,9 +225,10 @@ def assert_round_trip(source, target, file):
         publish(channel, "events", [b"later"])
         publish(channel, "emptied", [b"!"])
         until(lambda: depth(channel, "events") == 10, "retention")
-        for stream, offsets in (("events", list(range(21, 31))), ("emptied", [7])):
-            read = take(connection.channel(), stream, len(offsets), **{"x-stream-offset": "first"})
-            assert [properties.headers["x-stream-offset"] for _, properties, _ in read] == offsets
+        for stream, offsets in (("events", list(range(21, 30))), ("emptied", [])):
+            read = take(connection.channel(), stream, len(offsets) + 1, **{"x-stream-offset": "first"})
+            *restored, new = (properties.headers["x-stream-offset"] for _, properties, _ in read)
+            assert restored == offsets and new > 2**32
     with connect(target[0], "orders", "ann:secret") as connection:
         assert drain(connection.channel(), "order") == [b"one"]
     assert "is not empty" in run(target[0], "restore", file, code=69)

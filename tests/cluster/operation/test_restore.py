@@ -185,7 +185,8 @@ def test_one_queue_is_restored_and_nothing_else(node, tmp_path):
         for words in ((), ("--append",)):
             run(node, "restore", "--queue", "events", *words, FIXTURE)
         read = take(channel, "events", 2, **{"x-stream-offset": "first"})
-        assert [properties.headers["x-stream-offset"] for _, properties, _ in read] == [41, 42]
+        first, appended = (properties.headers["x-stream-offset"] for _, properties, _ in read)
+        assert first == 41 < appended
 
     ctl(node, "add_vhost", "second")
     ctl(node, "set_permissions", "-p", "second", "guest", ".*", ".*", ".*")
@@ -300,6 +301,89 @@ def test_new_target_drops_nothing_and_a_copy_sends_no_dead_letters(node, tmp_pat
             assert (drain(channel, copy), depth(channel, "failed")) == ([b"b"], 0)
 
 
+def test_restore_drops_nothing_until_it_is_told_to(node, tmp_path):
+    ctl(node, "set_policy", "short", "^governed$", '{"max-length": 1}')
+    with connect(node) as connection:
+        channel = confirming(connection)
+        for queue, arguments in {"short": {"x-max-length-bytes": 1}, "governed": {}, "enough": {"x-max-length": 2}}.items():
+            channel.queue_declare(queue, durable=True, arguments=arguments)
+            put(channel, queue, "a")
+            assert channel.basic_get(queue)[0]
+            put(channel, queue, "b")
+        run(node, "backup", tmp_path / "backup")
+    ctl(node, "delete_vhost", "/")
+    refusal = run(node, "restore", tmp_path / "backup", code=69)
+    assert [f'"{queue}"' in refusal for queue in ("short", "governed", "enough")] == [True, True, False]
+    assert rows(node, "list_vhosts") == []
+    run(node, "restore", tmp_path / "backup", "--allow-drops")
+    until(lambda: states(node, "short") == [("b", "ready")], "the queue is within its limit")
+    with connect(node) as connection:
+        connection.channel().queue_declare("stream", durable=True, arguments={**STREAM, "x-max-length-bytes": 1})
+    words = ["restore", "--queue", "enough", "--as", "stream", tmp_path / "backup"]
+    assert "length limit" in run(node, *words, code=69)
+    run(node, *words, "--allow-drops")
+
+
+@BOTH_SIZES
+def test_consumer_with_an_offset_from_after_the_backup_skips_no_new_message(nodes_of, size, tmp_path):  # noqa: F811
+    nodes, file = nodes_of(size), tmp_path / "backup"
+
+    def add(stream, bodies):
+        with connect(nodes[-1]) as connection:
+            channel = confirming(connection)
+            channel.queue_declare(stream, durable=True, arguments=STREAM)
+            put(channel, stream, *bodies)
+
+    def read(stream, count, start):
+        with connect(nodes[-1]) as connection:
+            taken = take(connection.channel(), stream, count, **{"x-stream-offset": start})
+        return [(properties.headers["x-stream-offset"], body.decode()) for _, properties, body in taken]
+
+    add("events", "ab")
+    add("empty", "")
+    for words in ((), ("--queue", "events")):
+        run(nodes[0], "backup", file)
+        streams = words[1:] or ("events", "empty")
+        for stream in streams:
+            add(stream, "L")
+        resume_at = {stream: read(stream, 1, "last")[0][0] + 1 for stream in streams}
+        ctl(nodes[0], *(("delete_queue", "events") if words else ("delete_vhost", "/")))
+        run(nodes[0], "restore", *words, file)
+        # The backup of a restored stream without new messages can be restored too.
+        run(nodes[0], "backup", file)
+        ctl(nodes[0], "delete_vhost", "/")
+        run(nodes[0], "restore", file)
+        for each in nodes:
+            each.stop()
+            each.start()
+        for stream in streams:
+            add(stream, "xyz")
+            assert [body for _, body in read(stream, 1, resume_at[stream])] == ["x"]
+        assert read("events", 2, "first") == [(0, "a"), (1, "b")]
+
+
+def test_restored_stream_keeps_its_gap_through_a_move(nodes_of, tmp_path):  # noqa: F811
+    node = nodes_of(3)[0]
+
+    def await_replicas(count):
+        ctl(node, "set_policy", "size", "^events$", json.dumps({"ha-mode": "exactly", "ha-params": count}))
+        until(lambda: [(len(row["members"]), bool(row["replica_move"])) for row in rows(node, "list_queues", "members", "replica_move")] == [(count, False)], "the move")
+
+    with connect(node) as connection:
+        channel = confirming(connection)
+        channel.queue_declare("events", durable=True, arguments=STREAM)
+        put(channel, "events", "a", "b")
+        run(node, "backup", tmp_path / "backup")
+        channel.queue_delete("events")
+        run(node, "restore", "--queue", "events", tmp_path / "backup")
+        await_replicas(1)
+        put(channel, "events", "c")
+        await_replicas(3)
+        put(channel, "events", "d")
+        a, b, c, d = (properties.headers["x-stream-offset"] for _, properties, _ in take(channel, "events", 4, **{"x-stream-offset": "first"}))
+        assert (a, b) == (0, 1) and 2**32 < c < d
+
+
 def on_terminal(node, answer, *words):
     ours, theirs = pty.openpty()
     with open(ours, "wb", buffering=0) as keyboard, open(theirs, "rb") as terminal:
@@ -350,7 +434,9 @@ def test_links_start_only_if_the_operator_wants_it(nodes_of, tmp_path):  # noqa:
     await_consumers(2)
 
     wipe()
-    run(node, "restore", "--paused", file)
+    script = subprocess.run(words_of(node, "restore", "--quiet", file), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S, check=True)
+    assert "stay paused" in script.stderr and "--yes" in script.stderr
+    until(lambda: paused() == [1, 1], "a script has started no link")
     for answer, words in ((b"yes\n", ()), (b"", ("--yes",))):
         wipe()
         assert "will start" in on_terminal(node, answer, "restore", *words, file).stderr

@@ -69,6 +69,9 @@ pub(crate) enum QueueStep {
         totals: Totals,
         /// The queue may have messages.
         appends: bool,
+        /// The queue may drop messages for its length limit.
+        #[serde(default)]
+        allows_drops: bool,
         if_unfinished: IfUnfinished,
     },
     /// As [`RestoreStep::Stage`].

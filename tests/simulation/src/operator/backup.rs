@@ -152,7 +152,7 @@ impl Procedure {
         })
         .await;
         if let Err(error) = self
-            .run_tool(spare, &["restore", "--yes"], &backup.file)
+            .run_tool(spare, &["restore", "--yes", "--allow-drops"], &backup.file)
             .await
         {
             self.world.fail("an empty node refuses a backup", error);

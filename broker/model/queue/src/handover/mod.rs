@@ -18,7 +18,7 @@ pub(crate) use self::delivered::{Delivered, SeqSet};
 pub(crate) use self::tokens::{KeyBuckets, Tokens};
 use crate::activity::WaitTimes;
 use crate::overhead::OverheadCount;
-use crate::streams::tracking::{Change, SharedTracking};
+use crate::streams::tracking::SharedTracking;
 use crate::{Counters, EntryError, QueueId, Seq};
 
 /// The most requeued messages, keys or consumers whose order a handover keeps.
@@ -113,6 +113,10 @@ impl std::ops::Deref for Inherited {
 impl Notes {
     /// The records that a backup keeps, in pieces of at most 64 KiB.
     pub fn backup_pieces(&self) -> Vec<Vec<u8>> {
+        self.pieces_with_floor(self.tracking.as_ref().map_or(0, |all| all.floor))
+    }
+
+    fn pieces_with_floor(&self, floor: Seq) -> Vec<Vec<u8>> {
         let Notes {
             tokens,
             tracking,
@@ -127,17 +131,14 @@ impl Notes {
             overhead: _,
         } = self;
         let tokens = tokens.as_deref().map(records::token_pieces);
-        let tracking = tracking.as_deref().map(records::tracking_pieces);
+        let tracking = (tracking.as_deref()).map(|all| records::tracking_pieces(all, floor));
         tokens.into_iter().chain(tracking).flatten().collect()
     }
 
     /// [`Notes::backup_pieces`] for a queue with this many messages and this next number.
     pub fn backup_pieces_at(&self, messages: u64, next_seq: Seq) -> Vec<Vec<u8>> {
-        let mut pieces = self.backup_pieces();
-        if messages == 0 && self.tracking.is_some() {
-            pieces.push(records::tracking(Change::Floor(next_seq)));
-        }
-        pieces
+        // A restore applies the pieces first, so a floor would take the messages' offsets away.
+        self.pieces_with_floor(if messages == 0 { next_seq } else { 0 })
     }
 }
 

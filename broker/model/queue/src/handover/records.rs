@@ -165,9 +165,12 @@ pub(crate) fn tracking(change: Change<'_>) -> Vec<u8> {
     }
 }
 
-/// All references of a stream, in pieces of at most 64 KiB.
-pub(crate) fn tracking_pieces(all: &Tracking) -> Vec<Vec<u8>> {
-    let records = Vec::from_iter(all.changes().map(tracking));
+/// All references of a stream and this floor, in pieces of at most 64 KiB.
+pub(crate) fn tracking_pieces(all: &Tracking, floor: Seq) -> Vec<Vec<u8>> {
+    let records = Vec::from_iter(all.changes().map(|change| match change {
+        Change::Floor(_) => tracking(Change::Floor(floor)),
+        other => tracking(other),
+    }));
     records
         .chunks(PIECE_REFERENCES)
         .map(<[_]>::concat)
@@ -280,7 +283,9 @@ impl Notes {
         if tracking.as_deref().is_some_and(Tracking::is_bound_by_bytes) {
             records.push(self::tracking(Change::BoundByBytes));
         }
-        records.extend(tracking.as_deref().map(tracking_pieces).unwrap_or_default());
+        if let Some(all) = tracking {
+            records.extend(tracking_pieces(all, all.floor));
+        }
         records
     }
 

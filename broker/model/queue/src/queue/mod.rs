@@ -33,7 +33,7 @@ mod reserved;
 mod restored;
 mod retry;
 mod rules;
-mod stream;
+pub(crate) mod stream;
 mod usage;
 mod waiting;
 

@@ -51,6 +51,16 @@ const NUMBERS_LOST_MAX: u64 = 1 << 32;
 /// Sequence numbers of one group generation differ only in this many low bits.
 const GENERATION_BITS: u32 = 40;
 
+/// The number with which a stream continues if it may have lost its messages from `next_seq` on.
+pub(crate) fn number_after_loss(next_seq: Seq, now_ms: u64) -> Seq {
+    let by_clock = now_ms.saturating_mul(NUMBERS_A_MS);
+    if next_seq < by_clock {
+        by_clock
+    } else {
+        next_seq.saturating_add(NUMBERS_LOST_MAX)
+    }
+}
+
 /// A stream's consumer cursors and read caches.
 #[derive(Debug)]
 pub(crate) struct Stream {
@@ -591,11 +601,7 @@ impl Queue {
     pub fn pass_over_lost(&mut self, now_ms: u64) {
         // No consumer has had a message of a held stream.
         if let Some(stream) = self.stream.as_mut().filter(|_| !self.settings.is_held()) {
-            let by_clock = now_ms.saturating_mul(NUMBERS_A_MS);
-            self.next_seq = match self.next_seq < by_clock {
-                true => by_clock,
-                false => self.next_seq.saturating_add(NUMBERS_LOST_MAX),
-            };
+            self.next_seq = number_after_loss(self.next_seq, now_ms);
             **stream = Stream {
                 tracking: stream.tracking.take(),
                 ..Stream::new(self.next_seq)

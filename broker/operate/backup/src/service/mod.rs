@@ -18,6 +18,7 @@ use leveret_node::Node;
 
 use self::leases::Leases;
 use self::part::Part;
+pub(crate) use self::queue_rules::exceeds_limit;
 use self::source::Source;
 use crate::protocol::{Done, PartStep, QueueStep, RestoreStep, Step};
 

@@ -1,7 +1,9 @@
 //! Takes the notes of a captured queue, and gives them to a restored one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::internal::streams::StreamAdmin;
@@ -9,7 +11,7 @@ use leveret_queue::EntryBuilder;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
 use leveret_queue::internal::tracking_in;
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_topology::{QueueId, QueueInfo, QueueType};
 
 use super::{refused, temporary};
 use crate::format::Note;
@@ -74,11 +76,30 @@ pub(super) fn restore(node: &Node, queue: &QueueInfo, note: &[u8]) -> Result<(),
             EntryBuilder::restore_rates(queue.id.0, &piece).ok_or_else(malformed)?
         }
     };
-    match node
-        .backup()
-        .fill(vec![(queue.group, entry)])
-        .map_err(temporary)?
+    fill(node, vec![(queue.group, entry)])
+}
+
+/// Makes the streams among `queues` continue above every offset that their originals may have used
+/// after the backup. A consumer that has kept such an offset would otherwise skip new messages.
+pub(super) fn skip_lost_offsets(node: &Node, queues: &[Arc<QueueInfo>]) -> Result<(), Failure> {
+    if !ClusterFeature::RestoredOffsets.is_on(node.base()) {
+        return Ok(());
+    }
+    let mut entries = Vec::new();
+    for stream in queues
+        .iter()
+        .filter(|queue| queue.kind == QueueType::Stream)
     {
+        let stats = StreamAdmin::new(node.queues(), stream).stats();
+        let next = stats.map_err(temporary)?.next;
+        let entry = EntryBuilder::skip_lost_offsets(stream.id.0, next, leveret_node::wall_ms());
+        entries.push((stream.group, entry));
+    }
+    fill(node, entries)
+}
+
+fn fill(node: &Node, entries: Vec<(u32, EntryBuilder)>) -> Result<(), Failure> {
+    match node.backup().fill(entries).map_err(temporary)? {
         true => Ok(()),
         false => Err(temporary("a queue refused its state: the disk is full")),
     }

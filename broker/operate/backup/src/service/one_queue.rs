@@ -80,13 +80,15 @@ pub(super) fn run(
             is_paused,
             totals,
             appends,
+            allows_drops,
             if_unfinished,
         } => {
             target::check_message_size(node, totals.body_bytes_max)?;
             forget_abandoned(node)?;
             match (restore.current(), if_unfinished) {
                 (Err(_), _) | (_, IfUnfinished::StartOver) => {
-                    restore.begin(*declare, is_paused, totals, appends)?
+                    let must_fit = (!allows_drops).then_some(totals);
+                    restore.begin(*declare, is_paused, must_fit, appends)?
                 }
                 (Ok((stored, queue)), IfUnfinished::Check) => {
                     restore.check_not_purged(&queue, stored.progress)?
@@ -238,12 +240,13 @@ impl Restore<'_> {
         Ok(!progress.had_messages && arrived.max(counts.all) > progress.done)
     }
 
-    /// Checks or creates the target, and stores it in the task.
+    /// Checks or creates the target, and stores it in the task. Its length limit has to leave space
+    /// for `must_fit`.
     fn begin(
         &self,
         declare: Command,
         is_paused: bool,
-        totals: Totals,
+        must_fit: Option<Totals>,
         appends: bool,
     ) -> Result<(), Failure> {
         let (earlier, existing) = (self.stored(), self.queue());
@@ -260,7 +263,7 @@ impl Restore<'_> {
         };
         if let Some(queue) = existing {
             (progress.had_messages, progress.balance) =
-                self.check_existing(&queue, totals, appends)?;
+                self.check_existing(&queue, must_fit, appends)?;
             if self.current().is_ok() {
                 // The queue would drop messages with the receipts of the earlier task.
                 self.save(std::mem::take(&mut revision), None)?;
@@ -268,7 +271,7 @@ impl Restore<'_> {
         } else {
             self.save(revision, Some(progress))?;
             revision += 1;
-            self.create(declare, totals).inspect_err(|failure| {
+            self.create(declare, must_fit).inspect_err(|failure| {
                 if failure.code != exit::TEMPORARY {
                     // The refusal is the error to report.
                     let _ = self.save(revision, None);
@@ -283,7 +286,7 @@ impl Restore<'_> {
         self.save(revision, Some(progress))
     }
 
-    fn create(&self, declare: Command, totals: Totals) -> Result<(), Failure> {
+    fn create(&self, declare: Command, must_fit: Option<Totals>) -> Result<(), Failure> {
         let (
             QueueRestoreId {
                 vhost,
@@ -312,13 +315,13 @@ impl Restore<'_> {
             isolate_copy(vhost, &mut declare);
         }
         let settings = vhost.declared_settings(&declare);
-        if settings.overflow == Overflow::DropHead
-            && vhost.declared_type(&declare) != QueueType::Stream
+        if let Some(totals) = must_fit
+            && settings.overflow == Overflow::DropHead
             && exceeds_limit(&settings, totals.messages, totals.body_bytes)
         {
             return Err(refused(format!(
                 "queue {name:?} would drop some of the backup's messages for its length limit. \
-                 Restore it with --as, under a name that no policy limits"
+                 Restore it with --as, under a name that no policy limits, or add --allow-drops"
             )));
         }
         drop(topology);
@@ -329,7 +332,7 @@ impl Restore<'_> {
     fn check_existing(
         &self,
         queue: &QueueInfo,
-        totals: Totals,
+        must_fit: Option<Totals>,
         appends: bool,
     ) -> Result<(bool, Balance), Failure> {
         let resource = queue.resource();
@@ -350,17 +353,19 @@ impl Restore<'_> {
             )));
         }
         let (depth, settings) = (counts.view.depth, &queue.settings);
-        let overflows = exceeds_limit(
-            settings,
-            depth.ready.saturating_add(totals.messages),
-            depth.ready_bytes.saturating_add(totals.body_bytes),
-        );
+        let overflows = must_fit.is_some_and(|totals| {
+            exceeds_limit(
+                settings,
+                depth.ready.saturating_add(totals.messages),
+                depth.ready_bytes.saturating_add(totals.body_bytes),
+            )
+        });
         // An empty queue that refuses publishes keeps all restored messages.
         let keeps_all = counts.all == 0 && settings.overflow != Overflow::DropHead;
-        if overflows && !keeps_all && queue.kind != QueueType::Stream {
+        if overflows && !keeps_all {
             return Err(refused(format!(
                 "the backup's messages would fill {resource} beyond its length limit. Raise that \
-                 limit, or choose another queue with --as"
+                 limit, choose another queue with --as, or add --allow-drops"
             )));
         }
         Ok((counts.all > 0, Balance::of(&counts)))
@@ -410,7 +415,8 @@ impl Restore<'_> {
         if self.stored().is_none() {
             return Ok(missing);
         }
-        let (stored, _) = self.current()?;
+        let (stored, queue) = self.current()?;
+        notes::skip_lost_offsets(self.node, &[queue])?;
         for binding in bindings.into_iter().filter(|_| stored.progress.is_new) {
             let exists = self
                 .node

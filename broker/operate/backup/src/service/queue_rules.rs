@@ -42,7 +42,7 @@ pub(super) fn drops_dead_letters(queue: &QueueInfo) -> bool {
 }
 
 /// Whether this many messages and body bytes exceed a length limit.
-pub(super) fn exceeds_limit(settings: &EffectiveQueueSettings, messages: u64, bytes: u64) -> bool {
+pub(crate) fn exceeds_limit(settings: &EffectiveQueueSettings, messages: u64, bytes: u64) -> bool {
     settings.max_length.is_some_and(|limit| messages > limit)
         || settings.max_length_bytes.is_some_and(|limit| bytes > limit)
 }

@@ -411,6 +411,8 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         held.map(|vhost| vhost.name().clone()).collect()
     };
     for vhost in held {
+        let queues = node.topology().vhost(&vhost).map(VHost::queues);
+        notes::skip_lost_offsets(node, &queues.unwrap_or_default())?;
         release(node, &vhost)?;
     }
     apply(node, &Command::ClearRestoreMarker)

@@ -39,15 +39,18 @@ fn agrees(terminal: impl Read) -> bool {
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// Names the links among the `late` definitions, and pauses them or asks whether they may start.
+/// Names the links among the `late` definitions, and pauses them unless the operator lets them start.
 /// Returns whether any is paused.
 pub(super) fn decide(
     options: &Options<'_>,
     late: &mut Vec<Command>,
     progress: &Progress,
 ) -> Result<bool, Failure> {
+    let flag = |name| options.matches.get_flag(name);
+    let terminal = terminal(options).filter(|_| !flag("yes"));
+    let is_unasked = terminal.is_none() && !flag("yes") && !flag("paused");
     let is_paused = |link: &LinkId| {
-        options.matches.get_flag("paused") || late.contains(&Command::PauseLink(link.clone()))
+        is_unasked || flag("paused") || late.contains(&Command::PauseLink(link.clone()))
     };
     let (paused, starting): (Vec<_>, Vec<_>) = late
         .iter()
@@ -55,12 +58,17 @@ pub(super) fn decide(
         .partition(is_paused);
     if !paused.is_empty() {
         let advice = "`leveret ctl resume_links --global` starts them.";
-        progress.line(&listed("These links stay paused", &paused, advice));
+        let notice = listed("These links stay paused", &paused, advice);
+        if is_unasked {
+            progress.error(&format!("{notice} A script starts them with --yes."));
+        } else {
+            progress.line(&notice);
+        }
     }
     if !starting.is_empty() {
         let advice = "They can take live messages from other brokers. --paused keeps them stopped.";
         let notice = listed("The restore will start these links", &starting, advice);
-        match terminal(options).filter(|_| !options.matches.get_flag("yes")) {
+        match terminal {
             Some(terminal) => {
                 progress.error(&notice);
                 if !agrees(terminal) {

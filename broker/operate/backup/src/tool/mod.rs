@@ -2,6 +2,7 @@
 
 mod backup;
 mod input;
+mod limits;
 mod links;
 mod list;
 mod one_queue;
@@ -79,13 +80,17 @@ pub fn commands() -> [Command; 2] {
         .conflicts_with("resume"),
         flag(
             "paused",
-            "Keeps the backup's shovels and federation links stopped",
+            "Keeps the backup's shovels and federation links stopped [default without a terminal]",
         ),
         flag(
             "yes",
             "Starts the shovels and federation links without asking",
         )
         .conflicts_with("paused"),
+        flag(
+            "allow-drops",
+            "Lets queues drop the messages that exceed their length limits",
+        ),
     ];
     [
         command("backup", "The file to write, or - for standard output", backup)

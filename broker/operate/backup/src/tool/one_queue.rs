@@ -85,6 +85,7 @@ pub(super) fn run(
             is_paused,
             totals,
             appends: options.matches.get_flag("append"),
+            allows_drops: options.matches.get_flag("allow-drops"),
             if_unfinished: if has_begun || options.matches.get_flag("resume") {
                 IfUnfinished::Resume
             } else if options.matches.get_flag("start-over") {

@@ -7,7 +7,7 @@ use leveret_topology::internal::Command;
 
 use super::input::{Contents, Input};
 use super::send::{BATCH_QUEUES, Target, name_of, send_messages, with_retries};
-use super::{Client, Options, Progress, links, list, one_queue, with_note};
+use super::{Client, Options, Progress, limits, links, list, one_queue, with_note};
 use crate::format::QueueRecord;
 use crate::protocol::{Done, QueueName, RestoreId, RestoreStep, Step};
 
@@ -37,6 +37,9 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
     let mut contents = scanned.map_err(unchanged)?;
     if let Some(name) = queue {
         return one_queue::run(options, client, &input, contents, name, progress);
+    }
+    if !options.matches.get_flag("allow-drops") {
+        limits::check(&contents).map_err(unchanged)?;
     }
     let has_pauses = links::decide(options, &mut contents.late, progress).map_err(unchanged)?;
     if has_pauses || contents.has_states {

@@ -14,8 +14,10 @@ use crate::entry::keys::NO_MESSAGE;
 use crate::entry::{
     HAS_STATES, HEADER, KIND_ENQUEUE, KIND_RETURN, MESSAGE_HEADER, RESTORES, u16_at, u32_at, u64_at,
 };
-use crate::handover::Notes;
+use crate::handover::{Notes, records};
 use crate::message_state::{MessageState, Standing};
+use crate::queue::stream::number_after_loss;
+use crate::streams::tracking::Change;
 use crate::{NewMessage, QueueId, Seq};
 
 /// The offsets of a Return op's slot and first sequence number, and of an Enqueue op's deaths.
@@ -92,6 +94,15 @@ impl EntryBuilder {
             entry.notes(queue, &checked);
         }
         Some(entry)
+    }
+
+    /// An entry with which a restored stream skips the offsets that its original may have used after
+    /// the backup. `now_ms` is the Unix time.
+    pub fn skip_lost_offsets(stream: QueueId, next_offset: u64, now_ms: u64) -> EntryBuilder {
+        let floor = number_after_loss(next_offset.saturating_add(1), now_ms);
+        let mut entry = EntryBuilder::without_messages();
+        entry.notes(stream, &records::tracking(Change::Floor(floor)));
+        entry
     }
 
     /// An entry that gives a queue the deduplication keys of messages that had left it before its

@@ -76,7 +76,7 @@ impl Queue {
         }
     }
 
-    /// Continues the numbers of a stream that was restored without messages.
+    /// Continues the numbers of a restored stream at its floor.
     pub fn apply_floor(&mut self) {
         if let Some(stream) = &mut self.stream
             && let Some(tracking) = stream
