@@ -146,7 +146,7 @@ fn stop_with_requests_in_flight_does_not_panic() {
         .unwrap();
     let output = backup.stdout.as_mut().unwrap();
     output.read_exact(&mut vec![0; 100_000]).unwrap();
-    let job = r#"{"action": "delete", "rate": 1}"#;
+    let job = r#"{"action": "delete", "all": true, "rate": 1}"#;
     assert!(http(&broker, "POST /api/queues/%2F/jobs/messages/jobs", job) < 300);
     let trace = r##"{"format": "json", "pattern": "#"}"##;
     assert_eq!(http(&broker, "PUT /api/traces/%2F/all", trace), 201);

@@ -209,6 +209,77 @@ def test_bad_destination_is_refused_before_anything_moves(queue, channel):
 
 
 @one_node
+def test_copy_and_import_drop_nothing_until_they_are_told_to(queue, channel):
+    source, target = queue().fill("abc"), queue(max_length=3).fill("z")
+    channel.queue_bind(target.name, "amq.direct", source.name)
+    assert "--allow-drops" in source.cli("copy", "--to", target.name, code=69)
+    assert "length limit" in source.job("copy", destination={"exchange": "amq.direct"})["error"]
+    assert "length limit" in target.post("import", 400, lines=source.cli("export"))["reason"]
+    # Each of these lines is a request of its own, and fits.
+    assert "Nothing was imported" in target.cli("import", "-", given=line("x" * 2**20).encode() * 3, code=65)
+    assert target.bodies() == ["z"]
+    source.cli("copy", "--to", target.name, "--allow-drops")
+    assert target.bodies() == list("abc")
+    target.cli("import", "-", "--allow-drops", given=line("d").encode())
+    assert target.bodies() == list("bcd")
+    channel.exchange_declare(source.name, "x-recent-history", auto_delete=True, arguments={"x-recent-history-length": 1})
+    channel.queue_bind(queue().name, source.name)
+    source.cli("copy", "--to-exchange", source.name)
+    stream = queue(queue_type="stream", max_length_bytes=1500).fill(["x" * 1000])
+    assert "length limit" in stream.post("import", 400, lines=line("y" * 1000))["reason"]
+
+
+@one_node
+def test_job_stops_before_it_overfills_a_destination_that_others_have_filled(queue):
+    source, target = queue().fill("a" * 1000), queue(max_length_bytes=1000)
+    job = source.watch(source.post("jobs", 202, action="move", destination={"queue": target.name}, rate=10), lambda job: job["done"] > 0)
+    target.post("import", lines=line("x" * 1000), allow_drops=True)
+    assert "length limit" in source.watch(job)["error"]
+
+
+@one_node
+def test_delete_over_http_needs_a_selection(queue):
+    source = queue().fill("ab")
+    for order in ({}, {"filter": {}}, {"filter": {"headers": {}, "body": None}}, {"all": False}):
+        assert "'all'" in source.post("jobs", 400, action="delete", **order)["reason"]
+    assert source.job("delete", all=True)["done"] == 2
+
+
+@one_node
+def test_job_ends_when_its_command_is_killed(queue):
+    source, target = queue().fill(range(1000)), queue()
+    detached = {"id": source.cli("copy", "--to", target.name, "--rate", 1, "--detach").strip()}
+    with subprocess.Popen(source.words("move", "--to", target.name, "--rate", 1)) as mover:
+        job, _ = source.node.api.eventually(f"{source.path}/messages/jobs", lambda jobs: len(jobs) == 2)
+        mover.kill()
+    assert source.watch(job)["state"] == "cancelled"
+    assert source.watch(detached, bool)["state"] == "running"
+
+
+@one_node
+def test_export_fails_if_its_reader_leaves(queue):
+    source = queue().fill(["x" * 200_000])
+    with subprocess.Popen(source.words("export"), stdout=subprocess.PIPE) as export:
+        export.stdout.close()
+        assert export.wait(DEADLINE_S) == 73
+
+
+def test_imports_and_copies_from_a_stream_survive_a_restart(launch):
+    node = start(launch, "restarted")
+    with closing(node.server):
+        target, stream = Queue([node], "target"), Queue([node], "stream", {"x-queue-type": "stream"})
+        target.post("import", lines='{"payload": "imported"}\n' + line("transient", delivery_mode=1))
+        with node.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.basic_publish("", "stream", b"copied")
+        stream.cli("copy", "--to", "target")
+        node.server.kill()
+        node.server.start()
+        assert [(it["payload"], it["properties"]) for it in target.search()] == [("imported", {"delivery_mode": 2}), ("copied", {})]
+
+
+@one_node
 def test_move_is_refused_if_the_destination_would_discard_it(queue):
     for target in (queue(max_length=2), queue(max_length_bytes=2)):
         source = queue().fill("abc")
@@ -348,7 +419,7 @@ def test_export_and_import_keep_every_property_and_header_type(queue, channel, t
     source, target, deep = queue(), queue(), {"price": Decimal("1.5"), "bytes": b"\xff", "big": 2**40}
     for _ in range(100):
         deep = {"inner": deep}
-    channel.basic_publish("", source.name, "é\n", pika.BasicProperties(headers=deep))
+    channel.basic_publish("", source.name, "é\n", pika.BasicProperties(headers=deep, delivery_mode=1))
     source.cli("import", "-", given=b"\xef\xbb\xbf" + json.dumps(written).encode() + b"\r\n\r\n")
     file = tmp_path / "messages.jsonl"
     assert source.cli("export", file, "--dry-run") == "Would export 2 messages.\n"
@@ -365,7 +436,7 @@ def test_every_json_form_of_a_message_is_read_again(queue, channel):
     source = queue()
     headers = {"eta": None, "timelimit": [None, None], "nested": {"none": None, "text": 'a"],\\'}, "retries": 0, "flag": True}
     typed = [["never", "timestamp", 2**64 - 1], ["ratio", "double", "0.5"]]
-    channel.basic_publish("", source.name, b"\xff", pika.BasicProperties(headers=headers))
+    channel.basic_publish("", source.name, b"\xff", pika.BasicProperties(headers=headers, delivery_mode=1))
     source.post("import", lines=line("typed", headers=typed, timestamp=2**64 - 1) + '{"payload": "bare"}')
 
     def get(of):
@@ -444,7 +515,13 @@ def test_unacked_messages_name_their_clients_and_are_left_alone(nodes, queue, ch
         listed = node.api.eventually(f"{source.path}/messages/unacked", lambda it: len(it["messages"]) == it["total"] == 2)["messages"]
         assert [(it["payload"], it["consumer_tag"], it["user"]) for it in listed] == [("a", None, "guest"), ("b", "worker", "guest")]
     assert "worker" in source.cli("unacked")
-    assert source.job("delete")["done"] == 1
+    target = queue()
+    assert [it["payload"] for it in source.exported()] == list("abc")
+    assert source.job("copy", target)["state"] == "done" and target.bodies() == list("abc")
+    assert source.fill("d").cli("move", "--to", target.name, "--limit", 1) == "Moved 1 message.\n"
+    assert "1 of the matches are still in" in source.cli("move", "--to", target.name, "--body", "b", code=69)
+    job = source.job("delete", all=True)
+    assert (job["state"], job["done"], job["left"]) == ("failed", 1, 2)
     source.shows(lambda it: it["messages"] == 2 and "oldest_message_age_ms" in it)
 
 
@@ -452,7 +529,7 @@ def test_paused_queue_accepts_and_ages_but_does_not_deliver(nodes, queue, channe
     source, got = queue(max_length=2), []
     channel.basic_consume(source.name, lambda *delivery: got.append(delivery[3]), auto_ack=True)
     source.cli("pause")
-    source.fill("abc")
+    source.post("import", lines="".join(map(line, "abc")), allow_drops=True)
     channel.queue_declare(source.name, durable=True, arguments={"x-max-length": 2})
     assert channel.basic_get(source.name)[0] is None
     for _ in nodes:
@@ -527,8 +604,8 @@ def test_only_an_administrator_reads_an_exclusive_queue(managed, api, queue, cha
 
 @one_node
 def test_replies_are_as_described(api, queue):
-    description, source = api.get("/openapi.json").json, queue().fill(["{}"], headers={"x-death": [{"queue": "q"}]})
-    for operation, body in (("search", {}), ("summary", {}), ("export", {}), ("import", {"lines": ""}), ("jobs", {"action": "delete"})):
+    description, source = api.get("/openapi.json").json, queue(max_length=9).fill(["{}"], headers={"x-death": [{"queue": "q"}]})
+    for operation, body in (("search", {}), ("summary", {}), ("export", {}), ("import", {"lines": "", "dry_run": True}), ("jobs", {"action": "delete", "all": True})):
         answer = api.post(f"{source.path}/messages/{operation}", body)
         described = description["paths"]["/api/queues/{vhost}/{queue}/messages/" + operation]["post"]["responses"][str(answer.status)]
         assert answer.status < 300
@@ -574,7 +651,7 @@ def test_resumed_job_spares_messages_that_arrive_after_a_restart(launch):
     node = start(launch, "killed")
     with closing(node.server):
         source = Queue([node], "source").fill(range(4)).fill(range(4, 1000), delivery_mode=1)
-        job = source.watch(source.post("jobs", 202, action="delete", rate=1), lambda job: job["done"] > 0)
+        job = source.watch(source.post("jobs", 202, action="delete", all=True, rate=1), lambda job: job["done"] > 0)
         node.server.kill()
         node.server.start()
         assert source.fill(["new"]).watch(job)["state"] == "done"

@@ -130,7 +130,23 @@ def test_stored_form_is_not_accepted_from_a_client_or_an_import(node, channel, n
         channel.next()
 
 
-def test_no_consumer_or_tool_sees_bcc_keys(node, channel, name):
+def test_export_keeps_bcc_keys_and_an_import_hides_them(node, channel, name):
+    channel.confirm()
+    channel.declare(source := f"{name}-source", durable=True)
+    channel.put(source, b"job", headers={"BCC": [SECRET, name]})
+    dead = inlet(channel, f"{name}-dead")
+    inlet(channel, work := f"{name}-work", dead_letter_exchange=dead)
+    inlet(channel, name)
+    lines = node.api.post(f"/queues/%2F/{source}/messages/export", {}).json["lines"]
+    assert node.api.post(f"/queues/%2F/{work}/messages/import", {"lines": lines}).status == 200
+    assert channel.bodies(name) == []
+    got = take(channel, work, no_ack=False)
+    assert SECRET.encode() not in got.raw_properties
+    channel.reject(got.delivery_tag, requeue=False)
+    assert take(channel, dead).body == b"job"
+
+
+def test_no_consumer_or_search_sees_bcc_keys(node, channel, name):
     seen = {}
     with Amqp10(node) as amqp10, Stomp(node) as stomp, Stream(node) as stream:
         mqtt = MqttWire(node.server, name)
@@ -149,9 +165,8 @@ def test_no_consumer_or_tool_sees_bcc_keys(node, channel, name):
         seen["MQTT"] = mqtt.receive()
         mqtt.leave()
     for queue in name, f"amq.delayed.{name}":
-        for operation in "search", "export":
-            seen[f"{operation} {queue}"] = node.api.post(f"/queues/%2F/{queue}/messages/{operation}", {}).body
-    assert b"original" not in seen[f"export {name}"]
+        seen[f"search {queue}"] = node.api.post(f"/queues/%2F/{queue}/messages/search", {}).body
+    assert b"original" not in node.api.post(f"/queues/%2F/{name}/messages/export", {}).body
     seen["HTTP"] = node.api.post(f"/queues/%2F/{name}/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}).body
     assert [where for where, got in seen.items() if SECRET in repr(got) or "visible" not in repr(got)] == []
 

@@ -17,7 +17,7 @@ const LEASE_MS: u64 = 1000;
 fn list(node: &Node) -> Vec<(u64, Pick)> {
     let (mut found, mut from, mut hints) = (Vec::new(), 0, Default::default());
     while from < Seq::MAX {
-        let listing = node.machine.list(QUEUE, from..Seq::MAX, 20, &[]).unwrap();
+        let listing = node.machine.list(QUEUE, from..Seq::MAX, 20, 0..0).unwrap();
         let read = listing.read(&*node.store, &mut hints, &mut |pick, _, message| {
             found.push((id_of(message), pick));
             ControlFlow::Continue(())

@@ -1,4 +1,5 @@
-//! The requests of `leveret messages`: a queue, an operation, and its JSON in the switch `data`.
+//! The requests of `leveret messages`: a queue, an operation, and its JSON in the switch `data`. The
+//! switch `attending` says that the command waits for its job.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
@@ -25,8 +26,13 @@ pub(super) fn call(
     data: &str,
 ) -> Result<serde_json::Value> {
     let queue = (request.vhost(), arg(request, 0)?);
+    let caller = if request.flag("attending") {
+        Caller::attending_operator()
+    } else {
+        Caller::operator()
+    };
     node.messages()
-        .run(&Caller::operator(), queue, operation, data.as_bytes())
+        .run(&caller, queue, operation, data.as_bytes())
         .map_err(|refusal| {
             let code = match refusal.reply_code {
                 ReplyCode::InternalError => exit::TEMPORARY,

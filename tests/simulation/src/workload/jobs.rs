@@ -23,6 +23,11 @@ async fn run_job(cx: &Context, queue: &str, order: Value) -> Option<Value> {
     Some(job)
 }
 
+/// Whether a job has finished all its batches. It still fails if consumers have kept matches from it.
+fn has_finished(job: &Value) -> bool {
+    job["state"] == "done" || job["left"].as_u64() > Some(0)
+}
+
 /// Moves the messages of a queue to the next one of its chain, until the faults end.
 pub(super) async fn move_messages(cx: Context, id: QueueId) {
     let next = cx.topology().inlet_address(id + 1);
@@ -39,7 +44,7 @@ pub(super) async fn move_messages(cx: Context, id: QueueId) {
             json!({"action": "move", "destination": destination, "limit": limit, "rate": rate});
         let from_ms = cx.now();
         let job = run_job(&cx, &queue_name(id), order).await;
-        if job.as_ref().is_none_or(|job| job["state"] != "done") {
+        if job.as_ref().is_none_or(|job| !has_finished(job)) {
             let until_ms = job.map_or(u64::MAX, |_| cx.now());
             cx.history().failed_moves.push(Period {
                 stage: Stage::Queue(id),
@@ -69,7 +74,7 @@ pub(super) async fn search_and_delete(cx: &Context, id: QueueId) {
         let filter = json!({"newer_than_ms": cx.skewed(10, 10_000)});
         let order = json!({"action": "delete", "limit": cx.between(1, 9), "filter": filter});
         let job = run_job(cx, &name, order).await;
-        if job.is_some_and(|job| job["state"] == "done") {
+        if job.is_some_and(|job| has_finished(&job)) {
             cx.history().purges[period].until_ms = cx.now();
         }
     }

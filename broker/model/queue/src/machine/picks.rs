@@ -51,7 +51,7 @@ impl Machine {
     }
 
     /// Lists the waiting messages at the start of `seqs`, in up to twice `pieces_max` single messages
-    /// or runs. The ascending numbers in `unacked` are also listed if a consumer has them.
+    /// or runs. The numbers in `unacked` are also listed if a consumer has them.
     ///
     /// Returns `None` if the queue is unknown, or while it is unsettled which messages wait.
     pub fn list(
@@ -59,7 +59,7 @@ impl Machine {
         id: QueueId,
         seqs: Range<Seq>,
         pieces_max: usize,
-        unacked: &[Seq],
+        unacked: Range<Seq>,
     ) -> Option<Listing> {
         let queue = self.listable(id)?;
         let mut listing = Listing::new(id, seqs, pieces_max, queue.inherited.clone());
@@ -69,10 +69,7 @@ impl Machine {
                 .consumers
                 .iter()
                 .flat_map(|(_, consumer)| consumer.held());
-            for hot in held
-                .filter(|hot| unacked.binary_search(&hot.seq).is_ok())
-                .take(unacked.len())
-            {
+            for hot in held.filter(|hot| unacked.contains(&hot.seq)) {
                 listing.add_hot(hot, State::Unacked);
             }
         }

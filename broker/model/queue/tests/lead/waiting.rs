@@ -226,7 +226,7 @@ fn reserved_messages_count_towards_the_limit() {
         let mut group = Group::new(with_limit(2, overflow));
         group.publish(1..3);
         let mut picks = Vec::new();
-        let listing = group.machine.list(Q, 0..3, 20, &[]).expect("there");
+        let listing = group.machine.list(Q, 0..3, 20, 0..0).expect("there");
         let read = listing.read(&group.store, &mut Default::default(), &mut |pick, _, _| {
             picks.push(pick);
             std::ops::ControlFlow::Continue(())

@@ -145,6 +145,10 @@ pub fn command() -> Command {
         count("rate", "At most N messages a second"),
     ];
     let limit = count("limit", "Only the first N matches");
+    let allow_drops = flag(
+        "allow-drops",
+        "Lets a destination drop messages for its length limit",
+    );
     let job = |name, about| {
         let detach = flag(
             "detach",
@@ -170,7 +174,7 @@ pub fn command() -> Command {
             )
             .conflicts_with("to"),
         ];
-        job(name, about).args(destination).group(
+        job(name, about).args(destination).arg(&allow_drops).group(
             ArgGroup::new("destination")
                 .args(["to", "to-exchange"])
                 .required(true),
@@ -200,7 +204,8 @@ pub fn command() -> Command {
         job(
             "replay",
             "Moves dead letters back to the queue in which each died",
-        ),
+        )
+        .arg(&allow_drops),
         transfer("move", "Moves the matching messages"),
         transfer("copy", "Copies the matching messages"),
         job("delete", "Deletes the matching messages for good")
@@ -227,6 +232,7 @@ pub fn command() -> Command {
                 .help("The file, or - for standard input"),
         )
         .args(&pacing)
+        .arg(&allow_drops)
         .arg(count("from-line", "Skips the lines before this one")),
         listing(
             "jobs",

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{CANCELLED, Result, Tool, array, catch_interrupts, is_interrupted, number};
 use crate::messages::counted;
@@ -112,7 +112,13 @@ impl<'a> Tool<'a> {
                     Some(mut file) => file
                         .write_all(lines.as_bytes())
                         .map_err(|it| tool.file_error(exit::CANNOT_CREATE, &it))?,
-                    None => tool.print(lines)?,
+                    None => tool.print(lines).map_err(|failure| match failure.code {
+                        exit::OK => Failure::new(
+                            exit::CANNOT_CREATE,
+                            "the export is incomplete, because its reader has closed the pipe",
+                        ),
+                        _ => failure,
+                    })?,
                 }
                 done += count;
                 query["limit"] = limit.saturating_sub(done).min(rate).into();
@@ -167,6 +173,8 @@ impl<'a> Tool<'a> {
         let rate = total.and(self.count("rate")).unwrap_or(u64::MAX);
         let (mut reader, mut chunk) = (BufReader::new(file), String::new());
         let (mut line, mut done, mut began) = (0, 0, Instant::now());
+        // The node checks the queue's length limit against all chunks together.
+        let mut planned = Value::Null;
         loop {
             line += 1;
             let refuse = |why: &str| Failure::new(exit::DATA_ERROR, format!("line {line}: {why}"));
@@ -191,9 +199,15 @@ impl<'a> Tool<'a> {
                 continue;
             }
             check_not_interrupted()?;
-            let request =
+            let mut request =
                 json!({"lines": chunk, "first_line": *next_line, "dry_run": total.is_none()});
-            let count = number(&self.call("import", &request)?["messages"]);
+            self.pass_allow_drops(&mut request);
+            if !planned.is_null() {
+                request["planned"] = planned;
+            }
+            let mut reply = self.call("import", &request)?;
+            let count = number(&reply["messages"]);
+            planned = reply["planned"].take();
             (*next_line, done) = (line + 1, done + count);
             if length == 0 {
                 return Ok(done);

@@ -33,7 +33,7 @@ fn outcome(job: &Value) -> String {
     match (job["done"] == job["matched"], job["state"] == "done") {
         (true, _) => format!("{verb} {matched}."),
         (_, true) => format!(
-            "{verb} {} of {matched}; the others were delivered or had left.",
+            "{verb} {} of {matched}; the others had left the queue.",
             job["done"]
         ),
         _ => format!("{verb} {} of {matched}.", job["done"]),
@@ -52,8 +52,13 @@ impl Tool<'_> {
                 "routing_key": self.text("to-routing-key"),
             });
         }
+        if action != "delete" {
+            self.pass_allow_drops(&mut order);
+        }
         catch_interrupts()?;
-        let (mut job, is_detached) = (self.call("start", &order)?, self.matches.get_flag("detach"));
+        let is_detached = self.matches.get_flag("detach");
+        self.is_attending = !is_detached;
+        let mut job = self.call("start", &order)?;
         if !is_detached {
             job = self.follow(job)?;
         }

@@ -40,6 +40,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
             matches,
             remote,
             progress,
+            is_attending: false,
         }
         .run(name)
     });
@@ -57,6 +58,8 @@ struct Tool<'a> {
     matches: &'a ArgMatches,
     remote: Remote,
     progress: Progress,
+    /// The command waits for its job, so the node cancels the job if the command dies.
+    is_attending: bool,
 }
 
 impl Tool<'_> {
@@ -92,13 +95,20 @@ impl Tool<'_> {
         args::filter(self.matches).map_err(|text| Failure::new(exit::USAGE, text))
     }
 
+    /// Adds `--allow-drops` to a request, if it is given.
+    fn pass_allow_drops(&self, request: &mut Value) {
+        if self.matches.get_flag("allow-drops") {
+            request["allow_drops"] = true.into();
+        }
+    }
+
     fn call(&self, operation: &str, data: &Value) -> Result<Value> {
         let verb = match operation {
             "search" | "summary" | "unacked" | "jobs" | "job" => "messages_read",
             _ => "messages_write",
         };
         let text = |name| self.text(name).unwrap_or_default().to_owned();
-        let request = Request {
+        let mut request = Request {
             v: VERSION,
             verb: verb.to_owned(),
             args: vec![text("queue"), operation.to_owned()],
@@ -108,6 +118,11 @@ impl Tool<'_> {
             ]
             .into(),
         };
+        if self.is_attending {
+            request
+                .options
+                .insert("attending".to_owned(), String::new());
+        }
         match self.remote.call(request, REQUEST_TIMEOUT) {
             Ok((_, Output::Report { value, .. })) => Ok(value),
             Err(failure) if failure.code != exit::USAGE => {

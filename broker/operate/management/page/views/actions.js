@@ -85,12 +85,14 @@ export function actionsPanel(where, target, changed) {
   const key = h("input", { placeholder: "each message's own" });
   const file = h("input", { type: "file", required: true });
   const [limit, rate] = ["all", "no limit"].map((placeholder) => h("input.short", { type: "number", min: 1, placeholder }));
+  const overflow = select([["", "refuse"], ["drop", "allow drops"]]);
   const hasDestination = () => action.value === "move" || action.value === "copy";
   /** @type {[label: string, input: HTMLInputElement | HTMLSelectElement, applies?: () => boolean][]} */
   const inputs = [
     ["Action", action], ["To", kind, hasDestination], ["Destination", name, hasDestination],
     ["New routing key", key, () => hasDestination() && kind.value === "exchange"],
     ["JSON Lines file", file, () => action.value === "import"], ["At most", limit, () => action.value !== "import"], ["Per second", rate],
+    ["If full", overflow, () => !["delete", "export"].includes(action.value)],
   ];
   const fields = inputs.map(([label, input], at) => {
     input.id = `action-${at}`;
@@ -110,7 +112,7 @@ export function actionsPanel(where, target, changed) {
   /** @param {SubmitEvent} event */
   async function onsubmit(event) {
     event.preventDefault();
-    const options = { dry_run: event.submitter === dryRun, rate: Number(rate.value) || undefined };
+    const options = { dry_run: event.submitter === dryRun, rate: Number(rate.value) || undefined, allow_drops: (!overflow.disabled && overflow.value === "drop") || undefined };
     dryRun.disabled = start.disabled = true;
     // The browser runs these two itself, so it asks before a reload ends them.
     const warn = (/** @type {Event} */ leaving) => leaving.preventDefault();

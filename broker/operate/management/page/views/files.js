@@ -6,7 +6,7 @@ import { post } from "../api.js";
 import { bytes, count, counted } from "../format.js";
 
 /** @typedef {import("../progress.js").Task} Task */
-/** @typedef {{dry_run: boolean, rate?: number}} Options */
+/** @typedef {{dry_run: boolean, rate?: number, allow_drops?: boolean}} Options */
 
 const BATCH_BYTES = 1 << 20;
 const LINE_BYTES_MAX = 256 << 20;
@@ -71,11 +71,14 @@ async function* batches(file, linesMax) {
  * Checks the whole file before it imports any line.
  * @type {(where: string, file: File, options: Options, task: Task) => Promise<string>}
  */
-export async function importMessages(where, file, { dry_run, rate }, task) {
-  let total = 0, done = 0;
+export async function importMessages(where, file, { dry_run, rate, allow_drops }, task) {
+  let total = 0, done = 0, planned;
   try {
     for await (const { offset, ...batch } of batches(file, Infinity)) {
-      total += (await post(`${where}/messages/import`, { ...batch, dry_run: true })).messages;
+      // The broker checks the queue's length limit against all batches together.
+      const answer = await post(`${where}/messages/import`, { ...batch, dry_run: true, allow_drops, planned });
+      total += answer.messages;
+      planned = answer.planned;
       task.report(`Checked ${counted(total, "message")}…`, offset, file.size);
       if (task.mustStop()) return "Cancelled. Nothing was imported.";
     }
@@ -91,7 +94,7 @@ export async function importMessages(where, file, { dry_run, rate }, task) {
         say(text, true);
         return text;
       }
-      done += (await post(`${where}/messages/import`, { lines, first_line })).messages;
+      done += (await post(`${where}/messages/import`, { lines, first_line, allow_drops })).messages;
       task.report(`Imported ${count(done)} of ${messages}…`, done, total);
     }
     return `Imported ${messages}.`;

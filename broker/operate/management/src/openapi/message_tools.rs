@@ -28,6 +28,11 @@ pub(super) fn body(path: &str) -> Option<Value> {
         json!({"queue": text, "exchange": text, "routing_key": text}),
         &[],
     );
+    let count = json!({"type": "integer", "minimum": 0});
+    let planned = closed(
+        json!({"messages": count, "bytes": count}),
+        &["messages", "bytes"],
+    );
     Some(
         match path.strip_prefix("/queues/{vhost}/{queue}/messages/")? {
             "search" => closed(
@@ -40,14 +45,17 @@ pub(super) fn body(path: &str) -> Option<Value> {
                 &[],
             ),
             "import" => closed(
-                json!({"lines": text, "first_line": limit, "dry_run": flag}),
+                json!({
+                    "lines": text, "first_line": limit, "dry_run": flag, "allow_drops": flag,
+                    "planned": planned,
+                }),
                 &["lines"],
             ),
             "jobs" => {
                 let fields = json!({
                     "action": {"type": "string", "enum": ["replay", "move", "copy", "delete"]},
                     "filter": filter, "destination": destination, "limit": limit, "rate": limit,
-                    "dry_run": flag,
+                    "dry_run": flag, "all": flag, "allow_drops": flag,
                 });
                 closed(fields, &["action"])
             }

@@ -199,7 +199,8 @@ impl<'a> Trim<'a> {
                     return Some(());
                 };
                 let estimated = reason == MAX_LENGTH_BYTES.key && self.average_overhead > 0;
-                self.remove(reason, 1, found.size.into(), estimated);
+                let size = found.stored_size.unwrap_or(found.size);
+                self.remove(reason, 1, size.into(), estimated);
             }
         }
         if self.limits.age_ms < u64::MAX && self.messages > 0 && !scan.is_finished() {

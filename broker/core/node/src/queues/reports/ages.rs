@@ -82,7 +82,7 @@ impl QueueReports {
         let (store, mut first) = (&*self.base.bodies, None);
         let _pin = store.pins().pin_all();
         let listing =
-            group.with_machine(|machine| machine.list(id, seq..Seq::MAX, 1, &[seq]))??;
+            group.with_machine(|machine| machine.list(id, seq..Seq::MAX, 1, seq..seq + 1))??;
         let read = listing.read(store, &mut Default::default(), &mut |pick, _, message| {
             first = Some((pick.seq, field(message)));
             ControlFlow::Break(())

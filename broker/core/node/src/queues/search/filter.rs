@@ -53,7 +53,7 @@ pub(crate) fn property_number(property: Property, raw: &[u8]) -> Option<u64> {
 }
 
 /// Conditions as a user gives them. A message must meet all.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Filter {
     pub ids: Option<Vec<String>>,

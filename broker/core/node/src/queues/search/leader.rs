@@ -54,10 +54,10 @@ impl Finder {
         };
         let (id, store) = (queue.id.0, &*self.base.bodies);
         let group = self.queues.group_handle(queue.group)?;
-        let unacked = matcher
-            .ids
-            .as_deref()
-            .filter(|_| scan.mode == Mode::AnyState);
+        let unacked = match scan.mode {
+            Mode::AnyState => scan.seqs.clone(),
+            _ => Range::default(),
+        };
         let _pin = store.pins().pin_all();
         let mut hints = self.hints.lock().remove(&id).unwrap_or_default();
         let mut collector = Collector {
@@ -86,7 +86,7 @@ impl Finder {
                     id,
                     next_range(&matcher, &page.rest),
                     pieces,
-                    unacked.unwrap_or_default(),
+                    unacked.clone(),
                 )
             };
             let listing = group.with_machine(list)??;
@@ -114,6 +114,7 @@ impl Finder {
                 }
             }
             pieces = (8 * pieces).min(PIECES.end);
+            is_full |= started.age() >= PAGE_TIME;
         }
         self.keep_hints(id, hints);
         let Collector {
@@ -206,6 +207,8 @@ impl Collector<'_> {
     /// Adds a match, and returns whether the page is full.
     fn add(&mut self, pick: Pick, state: listing::State, age_ms: u64, message: &Message) -> bool {
         let (exchange, routing_key, properties, body) = message.content();
+        // The size of a pick from a stream's chunk is only its part of the stored bytes.
+        let size = body.len() as u32;
         let time = &self.finder.base.queue_time;
         let enqueued_at = time.to_wall(message.time_ms());
         if self.scan.mode == Mode::Summary {
@@ -215,7 +218,7 @@ impl Collector<'_> {
                 origin: text("queue"),
                 reason: text("reason"),
                 messages: 1,
-                bytes: pick.size.into(),
+                bytes: size.into(),
                 oldest_at: enqueued_at,
                 newest_at: enqueued_at,
             };
@@ -246,7 +249,8 @@ impl Collector<'_> {
             enqueued_at,
             age_ms,
             due_at: self.is_delay_queue.then(|| time.to_wall(message.due_ms())),
-            size: pick.size,
+            size,
+            stored_size: Some(pick.size).filter(|stored| *stored != size),
             content,
         });
         self.bytes >= PAGE_BYTES

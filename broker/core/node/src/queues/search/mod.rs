@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
 use self::scan::Outcome;
-pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, add_group};
+pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, State, add_group};
 use crate::replicas::rpc::{AdminRequest, PeerRequest, REQUEST_TIMEOUT};
 use crate::{Base, Queues};
 
@@ -66,7 +66,8 @@ impl Finder {
         }
     }
 
-    /// Returns the next page, and advances `scan` past it.
+    /// Returns the next page, and advances `scan` past it. Fails if that does not advance it, so
+    /// every loop over pages ends.
     pub fn next_page(&self, queue: &QueueInfo, scan: &mut Scan) -> Result<Page, Refusal> {
         let body = 0..scan.body.end.min(BODY_PART_BYTES);
         let mut page = self.run(
@@ -76,6 +77,13 @@ impl Finder {
                 ..scan.clone()
             })),
         )?;
+        if !page.rest.is_empty() && page.rest.start <= scan.seqs.start {
+            return Err(unavailable(format!(
+                "the search of {} makes no progress at message {}",
+                queue.resource(),
+                scan.seqs.start
+            )));
+        }
         // A long body fills its page, so it is the last.
         if let Some(last) = page.found.last_mut()
             && !self.complete_body(queue, last, scan.body.end)?
@@ -94,14 +102,14 @@ impl Finder {
         found: &mut Found,
         max: u32,
     ) -> Result<bool, Refusal> {
-        let (mut body, end) = (
-            Vec::from(std::mem::take(&mut found.content.body)),
-            found.size.min(max),
-        );
-        while body.len() < end as usize {
+        let mut body = Vec::from(std::mem::take(&mut found.content.body));
+        let mut asked = BODY_PART_BYTES;
+        // A part that is shorter than asked for is the last, whatever size the leader has stated.
+        while body.len() == asked as usize && asked < max && asked != found.size {
             let mut scan = Scan::new(Filter::of_ids([found.seq]), 0);
-            scan.body = body.len() as u32..end.min(body.len() as u32 + BODY_PART_BYTES);
+            scan.body = asked..max.min(asked.saturating_add(BODY_PART_BYTES));
             scan.mode = Mode::AnyState;
+            asked = scan.body.end;
             match self.run(queue, &Step::Scan(Box::new(scan)))?.found.pop() {
                 Some(part) if part.size == found.size => body.extend_from_slice(&part.content.body),
                 _ => return Ok(false),

@@ -27,7 +27,7 @@ pub(crate) struct Scan {
 pub(crate) enum Mode {
     /// Returns the matches that wait.
     Waiting,
-    /// Also returns those of the filter's ids that a consumer has.
+    /// Also returns the matches that a consumer has.
     AnyState,
     /// Returns the matches that wait, and reserves them for this job.
     Reserve(u64),
@@ -53,7 +53,7 @@ impl Scan {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum State {
     #[default]
@@ -99,6 +99,9 @@ pub(crate) struct Found {
     pub due_at: Option<u64>,
     /// The bytes of the whole body.
     pub size: u32,
+    /// The message's part of a stream's stored chunk, if that differs from `size`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored_size: Option<u32>,
     #[serde(skip)]
     pub content: Content,
 }

@@ -20,6 +20,8 @@ pub struct Caller {
     pub(super) may_impersonate: bool,
     pub(super) is_administrator: bool,
     pub(super) external: Option<Arc<ExternalUser>>,
+    /// The caller polls the job that it starts, and the job ends if the polls do.
+    pub(super) is_attending: bool,
 }
 
 /// A [`Caller`] as a job's task stores it.
@@ -55,6 +57,7 @@ impl SavedCaller {
                 .login
                 .clone()
                 .map(|login| ExternalUser::restored(&self.name, login)),
+            is_attending: false,
         }
     }
 }
@@ -67,7 +70,20 @@ impl Caller {
             may_impersonate: true,
             is_administrator: true,
             external: None,
+            is_attending: false,
         }
+    }
+
+    /// The user of a CLI command that waits for its job. The job ends if the command does.
+    pub fn attending_operator() -> Caller {
+        Caller {
+            is_attending: true,
+            ..Caller::operator()
+        }
+    }
+
+    pub(super) fn is_operator(&self) -> bool {
+        self.name == INTERNAL_USER
     }
 
     /// A user who has logged in. With an `identity`, an external backend decides the permissions.
@@ -82,6 +98,7 @@ impl Caller {
             external: identity
                 .filter(|identity| !identity.has_stored_permissions())
                 .map(ExternalUser::logged_in),
+            is_attending: false,
         }
     }
 
@@ -107,7 +124,7 @@ impl Caller {
 
     /// Only the operator may take messages from the queue of another connection.
     pub(super) fn check_not_exclusive(&self, queue: &QueueInfo) -> Result<()> {
-        match queue.is_exclusive() && self.name != INTERNAL_USER {
+        match queue.is_exclusive() && !self.is_operator() {
             true => Err(Refusal::locked(queue.resource())),
             false => Ok(()),
         }

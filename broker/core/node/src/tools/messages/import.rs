@@ -8,7 +8,8 @@ use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::publish::{Destination, Publisher};
+use super::limits::{LimitCheck, Load};
+use super::publish::{Destination, Publisher, Routed};
 use super::{Caller, Messages, Result, lines};
 use crate::queues::search::Content;
 
@@ -25,6 +26,11 @@ pub(super) struct Import {
     first_line: Option<u32>,
     #[serde(default)]
     dry_run: bool,
+    #[serde(default)]
+    allow_drops: bool,
+    /// The `planned` of the dry run of the file's earlier lines.
+    #[serde(default)]
+    planned: Load,
 }
 
 impl Messages {
@@ -42,8 +48,13 @@ impl Messages {
             source: queue,
             destination: &destination,
             is_move: false,
+            checks_limits: !import.allow_drops,
         };
         publisher.check_destination()?;
+        let mut limits = LimitCheck::new(self);
+        if publisher.checks_limits && import.dry_run {
+            limits.add(queue, import.planned)?;
+        }
         let (mut numbers, mut contents) = (Vec::new(), Vec::new());
         for (number, line) in
             (u64::from(import.first_line.unwrap_or(1))..).zip(import.lines.lines())
@@ -57,8 +68,15 @@ impl Messages {
                     "one request may import at most {MESSAGES_MAX} messages"
                 )));
             }
-            let content = self.check_line(&publisher, line);
-            contents.push(content.map_err(|it| {
+            let checked = self
+                .check_line(&publisher, line)
+                .and_then(|(content, routed)| {
+                    if publisher.checks_limits {
+                        limits.add_copy(&routed, content.body.len() as u32)?;
+                    }
+                    Ok(content)
+                });
+            contents.push(checked.map_err(|it| {
                 Refusal::new(it.reply_code, format!("line {number}: {}", it.text))
             })?);
             numbers.push(number);
@@ -66,7 +84,11 @@ impl Messages {
         if import.dry_run {
             // The import itself is recorded, and so is a refusal.
             leveret_audit::recorded_elsewhere();
-            return Ok(json!({"messages": contents.len()}));
+            let mut reply = json!({"messages": contents.len()});
+            if let Some(planned) = limits.planned(queue) {
+                reply["planned"] = json!(planned);
+            }
+            return Ok(reply);
         }
         let mut stored = Vec::new();
         let result = publisher.publish(&Vec::from_iter(&contents), &mut stored);
@@ -90,7 +112,7 @@ impl Messages {
     }
 
     /// Refuses a message that a client could not publish.
-    fn check_line(&self, publisher: &Publisher<'_>, line: &str) -> Result<Content> {
+    fn check_line(&self, publisher: &Publisher<'_>, line: &str) -> Result<(Content, Routed)> {
         let content = lines::decode(line, &publisher.source.name).map_err(Refusal::precondition)?;
         let (body_max, frame_max) = (
             self.queues.message_bytes_max(),
@@ -118,7 +140,7 @@ impl Messages {
                 "the properties exceed frame_max, {frame_max} bytes"
             )));
         }
-        publisher.route(&content)?;
-        Ok(content)
+        let routed = publisher.route(&content)?;
+        Ok((content, routed))
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! The first pass checks every match and changes nothing. The second reserves a batch, publishes
 //! its copies, and removes the messages whose copies are committed. The job saves its
-//! [`Progress`] between these two steps, so that `resume` can continue it.
+//! [`Progress`] between these two steps, so that `resume` can continue it. If it has not removed
+//! every match, a third pass counts those that are still in the queue.
 
 use std::cell::Cell;
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,31 +16,28 @@ use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;
 use leveret_queue::internal::Receipt;
-use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal};
+use leveret_topology::{QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::access::SavedCaller;
-use super::jobs::{Order, Status};
+use super::jobs::{Order, STALL_TIMEOUT, Status};
+use super::limits::LimitCheck;
 use super::publish::{Destination, Publisher, Receipts};
 use super::resume::{SavedJob, task_name};
 use super::{Caller, Messages, Result, record};
-use crate::QueueReports;
-use crate::queues::search::{Found, Mode, Page, Removal, Scan, unavailable};
+use crate::queues::search::{Found, Mode, Page, Removal, Scan, State, unavailable};
 
 /// The limit on the queues that a status names.
 const DESTINATIONS_MAX: usize = 100;
 /// The batches a second of a job with a rate limit.
 const BATCHES_A_SECOND: u64 = 10;
-/// The time for which a job waits for the length of a destination.
-const LENGTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// A job is cancelled if the command that waits for it has not polled for this long.
+const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before an interrupted job may resume on the same node.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
-
-/// The messages and bytes that each destination would hold, by queue id.
-type Loads = BTreeMap<u64, Option<(u64, u64)>>;
 
 /// The part of a job that never changes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -50,6 +47,9 @@ pub(super) struct Plan {
     pub queue: u64,
     pub order: Order,
     pub destination: Option<Destination>,
+    /// The destinations may drop messages for their length limits.
+    #[serde(default)]
+    pub allows_drops: bool,
     pub caller: SavedCaller,
     pub origin: Option<Origin>,
     /// The queue time at which the conditions on a message's age apply.
@@ -139,6 +139,8 @@ impl Job {
             source: &self.queue,
             destination,
             is_move: self.removes(),
+            // The destinations' lengths may already include a batch that is sent again.
+            checks_limits: !self.plan.allows_drops && !self.has_open_batch.get(),
             receipts: None,
         })
     }
@@ -216,10 +218,11 @@ impl Job {
             self.check(&mut progress)?;
             self.save(&progress)?;
         }
-        match self.plan.order.dry_run {
-            true => Ok(()),
-            false => self.execute(progress),
+        if self.plan.order.dry_run {
+            return Ok(());
         }
+        self.execute(&mut progress)?;
+        self.check_none_left(&progress)
     }
 
     /// Ends a resumed job whose user cannot be confirmed. An open batch is moved first, because it
@@ -233,21 +236,35 @@ impl Job {
         }
     }
 
-    /// Whether the job is left to its task after this failure, instead of ending.
-    fn is_interrupted_by(&self, failure: &Refusal) -> bool {
+    /// Whether the job is left to its task after this failure, instead of ending. If the job ends for
+    /// lack of progress, `failure` gets that as its text.
+    fn is_interrupted_by(&self, failure: &mut Refusal) -> bool {
         let Messages { base, metadata, .. } = &*self.tools;
         let is_node_away =
             base.stop().is_requested() || !metadata.metadata_is_current(base.now_ms());
-        self.task.get().is_some()
+        let may_resume = self.task.get().is_some()
             && failure.reply_code == ReplyCode::InternalError
-            && !self.is_cancelled()
-            && (is_node_away || self.has_open_batch.get())
+            && !self.is_cancelled();
+        if !may_resume || is_node_away || !self.has_open_batch.get() {
+            return may_resume && is_node_away;
+        }
+        let done = self.status.lock().done;
+        let has_stalled =
+            (self.tools.jobs).has_stalled(self.plan.number, done, leveret_host::now());
+        if has_stalled {
+            failure.text = format!(
+                "the job has made no progress for {} s, and its last batch may be in both queues: {}",
+                STALL_TIMEOUT.as_secs(),
+                failure.text
+            );
+        }
+        !has_stalled
     }
 
     pub fn run(self, progress: Progress, audit: Option<Pending>) {
         let keeps_receipts = progress.has_changed_nodes;
-        let result = self.work(progress);
-        if let Err(failure) = &result
+        let mut result = self.work(progress);
+        if let Err(failure) = &mut result
             && self.is_interrupted_by(failure)
         {
             let (job, reason) = (self.status.lock().id.clone(), &failure.text);
@@ -279,7 +296,9 @@ impl Job {
         }
         let mut status = self.status.lock();
         status.state = state;
-        status.error = result.err().map(|refusal| refusal.text);
+        if let Err(refusal) = result {
+            status.error = Some(refusal.text);
+        }
         status.ended_at = Some(self.tools.wall_ms());
     }
 
@@ -288,61 +307,20 @@ impl Job {
         self.plan.order.action != "copy" && self.queue.kind != QueueType::Stream
     }
 
-    /// The length of a destination in messages and bytes, or `None` if the job cannot make it
-    /// drop or dead-letter any for a length limit.
-    fn initial_load(&self, target: &QueueInfo) -> Result<Option<(u64, u64)>> {
-        let settings = &target.settings;
-        let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
-        if !is_limited || matches!(settings.overflow, Overflow::RejectPublish) {
-            return Ok(None);
-        }
-        // Retention keeps a stream at its limit, so only the matches must fit.
-        if target.kind == QueueType::Stream {
-            return Ok(Some((0, 0)));
-        }
-        let reports = QueueReports::new(&self.tools.base, &self.tools.queues);
-        let mut length = None;
-        // A new queue, or one without a leader, has no stats yet.
-        self.tools.finder.wait(LENGTH_TIMEOUT, || {
-            length = reports.length_everywhere(target);
-            length.is_some()
-        });
-        match length {
-            Some(_) => Ok(length),
-            None => Err(unavailable(format!(
-                "cannot read the length of {}. Nothing was changed",
-                target.resource()
-            ))),
-        }
-    }
-
-    /// Adds a match of `size` bytes to the load of `target`, and refuses it beyond the length limit.
-    fn check_fits(&self, loads: &mut Loads, target: &QueueInfo, size: u32) -> Result<()> {
-        let load = match loads.entry(target.id.0) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(self.initial_load(target)?),
-        };
-        let Some((messages, bytes)) = load else {
-            return Ok(());
-        };
-        *messages += 1;
-        *bytes += u64::from(size);
-        let settings = &target.settings;
-        if settings.max_length.is_some_and(|max| *messages > max)
-            || settings.max_length_bytes.is_some_and(|max| *bytes > max)
-        {
-            return Err(Refusal::precondition(format!(
-                "the matches would fill {} beyond its length limit, so it would drop or \
-                 dead-letter messages. Raise that limit, or move fewer at a time. Nothing was \
-                 changed",
-                target.resource()
-            )));
-        }
-        Ok(())
-    }
-
     fn is_cancelled(&self) -> bool {
         self.status.lock().is_cancelled
+    }
+
+    /// Whether the job is to end before its next page. Cancels the job if its caller has left.
+    fn must_stop(&self) -> bool {
+        let mut status = self.status.lock();
+        let has_left = (status.attended_at).is_some_and(|at| at.age() >= CALLER_TIMEOUT);
+        // An open batch would stay in both queues.
+        if has_left && !status.is_cancelled && !self.has_open_batch.get() {
+            status.is_cancelled = true;
+            status.error = Some("the command that waited for the job has ended".to_owned());
+        }
+        status.is_cancelled
     }
 
     fn next_page(&self, scan: &mut Scan) -> Result<Page> {
@@ -362,49 +340,58 @@ impl Job {
 
     /// Counts and routes the matches. Narrows `progress` to the range from the first to the last.
     fn check(&self, progress: &mut Progress) -> Result<()> {
+        let limit = self.plan.order.limit.map_or(u64::MAX, u64::from);
         let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
-        scan.limit = self.plan.order.limit.map_or(u64::MAX, u64::from);
+        (scan.mode, scan.limit) = (Mode::AnyState, limit);
         scan.seqs = progress.seqs.clone();
         let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
-        let mut loads = Loads::new();
-        while !scan.is_finished() && !self.is_cancelled() {
+        let mut limits = LimitCheck::new(&self.tools);
+        while !scan.is_finished() && !self.must_stop() {
             let page = self.next_page(&mut scan)?;
             // A job that resumes must leave alone the messages that arrived after its start.
             progress.seqs.end = page.rest.end;
             self.create_task(progress)?;
             for found in &page.found {
-                (first, end, matched) = (first.min(found.seq), found.seq + 1, matched + 1);
-                let Some(publisher) = self.publisher() else {
+                (first, end) = (first.min(found.seq), found.seq + 1);
+                matched = limit.min(matched + 1);
+                if found.state == State::Unacked && self.removes() {
+                    // A job with a limit takes a later match in its place.
+                    scan.limit = scan.limit.saturating_add(1);
                     continue;
-                };
-                let routed = publisher.route(&found.content).map_err(|refusal| {
+                }
+                self.check_match(found, &mut limits).map_err(|refusal| {
                     let text = format!(
                         "cannot {} message {}: {}. Nothing was changed",
                         self.plan.order.action, found.seq, refusal.text
                     );
                     Refusal::new(refusal.reply_code, text)
                 })?;
-                let overhead = routed.overhead();
-                for queue in routed.queues {
-                    if self.plan.order.action != "copy" {
-                        let is_whole = queue.kind == QueueType::Stream
-                            && self.tools.base.bodies.counts_overhead();
-                        let overhead = if is_whole { overhead } else { 0 };
-                        self.check_fits(&mut loads, &queue, found.size.saturating_add(overhead))?;
-                    }
-                    let destinations = &mut self.status.lock().destinations;
-                    if let Some(count) = destinations.get_mut(&*queue.name) {
-                        *count += 1;
-                    } else if destinations.len() < DESTINATIONS_MAX {
-                        destinations.insert(queue.name.to_string(), 1);
-                    }
-                }
             }
             let mut status = self.status.lock();
             status.scanned += page.scanned;
-            (status.total, status.matched) = (page.total, matched);
+            (status.total, status.matched) = (page.total.max(status.scanned), matched);
         }
         (progress.seqs, progress.left) = (first..end, Some(matched));
+        Ok(())
+    }
+
+    /// Routes a match, and counts it for its destinations.
+    fn check_match(&self, found: &Found, limits: &mut LimitCheck<'_>) -> Result<()> {
+        let Some(publisher) = self.publisher() else {
+            return Ok(());
+        };
+        let routed = publisher.route(&found.content)?;
+        if publisher.checks_limits {
+            limits.add_copy(&routed, found.size)?;
+        }
+        let destinations = &mut self.status.lock().destinations;
+        for queue in routed.queues {
+            if let Some(count) = destinations.get_mut(&*queue.name) {
+                *count += 1;
+            } else if destinations.len() < DESTINATIONS_MAX {
+                destinations.insert(queue.name.to_string(), 1);
+            }
+        }
         Ok(())
     }
 
@@ -434,7 +421,7 @@ impl Job {
         .publish(&contents, stored)
     }
 
-    fn execute(&self, mut progress: Progress) -> Result<()> {
+    fn execute(&self, progress: &mut Progress) -> Result<()> {
         self.status.lock().state = "running";
         let (rate, mut left) = (
             self.plan.order.rate.map_or(u64::MAX, u64::from),
@@ -445,6 +432,8 @@ impl Job {
         let removes = self.removes();
         if removes {
             scan.mode = Mode::Reserve(self.plan.number);
+        } else {
+            scan.mode = Mode::AnyState;
         }
         if self.plan.destination.is_some() {
             scan.body.end = u32::MAX;
@@ -452,7 +441,7 @@ impl Job {
         let mut next_batch = leveret_host::now();
         while left > 0 && !scan.seqs.is_empty() {
             let pause = next_batch.saturating_duration_since(leveret_host::now());
-            if self.tools.finder.wait(pause, || self.is_cancelled()) {
+            if self.tools.finder.wait(pause, || self.must_stop()) {
                 break;
             }
             self.check_user()?;
@@ -480,16 +469,43 @@ impl Job {
                     .iter()
                     .map(|at| (found[*at].seq, found[*at].size))
                     .collect();
-                self.save(&progress)?;
+                self.save(progress)?;
                 self.remove(self.plan.number, std::mem::take(&mut progress.removals))?;
             } else if published.is_ok() {
-                self.save(&progress)?;
+                self.save(progress)?;
             }
             published?;
             self.has_open_batch.set(false);
             next_batch = began + Duration::from_secs_f64(found.len() as f64 / rate as f64);
         }
         Ok(())
+    }
+
+    /// Fails if matches that the job should have removed are still in the queue.
+    fn check_none_left(&self, progress: &Progress) -> Result<()> {
+        if !self.removes() {
+            return Ok(());
+        }
+        // `execute` has ended its last batch, also one from before an interruption.
+        self.has_open_batch.set(false);
+        let mut scan = Scan::new(self.plan.order.filter.clone(), 0);
+        scan.mode = Mode::AnyState;
+        scan.seqs.end = progress.seqs.end;
+        scan.limit = progress.left.unwrap_or(0);
+        let mut left = 0;
+        while !scan.is_finished() && !self.must_stop() {
+            left += self.next_page(&mut scan)?.found.len() as u64;
+        }
+        if left == 0 || self.is_cancelled() {
+            return Ok(());
+        }
+        self.status.lock().left = left;
+        Err(Refusal::precondition(format!(
+            "{left} of the matches are still in {}, because consumers had them unacknowledged. \
+             Pause the queue or stop its consumers, and {} them once they are back",
+            self.queue.resource(),
+            self.plan.order.action
+        )))
     }
 
     /// Removes messages from the source, and ends the other reservations of the number `job`.

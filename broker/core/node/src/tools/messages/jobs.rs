@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use leveret_topology::{QueueId, QueueInfo, QueueType, Refusal, Tenant};
 use parking_lot::Mutex;
@@ -21,6 +22,8 @@ use crate::queues::search::{Filter, unavailable};
 /// The limits on the jobs that run on a node, and on those that it remembers.
 const RUNNING_MAX: u64 = 8;
 const KEPT_MAX: usize = 200;
+/// A job fails if it is interrupted again and again for this long, without progress.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,6 +38,12 @@ pub(super) struct Order {
     pub rate: Option<NonZeroU64>,
     #[serde(default)]
     pub dry_run: bool,
+    /// Confirms a delete without a filter or a limit.
+    #[serde(default, skip_serializing)]
+    all: bool,
+    /// A task has this in its [`Plan`], because every release refuses unknown fields of an order.
+    #[serde(default, skip_serializing)]
+    allow_drops: bool,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -46,6 +55,17 @@ struct Target {
 }
 
 impl Order {
+    /// Refuses to delete every message merely because the request lacks a filter.
+    fn check_selection(&self) -> Result<()> {
+        let selects = self.all || self.limit.is_some() || self.filter != Filter::default();
+        if self.action == "delete" && !self.dry_run && !selects {
+            return Err(Refusal::precondition(
+                "a delete needs a filter or a limit. To delete every message, set 'all' to true",
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks the action, and returns where it publishes.
     fn take_destination(&mut self, source: &QueueInfo) -> Result<Option<Destination>> {
         let refuse = |text: &str| Err(Refusal::precondition(text));
@@ -98,21 +118,40 @@ pub(super) struct Status {
     pub scanned: u64,
     pub matched: u64,
     pub done: u64,
+    /// The matches that a finished move, replay or delete has left in the queue.
+    #[serde(default)]
+    pub left: u64,
     /// The number of matches for each queue.
     pub destinations: BTreeMap<String, u64>,
     started_at: u64,
     pub ended_at: Option<u64>,
     #[serde(skip)]
     pub is_cancelled: bool,
+    /// The last request of the command that waits for the job, if there is one.
+    #[serde(skip)]
+    pub attended_at: Option<Instant>,
 }
 
-/// The jobs of this node, oldest first.
+/// The jobs of this node.
 #[derive(Default)]
-pub(super) struct Jobs(Mutex<Vec<(QueueId, Arc<Mutex<Status>>)>>);
+pub(super) struct Jobs {
+    /// Oldest first.
+    all: Mutex<Vec<(QueueId, Arc<Mutex<Status>>)>>,
+    stalls: Mutex<Vec<Stall>>,
+}
+
+/// The interruptions of a job that has made no progress between them.
+struct Stall {
+    job: u64,
+    /// The job's count of processed messages.
+    done: u64,
+    first: Instant,
+    latest: Instant,
+}
 
 impl Jobs {
     fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>, tenant: Tenant) -> Result<()> {
-        let mut all = self.0.lock();
+        let mut all = self.all.lock();
         let Status { id, vhost, .. } = status.lock().clone();
         if all.iter().any(|(_, other)| other.lock().id == id) {
             return Err(unavailable("the job has just resumed; try again"));
@@ -141,14 +180,43 @@ impl Jobs {
     }
 
     pub fn forget(&self, status: &Arc<Mutex<Status>>) {
-        self.0
+        self.all
             .lock()
             .retain(|(_, other)| !Arc::ptr_eq(other, status));
     }
 
+    /// Notes an interruption of a job that has processed `done` messages. Returns whether the job has
+    /// made no progress for [`STALL_TIMEOUT`].
+    pub fn has_stalled(&self, job: u64, done: u64, now: Instant) -> bool {
+        let mut stalls = self.stalls.lock();
+        stalls.retain(|stall| {
+            now - stall.latest < STALL_TIMEOUT && (stall.job != job || stall.done == done)
+        });
+        let Some(stall) = stalls.iter_mut().find(|stall| stall.job == job) else {
+            stalls.push(Stall {
+                job,
+                done,
+                first: now,
+                latest: now,
+            });
+            return false;
+        };
+        stall.latest = now;
+        now - stall.first >= STALL_TIMEOUT
+    }
+
+    /// Notes that a command still waits for a job of this node, and returns the job's status.
+    pub fn attend(&self, id: &str) -> Option<Value> {
+        let all = self.all.lock();
+        let mut statuses = all.iter().map(|(_, status)| status.lock());
+        let mut status = statuses.find(|status| status.id == id)?;
+        status.attended_at = Some(leveret_host::now());
+        Some(json!(*status))
+    }
+
     /// Whether a job has ended, or `None` if this node does not know it.
     pub fn has_ended(&self, id: &str) -> Option<bool> {
-        self.0.lock().iter().find_map(|(_, status)| {
+        self.all.lock().iter().find_map(|(_, status)| {
             let status = status.lock();
             (status.id == id).then_some(status.ended_at.is_some())
         })
@@ -156,7 +224,7 @@ impl Jobs {
 
     /// Lists the jobs of a queue, and cancels the one with the id `cancel`.
     pub fn report(&self, queue: QueueId, cancel: Option<&str>) -> Vec<Value> {
-        let all = self.0.lock();
+        let all = self.all.lock();
         let of_queue = all
             .iter()
             .rev()
@@ -183,6 +251,10 @@ impl Messages {
     ) -> Result {
         let destination = order.take_destination(&queue)?;
         order.filter.compile()?;
+        // The CLI has made this check.
+        if !caller.is_operator() {
+            order.check_selection()?;
+        }
         caller.check_not_exclusive(&queue)?;
         let number = leveret_host::random::fast() >> 16;
         let id = format!("{number:012x}");
@@ -195,9 +267,14 @@ impl Messages {
             _ => String::new(),
         };
         leveret_audit::note(&format!(
-            "job={id} action={}{to} dry_run={} {}",
+            "job={id} action={}{to} dry_run={} {}{}",
             order.action,
             order.dry_run,
+            if order.allow_drops {
+                "allow_drops=true "
+            } else {
+                ""
+            },
             order.filter.audit_text()
         ));
         let status = Status {
@@ -212,11 +289,13 @@ impl Messages {
             dry_run: order.dry_run,
             state: "checking",
             started_at: self.wall_ms(),
+            attended_at: caller.is_attending.then(leveret_host::now),
             ..Status::default()
         };
         let plan = Plan {
             number,
             queue: queue.id.0,
+            allows_drops: order.allow_drops,
             order,
             destination,
             caller: SavedCaller::of(caller),
@@ -290,5 +369,21 @@ impl Messages {
             );
             Refusal::new(leveret_protocol::ReplyCode::NotFound, text)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_stalls_after_five_minutes_of_interruptions_without_progress() {
+        let (jobs, start) = (Jobs::default(), leveret_host::now());
+        let stalls = |job, done, s| jobs.has_stalled(job, done, start + Duration::from_secs(s));
+        for s in [0, 100, 200] {
+            assert!(!stalls(1, 5, s) && !stalls(2, s, s));
+        }
+        assert!(stalls(1, 5, 300) && !stalls(2, 300, 300));
+        assert!(!stalls(2, 300, 600), "another node may have run the job");
     }
 }

@@ -3,9 +3,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_amqp10_codec::internal::without_hidden_keys;
+use leveret_amqp10_codec::internal::{hidden_keys, without_hidden_keys};
 use leveret_protocol::field_table::{decode_table, encode_table_body};
-use leveret_protocol::properties::{NO_PROPERTIES, PropertiesEdit, Property, append_original};
+use leveret_protocol::properties::{
+    DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property, append_original,
+};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -88,12 +90,18 @@ pub(super) fn encode(found: &Found) -> String {
     let (content, mut properties) = (&found.content, Map::new());
     let visible = without_hidden_keys(&content.properties);
     let all = PropertiesRef::new(visible.as_deref().unwrap_or(&content.properties));
+    let mut headers = all.decode_headers().unwrap_or_default();
+    let bcc = hidden_keys(&content.properties).map(|key| FieldValue::LongStr(key.to_vec()));
+    let bcc = Vec::from_iter(bcc);
+    if !bcc.is_empty() {
+        // An import hides the keys of this header again.
+        headers.insert("BCC", bcc);
+        properties.insert("headers".to_owned(), encode_table(&headers, 0));
+    }
     for (property, raw) in all.iter() {
         let value = match property_number(property, raw) {
             Some(number) => number.into(),
-            None if property == Property::Headers => {
-                encode_table(&all.decode_headers().unwrap_or_default(), 0)
-            }
+            None if property == Property::Headers => encode_table(&headers, 0),
             None => encode_bytes(raw),
         };
         properties.insert(PROPERTY_NAMES[property as usize].to_owned(), value);
@@ -193,8 +201,9 @@ fn decode_headers(value: &Value) -> Result<FieldTable> {
     value.as_array().ok_or(SHAPE)?.iter().map(field).collect()
 }
 
+/// A message without `delivery_mode` becomes persistent.
 fn decode_properties(value: &Value) -> Result<Vec<u8>> {
-    let mut edit = PropertiesEdit::new(&NO_PROPERTIES);
+    let mut edit = PropertiesEdit::new(&NO_PROPERTIES).delivery_mode(DELIVERY_MODE_PERSISTENT);
     // RabbitMQ's API writes an empty list for a message without properties.
     if !value.is_object() && !value.as_array().is_some_and(Vec::is_empty) {
         return Err("properties must be an object".to_owned());

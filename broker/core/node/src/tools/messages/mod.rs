@@ -11,6 +11,7 @@ mod import;
 mod job;
 mod jobs;
 mod keys;
+mod limits;
 mod lines;
 mod publish;
 mod read;
@@ -108,6 +109,13 @@ impl Messages {
         operation: &str,
         request: &[u8],
     ) -> Result {
+        // This needs no metadata, so an election does not make a waiting caller look absent.
+        if caller.is_attending
+            && operation == "job"
+            && let Some(status) = self.jobs.attend(&parse::<String>(request)?)
+        {
+            return Ok(status);
+        }
         let run = || {
             let queue = self.find_queue(caller, vhost, name, operation)?;
             match operation {

@@ -12,10 +12,11 @@ use leveret_queue::internal::FIXED_OVERHEAD_BYTES;
 use leveret_queue::internal::Receipt;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
+use leveret_topology::{DedupBy, Publication, QueueInfo, QueueType, Refusal};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+use super::limits::LimitCheck;
 use super::{Caller, Messages, Result};
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
@@ -44,6 +45,7 @@ pub(super) struct Routed {
     checks: Option<Arc<DuplicateChecks>>,
     content: Content,
     expiration_ms: Option<u64>,
+    is_persistent: bool,
 }
 
 impl Routed {
@@ -62,6 +64,8 @@ pub(super) struct Publisher<'a> {
     pub destination: &'a Destination,
     /// The originals are removed, so the virtual host's limit `max-bytes` does not apply.
     pub is_move: bool,
+    /// A batch is refused if a destination would drop messages for its length limit.
+    pub checks_limits: bool,
     pub receipts: Option<Receipts<'a>>,
 }
 
@@ -111,7 +115,7 @@ impl Batch {
             routing_key: &content.routing_key,
             properties: &content.properties,
             body: &[&content.body],
-            persistent: properties.is_persistent(),
+            persistent: routed.is_persistent,
             expiration_ms: routed.expiration_ms,
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
@@ -255,6 +259,8 @@ impl Publisher<'_> {
             queues,
             checks: DuplicateChecks::of(&tools.base, rules),
             content,
+            // Streams and quorum queues keep every message on disk, whatever its delivery mode.
+            is_persistent: properties.is_persistent() || self.source.kind != QueueType::Classic,
             expiration_ms: expiration
                 .transpose()
                 .map_err(|fault| Refusal::precondition(fault.text))?,
@@ -315,11 +321,15 @@ impl Publisher<'_> {
         while first < contents.len() {
             self.tools.await_metadata()?;
             let mut batch = Batch::default();
+            let mut limits = LimitCheck::new(self.tools);
             for (at, content) in contents.iter().enumerate().skip(first) {
                 let receipt = self
                     .receipts
                     .and_then(|all| all.of_messages.get(at).copied());
                 let routed = self.route_past_gates(content, &mut batch.passes)?;
+                if self.checks_limits {
+                    limits.add_copy(&routed, content.body.len() as u32)?;
+                }
                 batch.add(routed, receipt, self.tools.base.now_ms());
                 if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
                     break;

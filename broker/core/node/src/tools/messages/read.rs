@@ -104,7 +104,10 @@ impl Messages {
 
     pub(super) fn export(&self, queue: &QueueInfo, query: &Query) -> Result {
         let body_max = if query.dry_run { 0 } else { u32::MAX };
-        let scan = query.scan(queue, body_max, query.limit_or(u64::MAX))?;
+        let scan = Scan {
+            mode: Mode::AnyState,
+            ..query.scan(queue, body_max, query.limit_or(u64::MAX))?
+        };
         let (mut text, mut count) = (String::new(), 0);
         let mut reply = self.read(queue, scan, &mut |page| {
             count += page.found.len();
