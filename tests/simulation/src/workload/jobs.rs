@@ -23,7 +23,7 @@ async fn run_job(cx: &Context, queue: &str, order: Value) -> Option<Value> {
     Some(job)
 }
 
-/// Whether a job has finished all its batches. It still fails if consumers have kept matches from it.
+/// Whether a job has finished all its batches. It still fails if consumers have kept matches.
 fn has_finished(job: &Value) -> bool {
     job["state"] == "done" || job["left"].as_u64() > Some(0)
 }

@@ -39,8 +39,8 @@ fn agrees(terminal: impl Read) -> bool {
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// Names the links among the `late` definitions, and pauses them unless the operator lets them start.
-/// Returns whether any is paused.
+/// Names the links among the `late` definitions, and pauses them unless the operator lets them
+/// start. Returns whether any is paused.
 pub(super) fn decide(
     options: &Options<'_>,
     late: &mut Vec<Command>,

@@ -236,8 +236,8 @@ impl Job {
         }
     }
 
-    /// Whether the job is left to its task after this failure, instead of ending. If the job ends for
-    /// lack of progress, `failure` gets that as its text.
+    /// Whether the job is left to its task after this failure, instead of ending. If the job ends
+    /// for lack of progress, `failure` gets that as its text.
     fn is_interrupted_by(&self, failure: &mut Refusal) -> bool {
         let Messages { base, metadata, .. } = &*self.tools;
         let is_node_away =
@@ -253,7 +253,8 @@ impl Job {
             (self.tools.jobs).has_stalled(self.plan.number, done, leveret_host::now());
         if has_stalled {
             failure.text = format!(
-                "the job has made no progress for {} s, and its last batch may be in both queues: {}",
+                "the job has made no progress for {} s, and its last batch may be in both \
+                 queues: {}",
                 STALL_TIMEOUT.as_secs(),
                 failure.text
             );

@@ -185,8 +185,8 @@ impl Jobs {
             .retain(|(_, other)| !Arc::ptr_eq(other, status));
     }
 
-    /// Notes an interruption of a job that has processed `done` messages. Returns whether the job has
-    /// made no progress for [`STALL_TIMEOUT`].
+    /// Notes an interruption of a job that has processed `done` messages. Returns whether the job
+    /// has made no progress for [`STALL_TIMEOUT`].
     pub fn has_stalled(&self, job: u64, done: u64, now: Instant) -> bool {
         let mut stalls = self.stalls.lock();
         stalls.retain(|stall| {
