@@ -518,7 +518,7 @@ def test_resumed_restore_gives_each_message_once(nodes_of, size, tmp_path):
         victim.start()
     if size > 1:
         target[0].kill()
-    run(target[-1], "restore", tmp_path / "backup")
+    run(target[-1], "restore", "--yes", tmp_path / "backup")
     with connect(target[-1]) as connection:
         channel = connection.channel()
         assert drain(channel, "durable") == drain(channel, "transient") == bodies
