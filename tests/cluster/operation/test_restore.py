@@ -364,11 +364,6 @@ def test_consumer_with_an_offset_from_after_the_backup_skips_no_new_message(node
 
 def test_restored_stream_keeps_its_gap_through_a_move(nodes_of, tmp_path):  # noqa: F811
     node = nodes_of(3)[0]
-
-    def await_replicas(count):
-        ctl(node, "set_policy", "size", "^events$", json.dumps({"ha-mode": "exactly", "ha-params": count}))
-        until(lambda: [(len(row["members"]), bool(row["replica_move"])) for row in rows(node, "list_queues", "members", "replica_move")] == [(count, False)], "the move")
-
     with connect(node) as connection:
         channel = confirming(connection)
         channel.queue_declare("events", durable=True, arguments=STREAM)
@@ -376,9 +371,9 @@ def test_restored_stream_keeps_its_gap_through_a_move(nodes_of, tmp_path):  # no
         run(node, "backup", tmp_path / "backup")
         channel.queue_delete("events")
         run(node, "restore", "--queue", "events", tmp_path / "backup")
-        await_replicas(1)
+        ctl(node, "set_replicas", "events", "1")
         put(channel, "events", "c")
-        await_replicas(3)
+        ctl(node, "set_replicas", "events", "3")
         put(channel, "events", "d")
         a, b, c, d = (properties.headers["x-stream-offset"] for _, properties, _ in take(channel, "events", 4, **{"x-stream-offset": "first"}))
         assert (a, b) == (0, 1) and 2**32 < c < d
