@@ -79,6 +79,20 @@ def test_prepare_stop_ends_in_a_cluster_of_two_and_on_a_single_node(cluster_of, 
         assert "can stop:" in prepare_stop(standalone.start())
 
 
+@pytest.mark.parametrize("end", ["timeout", "kill"])
+def test_prepare_stop_does_not_trust_an_attempt_that_has_ended(cluster_of, end):
+    one, two, three = cluster_of(FEW_GROUPS).nodes
+    kill(three, two)
+    if end == "timeout":
+        ctl(one, "prepare_stop", "--timeout", "1", code=69)
+    else:
+        with subprocess.Popen([one.binary, "ctl", "--data-dir", one.data_dir, "prepare_stop"]) as hook:
+            await_refusal(one)
+            hook.kill()
+    assert "cannot be stopped safely" in ctl(two, "prepare_stop", "--timeout", "2", code=69)
+    assert "cannot be stopped safely" in ctl(one, "prepare_stop", "--timeout", "2", code=69)
+
+
 def test_prepare_stop_gives_up_on_a_paused_majority_only_after_a_while(cluster_of):
     one, two, three = cluster_of(FEW_GROUPS).nodes
     kill(three, one)

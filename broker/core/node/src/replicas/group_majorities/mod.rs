@@ -59,8 +59,7 @@ pub struct Majorities {
     lagging: lag::Recent<lag::Member>,
     /// The peers that were unreachable a moment ago.
     unreachable: lag::Recent<u64>,
-    /// The nodes that were waiting in `prepare_stop` a moment ago, including this one.
-    stopping: lag::Recent<u64>,
+    stopping: stop_verdict::StopProgress,
 }
 
 impl Majorities {
@@ -80,7 +79,7 @@ impl Majorities {
             waiting: Mutex::default(),
             lagging: lag::Recent::default(),
             unreachable: lag::Recent::default(),
-            stopping: lag::Recent::default(),
+            stopping: stop_verdict::StopProgress::default(),
         })
     }
 

@@ -49,6 +49,9 @@ struct Answer {
     /// The node is waiting in `prepare_stop`. Earlier releases omit and ignore this field.
     #[serde(default)]
     is_stopping: bool,
+    /// The node stops if its peers do. Earlier releases omit and ignore this field.
+    #[serde(default)]
+    is_ready_to_stop: bool,
 }
 
 /// The answers of the last round by node, and each group's mark.
@@ -59,6 +62,20 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    /// Whether a node was in `prepare_stop` a moment before the last round.
+    pub(super) fn is_waiting_to_stop(&self, node: u64) -> bool {
+        self.answers
+            .get(&node)
+            .is_some_and(|answer| answer.is_stopping)
+    }
+
+    /// Whether a node has said in the last round that it stops if its peers do.
+    pub(super) fn is_ready_to_stop(&self, node: u64) -> bool {
+        self.answers
+            .get(&node)
+            .is_some_and(|answer| answer.is_ready_to_stop)
+    }
+
     /// The most advanced replica of a group.
     fn foremost(&self, group: GroupId) -> Option<&Progress> {
         let answers = self.answers.values();
@@ -151,11 +168,10 @@ impl Majorities {
             };
             (raft.group(), progress)
         });
-        let replicas = Some(replicas.collect());
-        let is_stopping = self.stopping.has(self.groups.id());
         Answer {
-            replicas,
-            is_stopping,
+            replicas: Some(replicas.collect()),
+            is_stopping: self.stopping.is_waiting(),
+            is_ready_to_stop: self.stopping.is_ready(),
         }
     }
 
@@ -171,6 +187,15 @@ impl Majorities {
         timeout: Duration,
         is_final: impl Fn(&[GroupView]) -> bool,
     ) -> Vec<GroupView> {
+        self.survey_until(timeout, |_, views| is_final(views))
+    }
+
+    /// Like [`Self::survey`], for a condition that also reads the peers' answers.
+    pub(super) fn survey_until(
+        &self,
+        timeout: Duration,
+        is_final: impl Fn(&Survey, &[GroupView]) -> bool,
+    ) -> Vec<GroupView> {
         let (begun, mut survey) = (leveret_host::now(), Survey::default());
         loop {
             let left = timeout.saturating_sub(begun.age());
@@ -181,11 +206,6 @@ impl Majorities {
                 .filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)))
                 .chain([(self.groups.id(), self.own_answer())])
                 .collect();
-            for (node, answer) in &survey.answers {
-                if answer.is_stopping && *node != self.groups.id() {
-                    self.stopping.record(*node);
-                }
-            }
             for group in self.group_ids() {
                 if let Some(mark) = survey.foremost(group).map(Progress::position) {
                     survey.marks.entry(group).or_insert(mark);
@@ -198,7 +218,7 @@ impl Majorities {
                 && self.can_vote()
                 && self.detector.has_majority();
             let is_over = begun.age() >= timeout || self.base.stop().is_exiting();
-            if is_over || (!is_outdated && is_final(&views)) {
+            if (!is_outdated && is_final(&survey, &views)) || is_over {
                 return views;
             }
             leveret_host::thread::sleep(POLL_INTERVAL);
