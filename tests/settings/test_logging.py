@@ -39,7 +39,7 @@ def test_file_is_rotated_by_size_and_keeps_the_last_lines(launch, tmp_path, coun
 def test_file_of_an_earlier_day_is_rotated(launch, tmp_path):
     (tmp_path / "log").write_text("yesterday\n")
     os.utime(tmp_path / "log", (1e9, 1e9))
-    with launch("date", **{"log.file": tmp_path / "log", "log.file.rotation.date": "$D0", "log.file.rotation.count": 9}).start() as node:
+    with launch("date", **{"log.file": tmp_path / "log", "log.file.rotation.date": "$D0"}).start() as node:
         until((tmp_path / "log.0").exists, "the file is rotated")
         node.stop()
     assert max(tmp_path.iterdir()).read_text() == "yesterday\n"
@@ -139,8 +139,7 @@ def test_log_exchange_routes_lines_by_level(launch):
     ("cluster_partition_handling = autoheal", "counts as `pause_minority`"),
     ("management.http_log_dir = /x", "`management.http_log_dir` has no effect"),
     ("log.file.rotation.size = 1000", "no log file"),
-    ("log.file = x\nlog.file.rotation.date = $D0", "deletes the old lines"),
-    ("log.file = x\nlog.file.rotation.date = $D0\nlog.file.rotation.count = 0\nconnection_max = 100", "Warnings: none"),
+    ("log.file = x\nlog.file.rotation.date = $D0\nconnection_max = 100", "Warnings: none"),
     ("log.file.rotation.count = many", "No log file is rotated"),
     ("connection_max = 4000000000", "open-file limit"),
     ("log.conection.file = x", "no such category"),

@@ -2,7 +2,6 @@
 
 use crate::configuration::Configuration;
 use crate::ignored::{Consequence, Ignored};
-use crate::reader::Key;
 
 /// The largest effective `max_message_size` of a standalone node.
 pub const STANDALONE_MESSAGE_BYTES_MAX: u64 = 240 << 20;
@@ -25,17 +24,8 @@ impl Configuration {
             given.filter(|((key, _), _)| !self.ignored.iter().any(|ignored| ignored.key == *key));
         let lines = followed.filter_map(|((key, value), origin)| {
             let words = Vec::from_iter(key.split('.'));
-            match self.effective_value(&words, value, is_clustered) {
-                Some(effective) => {
-                    Some(format!("{origin}: `{key} = {value}` counts as {effective}"))
-                }
-                None => self.discards_log(&words).then(|| {
-                    format!(
-                        "{origin}: `{key}` deletes the old lines at each rotation. Set \
-                         `rotation.count` to keep them"
-                    )
-                }),
-            }
+            let effective = self.effective_value(&words, value, is_clustered)?;
+            Some(format!("{origin}: `{key} = {value}` counts as {effective}"))
         });
         let mut inactive = self.inactive();
         inactive.retain(|setting| setting.consequence == Consequence::NoEffect);
@@ -75,26 +65,5 @@ impl Configuration {
             _ => return None,
         };
         (asked > max).then(|| format!("{max} {unit}"))
-    }
-
-    /// Whether `key` rotates a log file for which no `count` is given.
-    fn discards_log(&self, key: &[&str]) -> bool {
-        let ["log", name, "rotation", trigger] = *key else {
-            return false;
-        };
-        let (rotation, count) = (
-            self.logging.rotation(name),
-            format!("log.{name}.rotation.count"),
-        );
-        let rotates = match trigger {
-            "size" => rotation.size_bytes > 0,
-            "date" => rotation.schedule.is_some(),
-            _ => false,
-        };
-        rotates
-            && self
-                .why_inactive(&Key::dotted(&key.join(".")), "")
-                .is_none()
-            && self.given.iter().all(|(given, _)| *given != count)
     }
 }

@@ -87,7 +87,7 @@ settings! {
         /// The times at which it is rotated.
         pub schedule: Option<Schedule>,
         /// The number of rotated files to keep.
-        pub count: u32,
+        pub count: u32 = 10,
         /// Rotated files are compressed with gzip.
         pub compresses: bool,
     }

@@ -209,7 +209,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(0, u32::MAX as u64, "files", |c, n| {
             rotation(c).count = n as u32
         }),
-        "The number of rotated files to keep; none when not given.",
+        "The number of rotated files to keep; 10 when not given.",
     ),
     KeySpec::used(
         "log.$category.rotation.compress",
