@@ -52,7 +52,7 @@ def test_every_node_tells_the_same_of_queues_wherever_they_are_led(three, name):
         assert api.post(f"/exchanges/{name}/amq.default/publish", body).json == {"routed": True}
     for api in three.apis:
         listed = api.eventually(
-            f"/queues/{name}", lambda found: found[7].get("messages") == 3 and all(is_served(x) for x in found)
+            f"/queues/{name}", lambda found: found[7].get("messages") == 3 and all(is_served(x) and len(x["synchronised_slave_nodes"]) == 2 for x in found)
         )
         assert names(listed) == queues
         for queue in listed:

@@ -9,7 +9,7 @@ import time
 import pika
 import pytest
 from harness.benchmark import report_figure
-from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status
 from harness.management import Api
 from harness.options import kind
 from harness.servers import free_port
@@ -181,6 +181,22 @@ def test_disk_alarm_of_one_node_blocks_nobody(make):
     ctl(full, *CLEAR_DISK)
     assert equal_mirrors(cluster.nodes) == 3
     own.consume("durable", 17)
+
+
+def test_paused_follower_is_not_listed_as_synchronised(make):
+    nodes = make(**SMALL).start().nodes
+    one, _, full = nodes
+    Client(one).channel.queue_declare("queue", durable=True)
+
+    def synchronised(node):
+        (row,) = rows(node, "list_queues", "synchronised_slave_pids")
+        return row["synchronised_slave_pids"]
+
+    until(lambda: len(synchronised(one)) == 2, "both followers are synchronised")
+    ctl(full, *RAISE_DISK)
+    await_pause(one, full)
+    until(lambda: [len(synchronised(node)) for node in nodes] == [1, 1, 1], "one follower is synchronised")
+    assert name_of(full) not in synchronised(one)[0]
 
 
 def test_memory_alarm_blocks_only_the_nodes_own_publishers(make):

@@ -54,6 +54,8 @@ pub struct Place {
     pub members: Vec<String>,
     /// The members that are up.
     pub online: Vec<String>,
+    /// The members that are up and keep up with the leader.
+    pub synchronised: Vec<String>,
 }
 
 /// The statistics of a queue.

@@ -200,7 +200,9 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
         },
         "paused" => json!(queue.is_paused()),
         "slave_pids" => followers(node.queue_reports().members_of(queue).0),
-        "synchronised_slave_pids" => followers(node.queue_reports().members_of(queue).1),
+        "synchronised_slave_pids" => {
+            followers(node.admin().overview().place(queue.group).synchronised)
+        }
         "leader" => json!(node.queue_reports().leader_of(queue).unwrap_or_default()),
         "members" => json!(node.queue_reports().members_of(queue).0),
         "online" => json!(node.queue_reports().members_of(queue).1),

@@ -155,6 +155,7 @@ impl Overview {
                 leader: Some(own()),
                 members: vec![own()],
                 online: vec![own()],
+                synchronised: vec![own()],
             };
         };
         let up = cluster.detector.up_nodes();
@@ -164,6 +165,12 @@ impl Overview {
             leader: self.leader_id(group).and_then(|id| up.get(&id)).map(name),
             members: voters.iter().map(name).collect(),
             online: voters.intersection(&up).map(name).collect(),
+            synchronised: cluster
+                .majorities
+                .synchronised_voters(group)
+                .iter()
+                .map(name)
+                .collect(),
         }
     }
 

@@ -109,7 +109,11 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
             others.cloned().collect()
         };
         set(out, "slave_nodes", followers(&place.members));
-        set(out, "synchronised_slave_nodes", followers(&place.online));
+        set(
+            out,
+            "synchronised_slave_nodes",
+            followers(&place.synchronised),
+        );
         set(out, "recoverable_slaves", followers(&place.online));
     } else {
         set(out, "recoverable_slaves", Value::Null);

@@ -127,6 +127,11 @@ impl Alarms {
         }
     }
 
+    /// Whether this node has an alarm for which the leaders may pause its replicas.
+    pub(crate) fn pauses_own_replicas(&self) -> bool {
+        (self.memory() || self.disk()) && self.quorum.lock().is_some()
+    }
+
     /// Sets the cluster's quorum. Returns whether that changed whether alarms are contained.
     fn set_quorum(&self, quorum: Quorum) -> bool {
         *self.quorum.lock() = Some(quorum);

@@ -15,6 +15,7 @@ use litemap::LiteMap;
 use parking_lot::Mutex;
 
 use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::member_ids::member;
 use crate::replicas::rpc::kind;
 
 /// How long a leader's report stays valid.
@@ -62,6 +63,27 @@ impl Majorities {
     /// Whether a peer has returned so recently that the leaders may not have reported its lag yet.
     pub(super) fn has_just_returned(&self, node: u64) -> bool {
         self.unreachable.has(node)
+    }
+
+    /// The voters of a group that are reachable, take new entries and are not reported to lag.
+    pub(crate) fn synchronised_voters(&self, group: GroupId) -> BTreeSet<u64> {
+        let (up, paused) = (
+            self.detector.up_nodes(),
+            self.base.alarms().pausable_peers(),
+        );
+        let is_own_current = self.groups.is_ready() && !self.base.alarms().pauses_own_replicas();
+        let mut voters = self.holders.voters_of(group);
+        voters.retain(|node| up.contains(node) && !paused.contains(node));
+        voters.retain(|node| *node != self.groups.id() || is_own_current);
+        let topology = self.base.topology();
+        voters.retain(|node| {
+            let member = topology
+                .node(*node)
+                .map(|info| member(&topology, group, info));
+            member.is_some_and(|member| !self.is_lagging(group, member))
+                && !self.has_just_returned(*node)
+        });
+        voters
     }
 
     /// Broadcasts the reachable voters that lag in the groups that this node leads.
