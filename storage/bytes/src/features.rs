@@ -204,6 +204,8 @@ features! {
         AwaitedDelays = 10,
         /// A will, an event or a history copy above the routing budget is kept, and continues.
         ContinuedRoutes = 10,
+        /// A new queue avoids the groups whose majority is on drained nodes.
+        UndrainedPlacement = 10,
         /// One command creates a virtual host and its default limits.
         VhostWithLimits = 10,
         /// The metadata records which definitions a start has imported.
@@ -277,5 +279,7 @@ features! {
         ManyStreamReferences = 9,
         /// A stream's leader counts the messages from given offsets on.
         StreamCounts = 9,
+        /// A standalone node saves its transient messages at a stop, in case it grows next.
+        SavedTransients = 10,
     }
 }

@@ -57,9 +57,11 @@ impl Topology {
         groups.filter_map(move |(id, group)| (group.class == *class).then_some((*id, group)))
     }
 
-    /// Whether a majority of `nodes` is not marked down.
+    /// Whether a majority of `nodes` is neither marked down nor drained, and so about to stop.
     fn are_most_up(&self, nodes: impl Iterator<Item = u64>) -> bool {
-        let is_up = |node| self.nodes.get(&node).is_some_and(|node| node.up);
+        let avoids_drained = ClusterFeature::UndrainedPlacement.is_on(self);
+        let stays = |node: &NodeInfo| node.up && !(avoids_drained && node.maintenance);
+        let is_up = |node| self.nodes.get(&node).is_some_and(stays);
         nodes
             .map(|node| if is_up(node) { 1 } else { -1 })
             .sum::<i32>()
