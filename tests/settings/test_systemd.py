@@ -1,6 +1,7 @@
 """What systemd is told by a service of `Type=notify`, and whether it understands the unit."""
 
 import re
+import shlex
 import shutil
 import socket
 import subprocess
@@ -42,3 +43,32 @@ def test_the_unit_is_understood(pytestconfig, tmp_path):
     unit.write_text(re.sub("^ExecStart=[^ ]+", f"ExecStart={binary}", UNIT.read_text(), flags=re.MULTILINE))
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def unit_command(unit, key):
+    """The shell command of the unit's last line with this key, after systemd's own substitutions."""
+    line = re.findall(f"^{key}=[-+]*(.+)$", unit.read_text().replace("\\\n", " "), flags=re.MULTILINE)[-1]
+    return shlex.split(line.replace("$$", "$").replace("%%", "%"))
+
+
+@pytest.mark.leveret_only
+@pytest.mark.parametrize("unit", [UNIT, UNIT.parent / "rabbitmq-server/unit.conf"], ids=["leveret", "rabbitmq-server"])
+@pytest.mark.parametrize(("state", "pid", "waits"), [("running", "7", True), ("degraded", "7", True), ("stopping", "7", False), ("running", "", False)])
+def test_stop_waits_for_the_cluster_unless_the_host_shuts_down(tmp_path, unit, state, pid, waits):
+    for name, line in {"systemctl": f"echo {state}", "leveret": 'echo "$*"', "rabbitmq-upgrade": 'echo "$*"'}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{line}\n")
+        (tmp_path / name).chmod(0o755)
+    called = subprocess.check_output(unit_command(unit, "ExecStop"), env={"PATH": str(tmp_path), "MAINPID": pid}, text=True)
+    assert called.endswith("prepare_stop --timeout 90\n") == waits
+    assert "\nTimeoutStopSec=2min\n" in UNIT.read_text()
+
+
+@pytest.mark.leveret_only
+def test_unit_does_not_start_empty_beside_the_data_of_the_other_package(tmp_path):
+    command = [word.replace("/var/lib", str(tmp_path)) for word in unit_command(UNIT, "ExecStartPre")]
+    assert subprocess.call(command) == 0
+    (tmp_path / "rabbitmq/mnesia/rabbit@one/journal").mkdir(parents=True)
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert refused.returncode == 1 and "mnesia/rabbit@one. To keep them" in refused.stderr
+    (tmp_path / "leveret/journal").mkdir(parents=True)
+    assert subprocess.call(command) == 0
