@@ -48,6 +48,7 @@
 pub mod admin;
 pub mod cli;
 mod compat;
+mod data_location;
 mod deployment;
 mod doctor;
 mod listeners;

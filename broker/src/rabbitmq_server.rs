@@ -50,7 +50,12 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     crate::server::end_first_process_on_signals()?;
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
-    let (config, plugins) = configure(&environment, detached || is_child, Files::Create)?;
+    let (mut config, plugins) = configure(&environment, detached || is_child, Files::Create)?;
+    let dir = &config.node.data_dir;
+    if *dir == environment.data_dir() && environment.get("MNESIA_DIR").is_none() {
+        let moved = crate::data_location::prepare_named_dir(dir)?;
+        config.warnings.extend(moved);
+    }
     if detached {
         return detach();
     }

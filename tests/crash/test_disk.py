@@ -1,5 +1,6 @@
 """A disk that is full, and a disk whose sync fails: clear words, nothing confirmed lost, and it goes on afterwards."""
 
+import json
 import os
 import re
 import select
@@ -9,6 +10,7 @@ import threading
 import time
 
 import pytest
+from harness.cluster import ctl
 from harness.options import address
 from filled import body, content, fill
 from harness.servers import have
@@ -41,6 +43,18 @@ def wait(condition, what, seconds=30):
     while not condition():
         assert time.monotonic() < deadline, f"waited {seconds} s in vain: {what}"
         time.sleep(0.02)
+
+
+def test_default_disk_limit_follows_the_segments_and_the_disk(launch, small_disk):
+    def limit(name, **settings):
+        with launch(name, **settings).start() as server:
+            status = json.loads(ctl(server, "status", "--formatter", "json"))
+            assert not status["alarms"]
+            return status["disk_free_limit"]
+
+    assert limit("small", data_dir=small_disk / "data", **SMALL) == 6 * MIB
+    assert limit("large", **{"journal.segment_size_bytes": 8 * MIB}) == 64 * MIB
+    assert limit("given", **{"disk_free_limit.absolute": "50MB"}) == 50_000_000
 
 
 class Flood(threading.Thread):

@@ -130,6 +130,14 @@ def test_customised_leveret_conf_is_followed(container):
 
 
 @pytest.mark.leveret_only
+def test_customised_leveret_conf_does_not_put_the_data_outside_the_volume(container):
+    container.write("etc/leveret/leveret.conf", "default_user = own\n")
+    container.start("rabbitmq")
+    assert container.process.wait(DEADLINE_S) == 1
+    assert "outside the volume" in container.log()
+
+
+@pytest.mark.leveret_only
 @pytest.mark.parametrize("name", ["RABBITMQ_DEFAULT_PASS_FILE", "RABBITMQ_SSL_VERIFY"])
 def test_variable_that_would_be_ignored_stops_the_start(container, name):
     container.start("rabbitmq", **{name: "set"})

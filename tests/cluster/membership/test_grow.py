@@ -170,6 +170,65 @@ def test_listed_nodes_form_a_cluster_from_the_only_one_with_data(trio):
     assert keeps(one, "q") and equal_mirrors(trio.nodes) == 5
 
 
+def test_transient_messages_survive_only_the_restarts_of_a_growth(trio):
+    one, two, three = trio.nodes
+    cookie = one.settings.pop("cluster.cookie_file")
+
+    def publish(*numbers):
+        with connect(one) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.exchange_declare("all", "fanout")
+            for queue in "durable", "transient":
+                channel.queue_declare(queue, durable=queue == "durable")
+                channel.queue_bind(queue, "all")
+            for number in numbers:
+                channel.basic_publish("all", "", b"%d" % number, PERSISTENT if number % 2 else None)
+
+    one.start()
+    publish(0, 1)
+    one.restart()
+    assert lacks(one, "transient") and keeps(one, "durable")
+    publish(2, 3, 4)
+    one.stop()
+    one.settings["cluster.cookie_file"] = cookie
+    one.start()
+    with connect(one) as connection:
+        assert connection.channel().basic_get("transient", auto_ack=True)[2] == b"2"
+    publish(5, 6)
+    restart_with_list(trio, one)
+    until(lambda: name_of(two) in ctl(one, "cluster_status", code=None), "the node waits for its peers")
+    restart_with_list(trio, one, two, three)
+    for node in trio.nodes:
+        node.wait_serving()
+    wait_for_voters(one, 3)
+    with connect(two) as connection:
+        taken = {queue: b"".join(body for body, _, _ in drain(connection.channel(), queue)) for queue in ("durable", "transient")}
+    assert taken == {"durable": b"123456", "transient": b"3456"}
+
+
+def test_node_starts_after_a_crash_with_the_transient_messages_that_it_had_kept(trio):
+    one = trio.nodes[0]
+    cookie = one.settings.pop("cluster.cookie_file")
+    with connect(one.start()) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue in "durable", "transient":
+            channel.queue_declare(queue, durable=queue == "durable")
+            for body in b"taken", b"left":
+                channel.basic_publish("", queue, body)
+    one.stop()
+    one.settings["cluster.cookie_file"] = cookie
+    with connect(one.start()) as connection:
+        channel = connection.channel()
+        assert [channel.basic_get(queue, auto_ack=True)[2] for queue in ("durable", "transient")] == [b"taken"] * 2
+        channel.queue_bind("transient", "amq.fanout")
+    fill(one, "later")
+    one.kill()
+    one.start()
+    assert lacks(one, "transient") and keeps(one, "durable") and keeps(one, "later")
+
+
 def test_data_of_two_nodes_are_neither_merged_nor_erased(trio):
     one, two, three = trio.nodes
     start(one, two)
@@ -181,7 +240,7 @@ def test_data_of_two_nodes_are_neither_merged_nor_erased(trio):
         refusal = f"there are other data on {name_of(other)}"
         until(lambda node=node, refusal=refusal: refusal in ctl(node, "cluster_status", code=None), "no refusal")
         assert is_standalone(node) and not serves(node.port)
-    ctl(two, "reset")
+    ctl(two, "reset", "--force")
     ctl(two, "start_app")
     wait_for_voters(two, 3)
     assert keeps(two, "first") and lacks(two, "second")

@@ -1,5 +1,6 @@
 """A node that was told to join (`join_cluster`), has no list of founders, and loses its disk: nothing there says that it was a member."""
 
+import shutil
 import signal
 
 import pika
@@ -78,11 +79,34 @@ def test_what_clients_left_while_nobody_could_tell_it_is_an_operators_to_give_up
     joined.wait_serving()
     assert keeps(joined, "left")
     ctl(joined, "stop_app")
-    ctl(joined, "reset")
+    ctl(joined, "reset", "--force")
     ctl(joined, "join_cluster", f"{name_of(one)}:{cluster.ports[0]}")
     wait_for_voters(one, 4)
     until(lambda: serves(joined.port), "the node does not serve again")
     assert keeps(joined, "q") and lacks(joined, "left")
+
+
+def test_reset_sets_aside_what_clients_left_on_the_empty_node(cluster, joined, launch):
+    one, *_ = cluster.nodes
+    cluster.kill()
+    wipe(joined)
+    joined.start()
+    fill(joined, "left")
+    for node in cluster.nodes[:3]:
+        node.start(wait=False)
+    until(lambda: refused(joined), "the node does not say what it waits for")
+    one.wait_serving()
+    ctl(one, "await_online_nodes", "3", "--timeout", str(DEADLINE_S))
+    ctl(one, "forget_cluster_node", name_of(joined))
+    ctl(joined, "reset")
+    ctl(joined, "join_cluster", f"{name_of(one)}:{cluster.ports[0]}")
+    joined.wait_serving()
+    assert keeps(joined, "q") and lacks(joined, "left")
+    (folder,) = (joined.data_dir / "set-aside").iterdir()
+    assert str(folder) in ctl(joined, "check_damage", code=69)
+    with launch("set-aside") as separate:
+        shutil.copytree(folder, separate.data_dir, dirs_exist_ok=True)
+        assert keeps(separate.start(), "left")
 
 
 def test_one_that_was_let_go_is_not_told_by_a_member_that_does_not_know_yet(cluster, joined):

@@ -60,8 +60,8 @@ def forget_both(through, lost):
     """Forgets two nodes that are down, and that a group needs. Returns what the second command says."""
     until(lambda: len(status(through)["running_nodes"]) == 3, "both nodes are down")
     until(lambda: serves(through.port), "the node accepts clients")
-    assert f"cannot change without {name_of(lost[1])}." in ctl(through, "forget_cluster_node", name_of(lost[0]), code=69)
-    said = ctl(through, "forget_cluster_node", name_of(lost[1]))
+    assert f"cannot change without {name_of(lost[1])}." in ctl(through, "forget_cluster_node", name_of(lost[0]), "--force", code=69)
+    said = ctl(through, "forget_cluster_node", name_of(lost[1]), "--force")
     # The second command waits only for its own node. The first removal goes on by itself.
     until(lambda: len(status(through)["membership"]) == 3, "both nodes are removed")
     return said
@@ -167,7 +167,7 @@ def test_forgotten_node_that_returns_during_its_removal_hands_its_replica_over(f
     other.kill()
     until(lambda: len(status(outsider)["running_nodes"]) == 3, "both nodes are down")
     until(lambda: serves(outsider.port), "the node accepts clients")
-    ctl(outsider, "forget_cluster_node", name_of(forgotten), code=69)
+    ctl(outsider, "forget_cluster_node", name_of(forgotten), "--force", code=69)
     # The group now needs the vote of the forgotten node, which votes only with current metadata.
     survivor.restart()
     forgotten.start(wait=False)

@@ -196,7 +196,9 @@ def test_only_replica_of_a_forgotten_node_moves_or_is_given_up(cluster_of, is_ru
     else:
         holder.kill()
         until(lambda: len(status(other)["running_nodes"]) == 2, "the node is down")
-    ctl(other, "forget_cluster_node", name_of(holder))
+        assert "queue 'single' in vhost '/'" in ctl(other, "forget_cluster_node", name_of(holder), code=69)
+        assert set(status(other)["membership"].values()) == {"member"}
+    ctl(other, "forget_cluster_node", name_of(holder), *([] if is_running else ["--force"]))
     _, channel = opened(other)
     channel.basic_publish("", "single", b"after", PERSISTENT, mandatory=True)
     expected = [b"single", b"after"] if is_running else [b"after"]
@@ -206,6 +208,16 @@ def test_only_replica_of_a_forgotten_node_moves_or_is_given_up(cluster_of, is_ru
         # The node that runs the command can fail before it learns the outcome.
         (third,) = (node for node in cluster.nodes if node not in (holder, other))
         until(lambda: "their messages are lost" in third.log_path.read_text(), "each node reports the loss")
+
+
+def test_new_queue_with_one_replica_avoids_a_drained_node(cluster_of):
+    first, _, drained = cluster_of(SETTINGS).nodes
+    # The class has all its groups, and some are on the node.
+    before = fill(first, numbered(8), quorum(1))
+    assert {name_of(drained)} in members(first).values()
+    ctl(drained, "drain")
+    fill(first, [f"later-{queue}" for queue in before], quorum(1))
+    assert {queue for queue, names in members(first).items() if name_of(drained) in names} <= set(before)
 
 
 def test_node_that_is_reset_hands_its_replicas_over_first(cluster_of):

@@ -111,6 +111,7 @@ pub use session::peers::OwnerStatus;
 pub use session::publisher::Publisher;
 pub use startup::config_check::DefinitionsTrial;
 pub use startup::member::Member;
+pub use startup::unused::is_unused_store;
 pub use tools::backup::Backup;
 pub use tools::definitions::{Definitions, ImportError, Imported};
 pub use tools::event_exchange::EventExchange;

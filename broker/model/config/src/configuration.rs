@@ -159,6 +159,8 @@ settings! {
         pub queue_groups: bool,
         /// The leader locator.
         pub leader_locator: bool,
+        /// The disk alarm's threshold.
+        pub disk_free_limit: bool,
         /// The frame size before tuning.
         pub initial_frame_max: bool,
         /// The level of the log's default category.

@@ -27,7 +27,7 @@ use crate::world::{DATA_DIR, NodeId, Stored};
 const VHOST: &str = "backlogs";
 const FANOUT: &str = "amq.fanout";
 const MESSAGE_BYTES: u64 = 50_000;
-/// The default of `disk_free_limit`.
+/// The nodes' `disk_free_limit`.
 const LIMIT_BYTES: u64 = 50_000_000;
 const LARGE_DISK_BYTES: u64 = 1 << 40;
 const SEGMENT_BYTES: u64 = 1 << 20;

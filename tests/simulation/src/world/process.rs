@@ -49,6 +49,7 @@ const SETTINGS: [(&str, &str); 10] = [
     ("management.tcp", "none"),
     ("prometheus.tcp", "none"),
     ("journal.segment_size_bytes", "1MiB"),
+    ("disk_free_limit.absolute", "50MB"),
 ];
 
 pub(super) struct Machine {

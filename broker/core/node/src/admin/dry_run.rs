@@ -9,7 +9,7 @@ use leveret_topology::{NodeState, QueueInfo};
 
 use super::{Admin, AdminError};
 use crate::QueueReports;
-use crate::base::data_dir::is_member_dir;
+use crate::base::data_dir::{is_member_dir, replaced_file};
 use crate::membership::formation::JoinError;
 use crate::membership::members::MembershipError;
 use crate::replicas::group_majorities::view::GroupView;
@@ -123,6 +123,10 @@ impl DryRun<'_> {
         {
             return Err(AdminError::CannotLeave(why));
         }
+        if replaced_file::read(&base.config.node.data_dir)?.is_some() {
+            // The messages are set aside.
+            return Ok(Vec::new());
+        }
         let cluster = self.0.mode.member();
         let Some(cluster) = cluster.filter(|cluster| !cluster.majorities.is_only_node()) else {
             return Ok(self.of_queues(|_| Some(Extent::All)));
@@ -167,10 +171,15 @@ impl DryRun<'_> {
     }
 
     /// The losses if the replicas on `node` are given up, and no unreachable node returns.
-    fn without_replicas_of(&self, cluster: &ClusterParts, node: u64) -> Vec<QueueLoss> {
+    pub(super) fn without_replicas_of(&self, cluster: &ClusterParts, node: u64) -> Vec<QueueLoss> {
         let views = cluster.majorities.survey(SURVEY_TIMEOUT, |_| true);
         let mut survivors = cluster.detector.up_nodes();
         survivors.remove(&node);
+        if node == cluster.groups.id() {
+            // Deployment tools stop all nodes and then reset them at once, so no node may count on
+            // a stopped peer.
+            survivors.retain(|peer| !cluster.holders.is_drained_node(*peer));
+        }
         let views = views.iter().filter(|view| view.has_voter(node));
         let affected = views.filter_map(|view| Some((view.id, (extent(view, &survivors)?, view))));
         let affected = BTreeMap::from_iter(affected);

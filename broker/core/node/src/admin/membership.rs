@@ -1,18 +1,30 @@
 //! The procedures that change which cluster a node belongs to.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::dry_run::{DryRun, Extent, QueueLoss};
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::base::data_dir::{DataDirError, is_member_dir, reset};
 use crate::membership::formation::Prepared;
-use crate::membership::members::Membership;
+use crate::membership::members::{Membership, MembershipError};
+use crate::replicas::group_majorities::risk::name_queues;
 
 /// Timeout for removing a node from all groups. The client's timeout is longer.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the cluster to remove this node.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a change of membership does if it would lose messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnLoss {
+    /// It changes nothing, and names the queues.
+    Refuse,
+    /// It continues, because the operator has said `--force`.
+    Proceed,
+}
 
 impl Admin {
     /// Requests a restart as a member of the cluster of `target`, whose name may omit `port`.
@@ -39,10 +51,50 @@ impl Admin {
     /// it, even if a later step fails.
     ///
     /// # Errors
-    /// The node is unknown, or the cluster cannot remove it in time.
-    pub fn forget(&self, name: &str, losses: &mut Vec<String>) -> Result<(), AdminError> {
+    /// The node is unknown, messages would be lost, or the cluster cannot remove it in time.
+    pub fn forget(
+        &self,
+        name: &str,
+        on_loss: OnLoss,
+        losses: &mut Vec<String>,
+    ) -> Result<(), AdminError> {
         let membership = self.member_part()?;
-        Ok(membership.forget_reporting(name, FORGET_TIMEOUT, losses)?)
+        let may_give_up = |node| {
+            let Some(cluster) = self.mode.member().filter(|_| on_loss == OnLoss::Refuse) else {
+                return Ok(());
+            };
+            let mut losses = DryRun(self).without_replicas_of(cluster, node);
+            // A surviving replica may lack the latest messages, so its count proves nothing.
+            losses.retain(|loss| loss.extent == Extent::Unreplicated || loss.messages != Some(0));
+            self.refuse_losses(&losses, "Start the nodes that are down")
+        };
+        Ok(membership.forget_reporting(name, FORGET_TIMEOUT, &may_give_up, losses)?)
+    }
+
+    /// Fails if there are `losses` in queues that are meant to outlive their clients.
+    fn refuse_losses(
+        &self,
+        losses: &[QueueLoss],
+        advice: &'static str,
+    ) -> Result<(), MembershipError> {
+        let queues = losses.iter().map(|loss| &loss.queue);
+        let ids = BTreeSet::from_iter(queues.filter(|q| !q.is_exclusive()).map(|q| q.id));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let queues = name_queues(&self.base.topology(), |queue| ids.contains(&queue.id));
+        Err(MembershipError::WouldLoseMessages { advice, queues })
+    }
+
+    /// Fails if erasing this node would lose messages, while its cluster has not removed it.
+    fn check_erasable(&self) -> Result<(), AdminError> {
+        let is_starting = self.base.readiness().not_ready_reason().is_some();
+        if is_starting && is_member_dir(&self.base.config.node.data_dir)? {
+            return Err(MembershipError::UncountedMessages.into());
+        }
+        let mut losses = DryRun(self).reset(false)?;
+        losses.retain(|loss| loss.messages != Some(0));
+        Ok(self.refuse_losses(&losses, "Let consumers take them, move them")?)
     }
 
     /// The part that changes the members, or the reason why this node has none.
@@ -57,19 +109,27 @@ impl Admin {
     /// Requests a restart as a cluster of one.
     ///
     /// # Errors
-    /// That is unsafe, or cannot be recorded.
-    pub fn force_standalone(&self) -> Result<(), AdminError> {
+    /// That is unsafe, empties queues, or cannot be recorded.
+    pub fn force_standalone(&self, on_loss: OnLoss) -> Result<(), AdminError> {
+        // If the prediction fails, the command has a reason of its own, or loses nothing.
+        if on_loss == OnLoss::Refuse
+            && let Ok(mut losses) = DryRun(self).force_standalone()
+        {
+            losses.retain(|loss| loss.extent == Extent::All && loss.messages != Some(0));
+            self.refuse_losses(&losses, "Start the other nodes")?;
+        }
         self.formation.force_standalone()?;
         self.base.stop().request_restart(Presence::Here);
         Ok(())
     }
 
     /// Requests a restart that deletes all data. With `leave_cluster`, the cluster must remove this
-    /// node first.
+    /// node first. A node that has served in place of a member sets its data aside instead.
     ///
     /// # Errors
-    /// The node still serves, the cluster cannot remove it, or its directory cannot be changed.
-    pub fn reset(&self, leave_cluster: bool) -> Result<(), AdminError> {
+    /// The node still serves, the cluster cannot remove it, messages would be lost, or its
+    /// directory cannot be changed.
+    pub fn reset(&self, leave_cluster: bool, on_loss: OnLoss) -> Result<(), AdminError> {
         let starting = self.base.readiness().not_ready_reason();
         if starting.is_none() && self.base.serving_state().presence() != Presence::Stopped {
             return Err(AdminError::NotStopped);
@@ -86,8 +146,17 @@ impl Admin {
             // A node that has never joined a cluster has nothing to leave.
             _ => {}
         }
-        if let Err(error) = reset::order(dir) {
-            if let Some(membership) = membership.filter(|membership| membership.was_forgotten()) {
+        // The last of several nodes that leave together has all messages, so check only now.
+        let left = membership.filter(|membership| membership.was_forgotten());
+        if left.is_none() && on_loss == OnLoss::Refuse {
+            self.check_erasable()?;
+        }
+        if let Err(error) = self
+            .formation
+            .note_set_aside()
+            .and_then(|()| reset::order(dir))
+        {
+            if let Some(membership) = left {
                 membership.stop_as_forgotten();
             }
             return Err(DataDirError::io(dir, error).into());

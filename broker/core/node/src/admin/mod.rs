@@ -46,6 +46,7 @@ pub use audit::ClusterAudit;
 pub use error::AdminError;
 pub use groups::{GroupStatus, ReplicaRole, ReplicaStatus};
 pub use listeners::ListenerAddresses;
+pub use membership::OnLoss;
 pub use overview::{NodeStatus, Overview, StopRisk};
 pub use peers::Peers;
 

@@ -39,6 +39,8 @@ pub struct StartReport {
     pub messages: u64,
     /// The store was empty.
     pub fresh: bool,
+    /// The node grows into a cluster, and has kept its non-durable queues and transient messages.
+    pub keeps_transient: bool,
 }
 
 /// The error for a setting that stops the start.

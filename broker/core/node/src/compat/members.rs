@@ -106,9 +106,9 @@ impl ClusterNode {
         async fn admit(&self, joiner: Joiner) -> Joined =
             self.running_membership()?.admit(joiner).await;
         fn forget(&self, name: &str, timeout: Duration) -> () =
-            self.running_membership()?.forget_reporting(name, timeout, &mut Vec::new());
+            self.running_membership()?.forget_reporting(name, timeout, &|_| Ok(()), &mut Vec::new());
         fn forget_reporting(&self, name: &str, timeout: Duration, losses: &mut Vec<String>) -> () =
-            self.running_membership()?.forget_reporting(name, timeout, losses);
+            self.running_membership()?.forget_reporting(name, timeout, &|_| Ok(()), losses);
         fn leave(&self, timeout: Duration) -> () = self.running_membership()?.leave(timeout);
     }
 

@@ -9,6 +9,7 @@ mod locators;
 mod moved;
 mod reclaim;
 pub(crate) mod storage;
+pub(crate) mod transient;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

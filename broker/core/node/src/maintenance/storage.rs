@@ -137,9 +137,10 @@ impl Storage {
     /// Closes the store cleanly. A standalone node first writes a checkpoint, so that the next
     /// start knows which messages were delivered. Blocks.
     pub fn checkpoint_and_close_store(&self) {
-        if self.mode.is_standalone()
-            && let Err(error) = self.checkpoint()
-        {
+        if !self.mode.is_standalone() {
+            return self.close_store();
+        }
+        if let Err(error) = self.checkpoint() {
             tracing::warn!(
                 %error,
                 "cannot write a checkpoint at shutdown; no message is lost, but the next start \
@@ -147,6 +148,12 @@ impl Storage {
             );
             // Without the clean mark, the next start treats every message as possibly delivered.
             self.base.store().journal().close_unmarked();
+        } else if let Err(error) = super::transient::save(&self.base, &self.queues) {
+            tracing::info!(
+                %error,
+                "the transient messages are not saved; they are lost even if this node grows \
+                 into a cluster at its next start"
+            );
         }
         self.close_store();
     }

@@ -1,5 +1,5 @@
 //! Node startup: opens the store, restores the metadata and the queues, and drops everything
-//! transient.
+//! transient unless the node grows into a cluster.
 //!
 //! This folder may use every other.
 
@@ -9,12 +9,16 @@ pub(crate) mod markers;
 pub(crate) mod member;
 mod open;
 mod overflowed;
+pub(crate) mod unused;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::{OpenError, Recovered};
 use leveret_config::internal::Configuration;
 use leveret_storage::disk::{Disk, RealDisk};
+use leveret_topology::CloseConnection;
+use leveret_topology::internal::Command;
 
 use crate::{Node, StartError, StartReport};
 
@@ -30,7 +34,7 @@ pub fn start_standalone(
 ) -> Result<(Node, StartReport), StartError> {
     let (node, report, _) = Node::open_on(config, memory_bytes, disk, false)?;
     node.definitions().set_validator(validator);
-    if let Err(error) = node.finish_standalone_start() {
+    if let Err(error) = node.finish_standalone_start(report.keeps_transient) {
         // Close cleanly, or the next start would treat this as a crash.
         node.storage.checkpoint_and_close_store();
         return Err(error);
@@ -63,19 +67,28 @@ impl Node {
         if !clustered {
             node.messages().protect_job_numbers();
         }
+        if opened.report.keeps_transient {
+            // The journal's later records refer to the kept messages.
+            let checkpointed = node.storage.checkpoint();
+            checkpointed.map_err(|error| OpenError::Restore {
+                group: leveret_cluster::METADATA_GROUP,
+                source: error.into(),
+            })?;
+        }
         overflowed::enqueue_again(&node, opened.overflowed)?;
         Ok((node, opened.report, opened.recovered))
     }
 
     /// Finishes a standalone start: journals the restart marker, creates the default content of an
     /// empty store, and imports the configured definitions.
-    fn finish_standalone_start(&self) -> Result<(), StartError> {
+    fn finish_standalone_start(&self, keeps_transient: bool) -> Result<(), StartError> {
         self.metadata.set_version(&self.base.topology.read());
-        self.base
-            .topology
-            .lock_metadata()
-            .log_restart()
-            .map_err(StartError::Metadata)?;
+        if keeps_transient {
+            self.close_earlier_connections()?;
+        } else {
+            let logged = self.base.topology.lock_metadata().log_restart();
+            logged.map_err(StartError::Metadata)?;
+        }
         if self.base.topology.metadata_index() == 1 {
             // No command was ever applied, so this is a new node.
             let raised = self
@@ -97,6 +110,23 @@ impl Node {
         }
         self.event_exchange.enable_at_start();
         self.definitions.load_definitions()
+    }
+
+    /// Ends the exclusive queues of the connections that did not close before the last stop.
+    fn close_earlier_connections(&self) -> Result<(), StartError> {
+        let owners = BTreeSet::from_iter(
+            self.base
+                .topology()
+                .queues()
+                .filter_map(|queue| queue.exclusive_owner),
+        );
+        for connection in owners {
+            let close = Command::CloseConnection(CloseConnection { connection });
+            self.metadata
+                .submit_and_wait(&close)
+                .map_err(StartError::Metadata)?;
+        }
+        Ok(())
     }
 
     /// Finishes a cluster member's start: creates the default content if `first` is set and it is

@@ -18,6 +18,7 @@ use crate::base::event_backlog::Events;
 use crate::base::long_work::LongWork;
 use crate::base::topology::SharedTopology;
 use crate::base::topology::log::{Metadata, Replayed};
+use crate::maintenance::transient;
 use crate::queues::local::QueueGroup;
 use crate::recovery::journal_replay::Recovery;
 use crate::recovery::local_damage::ledger::has_losses;
@@ -77,9 +78,14 @@ pub(super) fn open(
         next_index,
     } = metadata;
     let fresh = next_index == 0;
-    for queue in topology.drop_transient().queues_deleted {
-        if let Some(machine) = machines.get_mut(&queue.group) {
-            machine.remove(queue.id.0, &leveret_queue::NoStore);
+    let keeps_transient = !clustered
+        && transient::restore(&config, &store, recovered.report.clean, &mut machines)
+            .map_err(OpenError::from)?;
+    if !keeps_transient {
+        for queue in topology.drop_transient().queues_deleted {
+            if let Some(machine) = machines.get_mut(&queue.group) {
+                machine.remove(queue.id.0, &leveret_queue::NoStore);
+            }
         }
     }
     let on_failure = Arc::clone(&stop);
@@ -155,6 +161,8 @@ pub(super) fn open(
     let name = config.node.name.clone().unwrap_or_else(default_name);
     let store = Arc::new(store);
     let alarms = Arc::new(Alarms::new(&config.resources, memory_bytes));
+    let disk_bytes = store.journal().space().ok().map(|space| space.total_bytes);
+    alarms.limits().disk = crate::base::resources::disk_limit::initial(&config, disk_bytes);
     let events = Arc::new(Events::new(&name, &config, &topology));
     let (connections, readiness) = (Arc::default(), Arc::default());
     let mode = Mode::new(&store);
@@ -195,6 +203,7 @@ pub(super) fn open(
         queues: base.topology().queues().count(),
         messages,
         fresh,
+        keeps_transient,
     };
     Ok(Opened {
         base,

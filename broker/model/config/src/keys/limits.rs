@@ -110,11 +110,12 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::used(
         "disk_free_limit.absolute",
-        "50MB",
+        "",
         Kind::Bytes(0, u64::MAX, |c, n| {
+            c.explicit.disk_free_limit = true;
             c.resources.disk_free_limit = Limit::Absolute(n)
         }),
-        "Free space of the data directory's disk under which publishers are blocked; in a cluster, see `cluster.alarm_scope`.",
+        "Free space of the data directory's disk under which publishers are blocked; in a cluster, see `cluster.alarm_scope`. When not given, eight journal segments or 50 MB, whichever is more, but at most an eighth of the disk.",
     ),
     KeySpec::used(
         "disk_free_limit.relative",

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::Machine;
 use super::recovery::snapshot_queue;
 use crate::capture::{CaptureReader, QueueCapture};
+use crate::handover::GroupNotes;
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::{
@@ -79,6 +80,31 @@ impl Machine {
             copier.add(&references, &message)?;
         }
         copier.finish()
+    }
+
+    /// The queues that a restart would drop or take messages from, in ascending order.
+    pub fn transient_queues(&self) -> Vec<QueueId> {
+        let is_transient = |queue: &Queue| {
+            let depth = queue.depth();
+            let messages = depth.ready + depth.unacked + queue.aside().count() as u64;
+            !queue.settings.durable || messages > queue.journaled_messages
+        };
+        let queues = self.queues.values().filter(|queue| is_transient(queue));
+        let mut ids = Vec::from_iter(queues.map(|queue| queue.id));
+        ids.sort_unstable();
+        ids
+    }
+
+    /// The notes of a checkpoint that has the [exports](Machine::export) of the queues `ids`.
+    pub fn notes_with_exports(&self, ids: &[QueueId]) -> GroupNotes {
+        let mut all = self.notes();
+        let exported = ids.iter().filter_map(|id| self.queues.get(id));
+        for queue in exported.filter(|queue| queue.has_notes()) {
+            let mut notes = queue.checkpoint_notes();
+            notes.overhead = queue.overhead.of_all();
+            all.0.insert(queue.id, notes);
+        }
+        all
     }
 
     /// An estimate of the bytes of the journaled messages, counted once for each queue.

@@ -164,10 +164,12 @@ impl Machine {
     }
 
     /// The part of [`Machine::snapshot`] that needs the machine. It copies the positions of the
-    /// messages in memory, and shares the index of the others.
+    /// messages in memory, and shares the index of the others. It includes a non-durable queue
+    /// that was restored from an [export](Machine::export), whose messages need their segments.
     pub fn freeze(&self) -> FrozenQueues {
-        let durable = self.queues.values().filter(|q| q.settings.durable);
-        FrozenQueues(durable.map(|q| (q.id, freeze_queue(q))).collect())
+        let stored = self.queues.values();
+        let stored = stored.filter(|q| q.settings.durable || q.journaled_messages > 0);
+        FrozenQueues(stored.map(|q| (q.id, freeze_queue(q))).collect())
     }
 
     /// Updates the locations of relocated messages.

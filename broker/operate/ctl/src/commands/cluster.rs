@@ -48,14 +48,14 @@ pub(super) const NODE: &[Command] = &[
         .banner("Starting node {node} ..."),
     command("reset")
         .about("Removes a stopped node from its cluster, erases its data and restarts it")
-        .usage("[--dry-run]")
-        .switches(&[DRY_RUN])
+        .usage("[--force] [--dry-run]")
+        .switches(&[flag("force"), DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Resetting node {node} ..."),
     command("force_reset")
         .about("Erases the data of a stopped node and restarts it, without telling its cluster")
-        .usage("[--dry-run]")
-        .switches(&[DRY_RUN])
+        .usage("[--force] [--dry-run]")
+        .switches(&[flag("force"), DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Forcefully resetting node {node} ..."),
     command("set_disk_free_limit")
@@ -90,9 +90,9 @@ pub(super) const CLUSTER: &[Command] = &[
         .examples(&["leveret@node1"]),
     command("forget_cluster_node")
         .about("Removes a node from the cluster permanently")
-        .usage("[--offline] [--dry-run] <existing_cluster_member_node>")
+        .usage("[--offline] [--force] [--dry-run] <existing_cluster_member_node>")
         .args(1, 1)
-        .switches(&[flag("offline"), DRY_RUN])
+        .switches(&[flag("offline"), flag("force"), DRY_RUN])
         .banner("Removing node {0} from the cluster")
         .examples(&["leveret@node3 --dry-run", "leveret@node3"]),
     command("await_online_nodes")
@@ -149,8 +149,8 @@ pub(super) const CLUSTER: &[Command] = &[
         .banner("Discovering peers nodes ..."),
     command("force_standalone_boot")
         .about("Restarts this node as a one-node cluster after the permanent loss of a majority")
-        .usage("[--dry-run]")
-        .switches(&[DRY_RUN])
+        .usage("[--force] [--dry-run]")
+        .switches(&[flag("force"), DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Making node {node} a cluster of its own, with what it has ..."),
 ];

@@ -5,6 +5,7 @@ pub(crate) mod forced_file;
 pub mod join_file;
 pub mod replaced_file;
 pub mod reset;
+pub(crate) mod set_aside;
 
 use std::io;
 use std::path::{Path, PathBuf};

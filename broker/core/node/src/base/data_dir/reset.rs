@@ -6,6 +6,9 @@
 //! deletion resumes after a crash. It runs under the journal's lock before anything is read, so
 //! data that another process uses is never deleted.
 //!
+//! A node that has served standalone in place of a member sets its store aside instead: the
+//! operator resets it to rejoin, not to drop what its clients have published meanwhile.
+//!
 //! Only files with the node's own names, in the node's own folders, are deleted. Symbolic links are
 //! not followed, the folders may be mount points, and an operator's files stay: configuration,
 //! cookie, logs, traces.
@@ -15,7 +18,7 @@ use std::path::Path;
 
 use leveret_storage::disk::{DirLock, Disk, EntryKind, RealDisk, small};
 
-use crate::base::data_dir::DataDirError;
+use crate::base::data_dir::{DataDirError, replaced_file, set_aside};
 
 const FILE: &str = "reset";
 /// The marker's content, which distinguishes it from an unrelated file of the same name.
@@ -123,6 +126,16 @@ pub fn apply(dir: &Path) -> Result<bool, DataDirError> {
     // The previous holder of the lock may have finished the reset.
     if !is_ordered(dir)? {
         return Ok(false);
+    }
+    if replaced_file::read(dir)?.is_some() {
+        let moved = set_aside::standalone_store(dir, has_store(dir)?);
+        if let Some(folder) = moved.map_err(|e| DataDirError::SetAside(dir.into(), e.into()))? {
+            tracing::warn!(
+                folder = %folder.display(),
+                "set aside the messages that this node accepted outside its cluster; they are not \
+                 in the cluster. Start the folder as a separate broker to recover them"
+            );
+        }
     }
     tracing::warn!(data_dir = %dir.display(), "this node was reset; erasing its queues, messages, users and cluster membership");
     delete_ordered(dir).map(|()| true)
@@ -247,7 +260,6 @@ mod tests {
         "cluster/identity",
         "cluster/join",
         "cluster/power-new",
-        "cluster/replaced",
     ];
     const OTHERS: &[&str] = &[
         "cookie",

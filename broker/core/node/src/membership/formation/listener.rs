@@ -17,7 +17,7 @@ use super::discovery::search::await_other_cluster;
 use super::grow;
 use crate::base::cluster_config::listener::listen_for_nodes;
 use crate::base::cluster_config::{PORT_DEFAULT, SetupError, peers_config};
-use crate::base::data_dir::{DataDirError, join_file, replaced_file};
+use crate::base::data_dir::{DataDirError, join_file, replaced_file, set_aside};
 use crate::default_name;
 use crate::membership::formation::{Formation, JoinError};
 use crate::membership::members::roster;
@@ -196,6 +196,20 @@ impl Formation {
         replaced_file::mark(&self.base.config.node.data_dir, notice)
     }
 
+    /// Before a reset of a node that is marked as replaced, makes `check_damage` name the folder
+    /// that its queues will be in.
+    pub(crate) fn note_set_aside(&self) -> std::io::Result<()> {
+        let dir = &self.base.config.node.data_dir;
+        let members = replaced_file::read(dir).map_err(std::io::Error::other)?;
+        if members.is_none() || self.base.topology().queues().next().is_none() {
+            return Ok(());
+        }
+        self.damage.note_loss(format!(
+            "any messages that this node accepted outside its cluster: they can be recovered from {}",
+            set_aside::next_folder(dir)?.display()
+        ))
+    }
+
     /// The reason why this node must refuse clients, if it is marked as replaced.
     ///
     /// # Errors
@@ -207,7 +221,7 @@ impl Formation {
         let (name, queues) = (self.base.name(), self.base.topology().queues().count());
         Ok(Some(format!(
             "{name} is a member of the cluster of {members}, with another disk, and has {queues} queues of its own here: \
-         leveret ctl forget_cluster_node {name} on a member first; then, on this node, reset and join_cluster to be a member again, \
+         leveret ctl forget_cluster_node {name} on a member first; then, on this node, reset and join_cluster to be a member again, which sets these data aside, \
          or force_standalone_boot to keep these data as a standalone node"
         )))
     }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::base::data_dir::replaced_file;
 use crate::membership::members::Membership;
+use crate::recovery::local_damage::Damage;
 use crate::replicas::mode::MemberPart;
 use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
@@ -30,6 +31,7 @@ pub struct Formation {
     queues: Arc<Queues>,
     definitions: Arc<Definitions>,
     storage: Arc<Storage>,
+    damage: Arc<Damage>,
     admin_lock: Arc<AdminLock>,
     membership: MemberPart<Membership>,
 }
@@ -40,6 +42,7 @@ impl Formation {
         queues: Arc<Queues>,
         definitions: Arc<Definitions>,
         storage: Arc<Storage>,
+        damage: Arc<Damage>,
         admin_lock: Arc<AdminLock>,
         membership: MemberPart<Membership>,
     ) -> Arc<Formation> {
@@ -49,6 +52,7 @@ impl Formation {
             queues,
             definitions,
             storage,
+            damage,
             admin_lock,
         })
     }

@@ -27,9 +27,22 @@ pub enum MembershipError {
     RemovesItself(String),
     #[error(
         "{0} is being removed, but {1}. Start those nodes, or run \
-         forget_cluster_node for each of them, which loses the messages that only they have"
+         forget_cluster_node --force for each of them, which loses the messages that only they have"
     )]
     RemovalBlocked(String, String),
+    #[error(
+        "nothing was changed, because the command would lose messages. {advice}, or repeat the \
+         command with --force. --dry-run has the details of these queues:{queues}"
+    )]
+    WouldLoseMessages {
+        advice: &'static str,
+        queues: String,
+    },
+    #[error(
+        "nothing was erased, because this node cannot count its messages before it has reached \
+         its cluster. Start the other nodes, or repeat the command with --force"
+    )]
+    UncountedMessages,
     #[error("{0} will be removed once {1} has joined. Start that node, or forget it too")]
     RemovalAwaitsJoin(String, String),
     #[error(

@@ -18,7 +18,8 @@ pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_clus
 
 impl Membership {
     /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
-    /// thread. Adds a sentence to `losses` for each group that loses messages.
+    /// thread. Adds a sentence to `losses` for each group that loses messages. If the node's
+    /// replicas would be given up, `may_give_up` is asked first, with the node's id.
     ///
     /// # Errors
     /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
@@ -26,9 +27,13 @@ impl Membership {
         &self,
         name: &str,
         timeout: Duration,
+        may_give_up: &dyn Fn(u64) -> Result<(), MembershipError>,
         losses: &mut Vec<String>,
     ) -> Result<(), MembershipError> {
         let (id, is_given_up) = self.prepare_forget(name)?;
+        if is_given_up {
+            may_give_up(id)?;
+        }
         let forget = Command::ForgetNode(ChangeNode { node: id });
         self.metadata.submit_and_wait(&forget)?;
         let until = leveret_host::now() + timeout;

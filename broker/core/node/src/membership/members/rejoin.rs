@@ -24,12 +24,12 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use super::admit::peers_of;
 use super::roster::Roster;
 use crate::Base;
+use crate::base::data_dir::set_aside::{FOLDER, copy_durably, folder, move_store, unused_number};
 use crate::base::data_dir::{Cause, DataDirError, forced_file, join_file, reset};
 use crate::recovery::local_damage::Damage;
 
 const FILE: &str = "cluster/rejoin";
 const FILE_BYTES_MAX: usize = 1 << 18;
-const FOLDER: &str = "set-aside";
 
 fn failed(data_dir: &Path, error: Cause) -> DataDirError {
     DataDirError::SetAside(data_dir.into(), error)
@@ -64,14 +64,8 @@ pub(super) async fn order(base: Arc<Base>, roster: Roster) {
     let _ = written.await;
 }
 
-fn folder(data_dir: &Path, number: u64) -> PathBuf {
-    data_dir.join(FOLDER).join(number.to_string())
-}
-
-fn write(data_dir: &Path, mut number: u64, roster: &Roster) -> io::Result<()> {
-    while RealDisk.kind(&folder(data_dir, number))?.is_some() {
-        number += 1;
-    }
+fn write(data_dir: &Path, now_ms: u64, roster: &Roster) -> io::Result<()> {
+    let number = unused_number(data_dir, now_ms)?;
     let mut bytes = [&number.to_le_bytes()[..], &roster.encode()].concat();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     RealDisk.create_dir_all(&data_dir.join("cluster"))?;
@@ -88,40 +82,6 @@ pub fn set_aside(data_dir: &Path) -> Result<(), DataDirError> {
     };
     let _lock = reset::lock(data_dir)?;
     order.move_store(data_dir).map_err(|e| failed(data_dir, e))
-}
-
-fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
-    const CHUNK_BYTES: u64 = 1 << 20;
-    let source = RealDisk.open_to_read(from)?;
-    small::remove_if_present(&RealDisk, to)?;
-    let (copy, length) = (RealDisk.create(to)?, source.len()?);
-    for offset in (0..length).step_by(CHUNK_BYTES as usize) {
-        let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
-        source.read_exact_at(&mut chunk, offset)?;
-        copy.write_all_at(&mut [io::IoSlice::new(&chunk)], offset)?;
-    }
-    copy.sync_data()
-}
-
-/// Moves the files of one folder, which may be a mount point.
-fn move_files(from: &Path, to: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
-    if RealDisk.kind(from)?.is_none() {
-        return Ok(());
-    }
-    RealDisk.create_dir_all(to)?;
-    for name in RealDisk.list(from)?.iter().filter(|name| is_own(name)) {
-        let (old, new) = (from.join(name), to.join(name));
-        match RealDisk.rename(&old, &new) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                copy_durably(&old, &new)?;
-                RealDisk.sync_dir(to)?;
-                RealDisk.remove(&old)?;
-            }
-            moved => moved?,
-        }
-    }
-    RealDisk.sync_dir(to)?;
-    RealDisk.sync_dir(from)
 }
 
 impl Order {
@@ -150,11 +110,7 @@ impl Order {
         let members: Vec<_> = self.roster.cluster.addresses().map(|(_, a)| a).collect();
         if disk.kind(&self.folder)?.is_none() {
             let partial = self.folder.with_extension("partial");
-            // The stored times count in the copy's queue time, which need not be the cluster's.
-            for part in reset::STORE.iter().chain(reset::CLOCK) {
-                let (from, to) = (data_dir.join(part.folder), partial.join(part.folder));
-                move_files(&from, &to, part.is_own)?;
-            }
+            move_store(data_dir, &partial)?;
             if let Some(identity) = &identity {
                 // The old data start as a new cluster of one, which cannot disturb this one.
                 let old = partial.join("cluster");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use leveret_cluster::GroupId;
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
-use leveret_queue::{EntryBuf, Location, Machine};
+use leveret_queue::{EntryBuf, Location, Machine, StoreError};
 use leveret_replication::relocate_segments;
 use leveret_storage::Record;
 
@@ -84,6 +84,42 @@ impl Reclaim for QueueGroup {
 
     fn compactable(&self) -> Option<&dyn Compactable> {
         Some(self)
+    }
+}
+
+/// Limit on exported bytes that wait in memory for the journal's writer.
+const UNSYNCED_BYTES_MAX: usize = 16 << 20;
+
+impl QueueGroup {
+    /// Copies the transient messages to the journal, where replay ignores them. Returns a
+    /// checkpoint of the queues that a restart would drop or shorten, or `None` if there are none.
+    pub(crate) fn export_transient(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.state.allow_blocking();
+        let state = &mut *self.state.lock_untimed();
+        let ids = state.machine.transient_queues();
+        if ids.is_empty() {
+            return Ok(None);
+        }
+        let (log, mut unsynced) = (&mut state.log, 0);
+        let failed = |error: leveret_storage::AppendError| StoreError(error.to_string());
+        let mut append = |entry: bytes::Bytes| {
+            if unsynced >= UNSYNCED_BYTES_MAX {
+                let journal = log.journal();
+                journal.wait_durable(journal.end()).map_err(failed)?;
+                unsynced = 0;
+            }
+            unsynced += entry.len();
+            Ok(Location(log.append(entry, false).map_err(failed)?.to_u64()))
+        };
+        let states = state
+            .machine
+            .export_together(&ids, &*self.store, &mut append)?;
+        let mut encoded = leveret_queue::checkpoint::encode(&Vec::from_iter(states));
+        state
+            .machine
+            .notes_with_exports(&ids)
+            .append_section(&mut encoded);
+        Ok(Some(encoded))
     }
 }
 

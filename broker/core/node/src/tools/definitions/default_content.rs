@@ -68,38 +68,47 @@ impl Definitions {
     /// Whether the metadata are empty, or are exactly the configured or the built-in default user
     /// and virtual host. Erasing such a node loses nothing.
     pub(crate) fn has_only_default_content(&self) -> bool {
-        let (built_in, access) = (DefaultContent::default(), &self.base.config.access);
+        let access = &self.base.config.access;
         let configured = self.default_content().unwrap_or_default();
         let topology = self.base.topology();
-        let snapshot = topology.snapshot();
-        let matches = |user: &str, password: &str, commands: Vec<Command>| {
-            let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
-                return false;
-            };
-            // The salt is random, so take the stored hash.
-            let put_user = Command::PutUser(PutUser {
-                name: user.name.clone(),
-                password: Some(user.password.clone()),
-                tags: Some(user.tags.clone()),
-                must_be_new: false,
-                must_exist: false,
-            });
-            let others = commands
-                .iter()
-                .filter(|command| !matches!(command, Command::PutUser(_)));
-            let mut expected = Topology::new();
-            let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
-            commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
-                && expected.snapshot() == snapshot
-        };
-        snapshot == Topology::new().snapshot()
-            || matches(&access.default_user, &access.default_pass, configured)
-            || matches(
-                &built_in.user,
-                &built_in.password,
-                built_in.default_commands([0; 4]),
+        is_built_in(&topology)
+            || is_made_by(
+                &topology,
+                &access.default_user,
+                &access.default_pass,
+                &configured,
             )
     }
+}
+
+/// Whether the metadata are empty, or are those of a node that has started without a configuration.
+pub(crate) fn is_built_in(topology: &Topology) -> bool {
+    let built_in = DefaultContent::default();
+    let commands = built_in.default_commands([0; 4]);
+    topology.snapshot() == Topology::new().snapshot()
+        || is_made_by(topology, &built_in.user, &built_in.password, &commands)
+}
+
+/// Whether the metadata are exactly those of `commands`, with one user who has this password.
+fn is_made_by(topology: &Topology, user: &str, password: &str, commands: &[Command]) -> bool {
+    let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
+        return false;
+    };
+    // The salt is random, so take the stored hash.
+    let put_user = Command::PutUser(PutUser {
+        name: user.name.clone(),
+        password: Some(user.password.clone()),
+        tags: Some(user.tags.clone()),
+        must_be_new: false,
+        must_exist: false,
+    });
+    let others = commands
+        .iter()
+        .filter(|command| !matches!(command, Command::PutUser(_)));
+    let mut expected = Topology::new();
+    let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
+    commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
+        && expected.snapshot() == topology.snapshot()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Imports definitions in RabbitMQ's JSON format, at startup and on an operator's request.
 
 mod batch;
-mod default_content;
+pub(crate) mod default_content;
 pub(crate) mod files;
 
 use std::collections::BTreeMap;

@@ -61,6 +61,7 @@ impl Node {
             queues.clone(),
             definitions.clone(),
             storage.clone(),
+            damage.clone(),
             admin_lock.clone(),
             membership(),
         );

@@ -66,7 +66,20 @@ uses_leveret_data() {
     is_mounted_by_user "$leveret_data" && ! is_mounted_by_user "$rabbitmq_data"
 }
 
-if ! cmp -s "$leveret_etc/leveret.conf" "$shipped_conf" || [ "$(ls "$leveret_etc")" != leveret.conf ]; then
+# Only the files that `leveret server` reads count. Others, such as certificates, suit either configuration.
+is_customised() {
+    for file in "$leveret_etc"/conf.d/*.conf "$leveret_etc/advanced.config"; do
+        [ -f "$file" ] && return 0
+    done
+    ! cmp -s "$leveret_etc/leveret.conf" "$shipped_conf"
+}
+
+if is_customised; then
+    if [ ! -d "$leveret_data/journal" ] && is_mounted_by_user "$rabbitmq_data" && ! is_mounted_by_user "$leveret_data"; then
+        echo "error: $leveret_etc is customised, so the data would be in $leveret_data, outside the volume at $rabbitmq_data." \
+            "Put the configuration into /etc/rabbitmq, or mount a volume at $leveret_data" >&2
+        exit 1
+    fi
     echo "$leveret_etc is customised: starting with its configuration and the data in $leveret_data; /etc/rabbitmq is not read" >&2
     exec leveret server --config "$leveret_etc/leveret.conf" --data-dir "$leveret_data"
 fi

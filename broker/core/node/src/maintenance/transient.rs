@@ -1,0 +1,141 @@
+//! Keeps a standalone node's transient data over the restarts with which it grows into a cluster.
+//!
+//! A node cannot know at a stop what its next configuration will be. So after its last checkpoint
+//! it copies the transient messages to the journal, and lists them in the checkpoint `transient`.
+//! The next start uses that file only if the node is growing, and removes it in any case.
+//!
+//! The file's data are `had_cookie u8`, and then for each group `id u32 LE, length u32 LE` and a
+//! checkpoint of the queues that differ from the group's own checkpoint.
+
+use std::error::Error;
+
+use leveret_bytes::internal::DataFeature;
+use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
+use leveret_config::internal::Configuration;
+use leveret_queue::Machine;
+use leveret_storage::checkpoint::{self, Covers};
+use litemap::LiteMap;
+
+use crate::base::data_dir::replaced_file;
+use crate::{Base, Queues};
+
+const NAME: &str = "transient";
+/// Limit on the copied bytes, which bounds the delay of a stop.
+const BYTES_MAX: u64 = 256 << 20;
+
+/// Saves the transient data. Call between the last checkpoint and the close of the store, so that
+/// no segment with copies is removed.
+pub(super) fn save(base: &Base, queues: &Queues) -> Result<(), Box<dyn Error>> {
+    if !DataFeature::SavedTransients.is_on(base) {
+        return Ok(());
+    }
+    let (journal, groups) = (base.store().journal(), queues.groups());
+    let sizes = groups
+        .iter()
+        .map(|group| group.lock_machine().unjournaled_bytes());
+    let bytes: u64 = sizes.sum();
+    // Empty non-durable queues are not worth a file, and must not make a new node count as used.
+    if bytes == 0
+        && !groups
+            .iter()
+            .any(|group| has_kept_messages(&group.lock_machine()))
+    {
+        return Ok(());
+    }
+    if bytes > BYTES_MAX {
+        return Err(format!("they exceed {} MiB", BYTES_MAX >> 20).into());
+    }
+    // The journal takes space in whole segments. A stop must not cause a disk alarm.
+    let needed =
+        bytes + base.config.journal.segment_size_bytes + base.alarms().limits().disk_bytes();
+    if bytes > 0 && (journal.is_starved() || journal.space()?.available_bytes < needed) {
+        return Err("the disk is too full".into());
+    }
+    let mut data = vec![u8::from(base.config.cluster.cookie_file.is_some())];
+    for (id, group) in (1u32..).zip(groups) {
+        if let Some(state) = group.export_transient().map_err(|error| error.0)? {
+            data.extend(id.to_le_bytes());
+            data.extend(u32::try_from(state.len())?.to_le_bytes());
+            data.extend(state);
+        }
+    }
+    let covers = Covers {
+        journal: journal.uuid(),
+        location: journal.end(),
+        group: METADATA_GROUP,
+        index: 0,
+        term: 0,
+    };
+    journal.wait_durable(covers.location)?;
+    let (disk, dir) = base.store().checkpoint_dir();
+    Ok(checkpoint::write(disk, dir, NAME, &covers, &data)?)
+}
+
+/// Whether a non-durable queue has messages. Those that an earlier start has kept are journaled.
+fn has_kept_messages(machine: &Machine) -> bool {
+    let mut transient = machine.queues().filter(|queue| !queue.settings().durable);
+    transient.any(|queue| queue.depth().ready + queue.depth().unacked > 0)
+}
+
+/// Whether this start is a step into a cluster, and not an ordinary restart.
+fn is_growing(config: &Configuration, had_cookie: bool) -> bool {
+    let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
+    let is_replaced = matches!(replaced_file::read(&config.node.data_dir), Ok(Some(_)));
+    config.cluster.cookie_file.is_some() && (!had_cookie || has_peers || is_replaced)
+}
+
+/// Gives the saved queues to the replayed `machines` if the node is growing, and removes the file.
+/// Returns whether it has. The caller must then keep the non-durable objects, and write a
+/// checkpoint before the queues change.
+pub(crate) fn restore(
+    config: &Configuration,
+    store: &LogStore,
+    is_clean: bool,
+    machines: &mut LiteMap<GroupId, Machine>,
+) -> Result<bool, checkpoint::CheckpointError> {
+    let (disk, dir) = store.checkpoint_dir();
+    let Some(saved) = checkpoint::read(disk, dir, NAME).transpose() else {
+        return Ok(false);
+    };
+    checkpoint::remove(disk, dir, NAME)?;
+    // An unreadable file loses no more than any restart does.
+    let saved = saved
+        .ok()
+        .filter(|saved| is_clean && saved.covers.journal == store.journal().uuid());
+    let Some((had_cookie, data)) = saved.as_ref().and_then(|saved| saved.data.split_first()) else {
+        return Ok(false);
+    };
+    let Some(groups) = is_growing(config, *had_cookie != 0)
+        .then(|| decode(data))
+        .flatten()
+    else {
+        return Ok(false);
+    };
+    for (id, (queues, mut sections)) in groups {
+        if let Some(machine) = machines.get_mut(&id) {
+            machine.restore_notes(&mut sections);
+            for (queue, state) in queues {
+                machine.restore(queue, state);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// A group's saved queues, and its notes.
+type Saved = (
+    Vec<(leveret_queue::QueueId, leveret_queue::QueueState)>,
+    leveret_queue::checkpoint::Sections,
+);
+
+fn decode(mut data: &[u8]) -> Option<Vec<(GroupId, Saved)>> {
+    let mut groups = Vec::new();
+    while let Some((id, rest)) = data.split_first_chunk() {
+        let (length, rest) = rest.split_first_chunk()?;
+        let (state, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let saved = leveret_queue::checkpoint::decode_whole(state, &mut |_| None).ok()?;
+        groups.push((u32::from_le_bytes(*id), saved));
+        data = rest;
+    }
+    Some(groups)
+}

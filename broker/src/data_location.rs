@@ -1,0 +1,148 @@
+//! Keeps a node from starting empty beside its data.
+//!
+//! The default data directory depends on the node's name, on the package and on the image's
+//! volumes, which all change without a thought for the data. So a start that finds no store looks
+//! in the other default places first. A directory that the operator has named is used as it is.
+
+#![allow(clippy::disallowed_methods, reason = "only in a real process")]
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use leveret_node::data_dir::reset;
+use leveret_node::is_unused_store;
+
+/// The data directory of the package `leveret`, and one of the image's volumes.
+const PACKAGE_DIR: &str = "var/lib/leveret";
+/// The home of `rabbitmq-server`, and the image's other volume.
+const RABBITMQ_DIR: &str = "var/lib/rabbitmq";
+/// The files of RabbitMQ's own stores, which must stay where RabbitMQ looks for them.
+const RABBITMQ_FILES: &[&str] = &[
+    "schema.DAT",
+    "coordination",
+    "msg_stores",
+    "quorum",
+    "stream",
+];
+
+/// A system directory. `SYS_PREFIX` precedes it, as in RabbitMQ's scripts.
+fn system_dir(below_root: &str) -> PathBuf {
+    let prefix = std::env::var_os("SYS_PREFIX").filter(|prefix| !prefix.is_empty());
+    PathBuf::from(prefix.unwrap_or_else(|| "/".into())).join(below_root)
+}
+
+/// Whether a node has run in `dir`. The journal's folder outlasts a reset.
+fn is_established(dir: &Path) -> bool {
+    !matches!(dir.join("journal").try_exists(), Ok(false))
+}
+
+/// The directories with a used store in the default places and in `base`. A volume may have moved from
+/// one of these places to another.
+fn stores(base: Option<&Path>) -> BTreeSet<PathBuf> {
+    let volumes = [PACKAGE_DIR, RABBITMQ_DIR].map(system_dir);
+    let mut bases = Vec::from_iter(volumes.iter().map(|volume| volume.join("mnesia")));
+    bases.extend(base.map(Path::to_owned));
+    let entries = bases.iter().flat_map(fs::read_dir).flatten().flatten();
+    let nodes = Vec::from_iter(entries.map(|entry| entry.path()));
+    let dirs = volumes.into_iter().chain(bases).chain(nodes);
+    dirs.filter(|dir| reset::has_store(dir).unwrap_or(false) && !is_unused_store(dir))
+        .collect()
+}
+
+fn is_in_use(dir: &Path) -> bool {
+    reset::check_unlocked(dir).is_err()
+}
+
+fn refusal(dir: &Path, found: &BTreeSet<PathBuf>, advice: &str) -> String {
+    let found = Vec::from_iter(found.iter().map(|dir| dir.display().to_string()));
+    format!(
+        "the node was not started, because it would be empty: {} has no data, but there are data \
+         in {}. {advice}",
+        dir.display(),
+        found.join(", ")
+    )
+}
+
+/// Checks the data directory of `leveret server`, if it is that of the package and the image.
+///
+/// # Errors
+/// The directory is empty, and another default place has data.
+pub(crate) fn check_package_dir(dir: &Path) -> Result<(), String> {
+    if dir != system_dir(PACKAGE_DIR) || is_established(dir) {
+        return Ok(());
+    }
+    let mut found = stores(None);
+    found.retain(|other| !is_in_use(other));
+    if found.is_empty() {
+        return Ok(());
+    }
+    let advice = "To keep them, start the node as before: in the image, configure it in \
+        /etc/rabbitmq and leave /etc/leveret/leveret.conf unchanged. To start empty, move them to \
+        another place";
+    Err(refusal(dir, &found, advice))
+}
+
+/// Prepares the directory that `rabbitmq-server` derives from the node's name. It takes over the
+/// data that a standalone node has left under another host name, and then returns a line for the
+/// log.
+///
+/// # Errors
+/// The directory is empty, and there are data that the node cannot take over.
+pub(crate) fn prepare_named_dir(dir: &Path) -> Result<Option<String>, String> {
+    if is_established(dir) {
+        return Ok(None);
+    }
+    let mut found = stores(dir.parent());
+    // Several nodes may run on one host, under names that differ before the `@`.
+    found.retain(|other| differs_in_host(other, dir) || !is_in_use(other));
+    let Some(old) = found.first() else {
+        return Ok(None);
+    };
+    let mut advice = "To use them, give the node its earlier host name or RABBITMQ_NODENAME, or \
+        name their directory in RABBITMQ_MNESIA_DIR. To start empty, move them to another place, \
+        or name a new directory in RABBITMQ_MNESIA_DIR"
+        .to_owned();
+    if found.len() == 1 && may_take_over(old, dir) {
+        match rename_durably(old, dir) {
+            Ok(()) => {
+                return Ok(Some(format!(
+                    "the node's host name has changed; its data have moved from {} to {}",
+                    old.display(),
+                    dir.display()
+                )));
+            }
+            Err(error) => advice = format!("They cannot be moved: {error}. {advice}"),
+        }
+    }
+    Err(refusal(dir, &found, &advice))
+}
+
+/// The parts of a directory's name before and after the `@`.
+fn name_and_host(dir: &Path) -> Option<(&str, &str)> {
+    dir.file_name()?.to_str()?.split_once('@')
+}
+
+/// Whether two directories are those of one node name on two hosts.
+fn differs_in_host(one: &Path, other: &Path) -> bool {
+    let names = name_and_host(one).zip(name_and_host(other));
+    one.parent() == other.parent() && names.is_some_and(|(one, other)| one.0 == other.0)
+}
+
+fn may_take_over(old: &Path, new: &Path) -> bool {
+    // An operator renames `rabbit@host` to `rabbit@host.old` in order not to use it.
+    let hosts = name_and_host(old).zip(name_and_host(new));
+    let is_copy = hosts.is_some_and(|((_, old), (_, new))| old.starts_with(new));
+    differs_in_host(old, new)
+        && !is_copy
+        && !is_in_use(old)
+        // A member's peers know it by its name.
+        && !old.join("cluster/identity").exists()
+        && !RABBITMQ_FILES.iter().any(|name| old.join(name).exists())
+}
+
+fn rename_durably(old: &Path, new: &Path) -> std::io::Result<()> {
+    fs::rename(old, new)?;
+    new.parent()
+        .map_or(Ok(()), |base| fs::File::open(base)?.sync_all())
+}
