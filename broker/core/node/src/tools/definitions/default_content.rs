@@ -68,47 +68,57 @@ impl Definitions {
     /// Whether the metadata are empty, or are exactly the configured or the built-in default user
     /// and virtual host. Erasing such a node loses nothing.
     pub(crate) fn has_only_default_content(&self) -> bool {
-        let (built_in, access) = (DefaultContent::default(), &self.base.config.access);
+        let access = &self.base.config.access;
         let configured = self.default_content().unwrap_or_default();
         let topology = self.base.topology();
-        let snapshot = topology.snapshot();
-        // A standalone node records its version, whatever its content is.
-        let empty = || {
-            let mut empty = Topology::new();
-            if let Some(version) = topology.standalone_version() {
-                // An empty topology refuses no version.
-                let _ = Command::SetStandaloneVersion(version).apply(&mut empty, 0);
-            }
-            empty
-        };
-        let matches = |user: &str, password: &str, commands: Vec<Command>| {
-            let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
-                return false;
-            };
-            // The salt is random, so take the stored hash.
-            let put_user = Command::PutUser(PutUser {
-                name: user.name.clone(),
-                password: Some(user.password.clone()),
-                tags: Some(user.tags.clone()),
-                must_be_new: false,
-                must_exist: false,
-            });
-            let others = commands
-                .iter()
-                .filter(|command| !matches!(command, Command::PutUser(_)));
-            let mut expected = empty();
-            let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
-            commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
-                && expected.snapshot() == snapshot
-        };
-        snapshot == empty().snapshot()
-            || matches(&access.default_user, &access.default_pass, configured)
-            || matches(
-                &built_in.user,
-                &built_in.password,
-                built_in.default_commands([0; 4]),
+        is_built_in(&topology)
+            || is_made_by(
+                &topology,
+                &access.default_user,
+                &access.default_pass,
+                &configured,
             )
     }
+}
+
+/// Whether the metadata are empty, or are those of a node that has started without a configuration.
+pub(crate) fn is_built_in(topology: &Topology) -> bool {
+    let built_in = DefaultContent::default();
+    let commands = built_in.default_commands([0; 4]);
+    topology.snapshot() == emptied(topology).snapshot()
+        || is_made_by(topology, &built_in.user, &built_in.password, &commands)
+}
+
+/// Empty metadata with the version of `topology`, which a standalone node records in any case.
+fn emptied(topology: &Topology) -> Topology {
+    let mut empty = Topology::new();
+    if let Some(version) = topology.standalone_version() {
+        // An empty topology refuses no version.
+        let _ = Command::SetStandaloneVersion(version).apply(&mut empty, 0);
+    }
+    empty
+}
+
+/// Whether the metadata are exactly those of `commands`, with one user who has this password.
+fn is_made_by(topology: &Topology, user: &str, password: &str, commands: &[Command]) -> bool {
+    let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
+        return false;
+    };
+    // The salt is random, so take the stored hash.
+    let put_user = Command::PutUser(PutUser {
+        name: user.name.clone(),
+        password: Some(user.password.clone()),
+        tags: Some(user.tags.clone()),
+        must_be_new: false,
+        must_exist: false,
+    });
+    let others = commands
+        .iter()
+        .filter(|command| !matches!(command, Command::PutUser(_)));
+    let mut expected = emptied(topology);
+    let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
+    commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
+        && expected.snapshot() == topology.snapshot()
 }
 
 #[cfg(test)]
