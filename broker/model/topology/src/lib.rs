@@ -82,9 +82,9 @@ pub use compat::{Command, ImportPlan, ImportStep, plan_import};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, OMITTED_FIELD, RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections,
-    arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
-    keep_passwords, loses_password, table_from_json,
+    DefinitionsError, Exported, ImportOptions, OMITTED_FIELD, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
+    Sections, arguments_from_json, arguments_to_json, definitions_text, hide_exported,
+    hide_passwords, keep_passwords, loses_password, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
