@@ -17,6 +17,7 @@ import stored_bounds
 import stored_calls
 import stored_delays
 import stored_history
+import stored_kept
 import stored_message_keys
 import stored_moves
 import stored_mqtt
@@ -38,7 +39,7 @@ from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7", "v7-keys", "v7-0.4.0", "v8", "v8-0.5.0", "v9"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7", "v7-keys", "v7-0.4.0", "v8", "v8-0.5.0", "v9", "v9-0.6.0", "v10"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -254,6 +255,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     stored_history.check(nodes, expected.get("histories", []))
     stored_routing_keys.check(nodes, expected.get("hidden_routing_keys", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
+    stored_kept.check(nodes, expected.get("kept_messages", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     stored_rabbitmq_43.check(nodes, expected.get("rabbitmq_43_queues", []))
     if "deduplication_keys" in expected:
@@ -271,12 +273,12 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     nodes.start()
     check_definitions(nodes, expected)
     channel = nodes.connect(0).channel()
-    check_new_messages(channel, expected, ids, counts_overhead=version.startswith("v9"))
+    check_new_messages(channel, expected, ids, counts_overhead=VERSIONS.index(version) >= VERSIONS.index("v9"))
     check_expiry(channel, expected)
     channel.wire.close()
 
 
-@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0"])
+@pytest.mark.parametrize("version", ["v6-0.3.0", "v7-0.4.0", "v8-0.5.0", "v9-0.6.0"])
 def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path, version):
     binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
     expected = json.loads((DATA / version / "standalone-stopped.json").read_text())

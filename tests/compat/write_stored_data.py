@@ -29,6 +29,7 @@ import stored_bounds
 import stored_calls
 import stored_delays
 import stored_history
+import stored_kept
 import stored_message_keys
 import stored_moves
 import stored_mqtt
@@ -397,6 +398,7 @@ class Writer:
         stored_rabbitmq_43.write(self.nodes, KEYS[1])
         stored_history.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_kept.write(self.nodes, KEYS[1])
         stored_routing_keys.write(self.nodes, KEYS[1])
         stored_restore.write(self.nodes)
         stored_calls.write(self.nodes, KEYS[1])
@@ -445,6 +447,7 @@ class Writer:
             "moved_queues": KEYS,
             "histories": KEYS,
             "paused_queues": KEYS,
+            "kept_messages": KEYS,
             "call_views": KEYS,
             "bounded_queues": [] if self.clustered else KEYS,
             "queues_with_notes": KEYS,
@@ -496,6 +499,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         stored_rabbitmq_43.write(nodes, KEYS[0])
         stored_history.write(nodes, KEYS[0])
         stored_pause.write(nodes, KEYS[0])
+        stored_kept.write(nodes, KEYS[0])
         stored_routing_keys.write(nodes, KEYS[0])
         stored_calls.write(nodes, KEYS[0])
         if count == 1:

@@ -192,20 +192,15 @@ features! {
         RestoredOffsets = 10,
         /// A policy applies to a queue although it has keys that the queue's type does not support.
         PartialPolicies = 10,
-        /// The condition of a queue's deletion is checked at the entry that closes the queue.
-        ConditionalDeletes = 10,
         /// A stored session without an expiry stays while it has messages.
         KeptSessions = 10,
         /// A full store of retained messages refuses a publish, and keeps the topic's older message.
         RefusedRetains = 10,
-        /// A persistent message is stored although a transient one had its deduplication key.
-        PersistentResends = 10,
-        /// A stream refuses a new name beyond its bound of stored offsets and sequences.
+        /// A stream refuses a new name beyond its bound of stored offsets and sequences, and records
+        /// the ids that a publisher has skipped.
         RefusedReferences = 10,
         /// An auto-delete delayed exchange stays until its messages are due.
         AwaitedDelays = 10,
-        /// A will, an event or a history copy above the routing budget is kept, and continues.
-        ContinuedRoutes = 10,
         /// A new queue avoids the groups whose majority is on drained nodes.
         UndrainedPlacement = 10,
         /// One command creates a virtual host and its default limits.

@@ -11,7 +11,7 @@ app = Celery("celery_project", broker=os.environ["BROKERS"].split())
 
 
 @app.task(name="record")
-def record(number):
+def record(number: int) -> None:
     time.sleep(0.02)
     (Path(os.environ["RECORDS"]) / str(number)).touch()
 

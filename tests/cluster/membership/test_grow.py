@@ -12,8 +12,9 @@ import pika
 import pytest
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, wait_for_voters
 from harness.logins import running
+from harness.mqtt_wire import MqttWire
 from harness.options import kind
-from harness.servers import serves
+from harness.servers import free_port, serves
 from test_nodes import PERSISTENT, connect, until
 from test_reset import fill, keeps, lacks
 
@@ -229,6 +230,17 @@ def test_node_starts_after_a_crash_with_the_transient_messages_that_it_had_kept(
     assert lacks(one, "transient") and keeps(one, "durable") and keeps(one, "later")
 
 
+def test_node_with_retained_messages_does_not_join(trio):
+    one, two, _ = trio.nodes
+    two.ports = {"mqtt": free_port()}
+    two.settings["mqtt.listeners.tcp.default"] = f"{two.host}:{two.ports['mqtt']}"
+    start(one, two)
+    client = MqttWire(two, "sensor")
+    client.publish("state", b"on", retain=True)
+    client.leave()
+    assert "this node has retained MQTT messages" in ctl(two, "join_cluster", address(trio), code=69)
+
+
 def test_data_of_two_nodes_are_neither_merged_nor_erased(trio):
     one, two, three = trio.nodes
     start(one, two)
@@ -240,7 +252,7 @@ def test_data_of_two_nodes_are_neither_merged_nor_erased(trio):
         refusal = f"there are other data on {name_of(other)}"
         until(lambda node=node, refusal=refusal: refusal in ctl(node, "cluster_status", code=None), "no refusal")
         assert is_standalone(node) and not serves(node.port)
-    ctl(two, "reset", "--force")
+    ctl(two, "reset")
     ctl(two, "start_app")
     wait_for_voters(two, 3)
     assert keeps(two, "first") and lacks(two, "second")

@@ -79,7 +79,7 @@ def test_what_clients_left_while_nobody_could_tell_it_is_an_operators_to_give_up
     joined.wait_serving()
     assert keeps(joined, "left")
     ctl(joined, "stop_app")
-    ctl(joined, "reset", "--force")
+    ctl(joined, "reset")
     ctl(joined, "join_cluster", f"{name_of(one)}:{cluster.ports[0]}")
     wait_for_voters(one, 4)
     until(lambda: serves(joined.port), "the node does not serve again")

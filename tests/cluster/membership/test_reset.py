@@ -121,7 +121,7 @@ def test_a_node_whose_program_was_replaced_begins_anew(pytestconfig, launch, tmp
     os.unlink(node.binary)
     shutil.copy(program, node.binary)
     ctl(node, "stop_app")
-    ctl(node, "reset", "--force")
+    ctl(node, "reset")
     assert "is not running" in ctl(node, "is_running")
     ctl(node, "start_app")
     assert serves(node)
@@ -138,9 +138,9 @@ def test_a_node_that_is_reset_has_nothing_and_waits_to_be_started(alone, tmp_pat
     assert "stop_app" in ctl(node, "reset", code=64)
     assert "stop_app" in ctl(node, "force_reset", code=64)
     ctl(node, "add_vhost", "v")
-    for words in (["reset", "--force"], ["force_reset"], ["reset"]):
+    for verb in ("reset", "force_reset", "reset"):
         ctl(node, "stop_app")
-        ctl(node, *words)
+        ctl(node, verb)
         # As before, nobody is served.
         assert "is not running" in ctl(node, "is_running")
         assert not serves(node)
@@ -158,23 +158,11 @@ def test_a_node_that_is_reset_has_nothing_and_waits_to_be_started(alone, tmp_pat
     assert keeps(node, "q")
 
 
-def test_reset_refuses_while_it_would_lose_messages(alone):
-    ctl(alone, "stop_app")
-    for verb in "reset", "force_reset":
-        refusal = ctl(alone, verb, code=69)
-        assert "--force" in refusal and "queue 'q' in vhost '/'" in refusal
-    ctl(alone, "start_app")
-    assert keeps(alone, "q")
-    for words in ["purge_queue", "q"], ["stop_app"], ["reset"], ["start_app"]:
-        ctl(alone, *words)
-    assert lacks(alone, "q")
-
-
 def test_a_node_that_is_killed_before_its_data_are_gone_comes_up_empty(alone):
     node, ordered = alone, alone.data_dir / "reset"
     for _ in range(ATTEMPTS):
         ctl(node, "stop_app")
-        asked = Asked(node, "force_reset", "--force")
+        asked = Asked(node, "force_reset")
         # The file may have been there between two looks only.
         until(lambda asked=asked: ordered.exists() or asked.said is not None, "nothing says that the data are to go")
         node.kill()
@@ -268,18 +256,10 @@ def test_a_node_that_was_reset_by_force_is_let_in_when_the_others_have_forgotten
 def test_all_nodes_are_reset_and_begin_anew(cluster):
     """What Kolla-Ansible does."""
     fill(cluster.nodes[0], "q")
-    for node in cluster.nodes:
-        ctl(node, "stop_app")
-    # The resets may run at once, so the first must not count on the others.
-    assert "queue 'q'" in ctl(cluster.nodes[0], "force_reset", code=69)
-    for node in cluster.nodes:
-        ctl(node, "start_app")
-    for command in (["force_reset", "--force"], ["reset", "--force"], ["force_reset"]):
-        if "--force" not in command:
-            ctl(cluster.nodes[0], "purge_queue", "q")
-        for words in (["stop_app"], command, ["start_app"]):
+    for verb in ("force_reset", "reset"):
+        for words in ("stop_app", verb, "start_app"):
             for node in cluster.nodes:
-                ctl(node, *words)
+                ctl(node, words)
         until(lambda: members(cluster.nodes[0]) == all_of(cluster.nodes), "they are no cluster again")
         for node in cluster.nodes:
             assert lacks(node, "q") and serves(node)

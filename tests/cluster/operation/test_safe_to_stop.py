@@ -140,8 +140,6 @@ def test_dry_runs_name_the_queues_that_lose_messages_with_a_node(cluster_of):
     ctl(e, "check_mirrors")
     assert predicted(e, "forget_cluster_node", name_of(a)) == predicted(a, "reset") == {}
     assert predicted(a, "force_reset") == {"single": ("all", 1)}
-    ctl(a, "stop_app")
-    assert "queue 'single'" in ctl(a, "force_reset", code=69)
     assert "hears a majority" in ctl(c, "force_standalone_boot", "--dry-run", code=69)
 
     a.kill()
@@ -156,6 +154,5 @@ def test_dry_runs_name_the_queues_that_lose_messages_with_a_node(cluster_of):
     until(lambda: len(status(e)["running_nodes"]) == 2, "the majority is lost")
     expected = {"single": ("all", None), "jobs": ("all", 2), "replies": ("all", 3), "everywhere": ("unreplicated", 4)}
     assert predicted(e, "force_standalone_boot") == expected
-    assert "queue 'single'" in ctl(e, "force_standalone_boot", code=69)
     c.kill()
     e.kill()

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 
 import pytest
 from harness import management
@@ -83,6 +84,18 @@ def test_stuck_letters_outlast_their_policy(node, name):
     until(lambda: "the queue has no dead-letter exchange" in ctl(node, "doctor", code=None), "doctor names the cause")
     ctl(node, *policy)
     assert release(node, name) == [0, 1, 2]
+
+
+def test_replay_returns_stuck_letters_to_their_queue(node, name):
+    channel = channel_of(node)
+    source(channel, name)
+    send(channel, "", name, range(3))
+    reject(channel, name, 3)
+    wait_for(node, name, "messages_dlx", 3)
+    subprocess.run([node.binary, "messages", "replay", name, "--data-dir", node.data_dir], check=True, timeout=30)
+    wait_for(node, name, "messages_dlx", 0)
+    assert receive(node, name, 3) == [0, 1, 2]
+    assert release(node, name) == []
 
 
 def test_cycle_keeps_its_message(node, name):

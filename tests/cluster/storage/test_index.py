@@ -164,8 +164,8 @@ def test_index_files_are_backed_up_and_reset(launch, tmp_path):
         queues, turns = fill_index_files([node])
         node.restart()
         run(node, "backup", tmp_path / "backup")
-        for words in (["stop_app"], ["reset", "--force"], ["start_app"]):
-            ctl(node, *words)
+        for verb in ("stop_app", "reset", "start_app"):
+            ctl(node, verb)
         node.wait_serving()
         assert not files(node, "index-*") and not list((node.data_dir / "journal").glob("*.locator"))
         run(node, "restore", tmp_path / "backup")

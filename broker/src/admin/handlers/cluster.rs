@@ -17,19 +17,16 @@ fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-fn on_loss(request: &Request) -> OnLoss {
-    if request.flag("force") {
-        OnLoss::Proceed
-    } else {
-        OnLoss::Refuse
-    }
-}
-
 /// `forget_cluster_node NODE`.
 pub fn forget(node: &Node, request: &Request) -> Result {
     let name = to_forget(request)?;
     let mut lines = Vec::new();
-    match node.admin().forget(name, on_loss(request), &mut lines) {
+    let on_loss = if request.flag("force") {
+        OnLoss::Proceed
+    } else {
+        OnLoss::Refuse
+    };
+    match node.admin().forget(name, on_loss, &mut lines) {
         Ok(()) if lines.is_empty() => Ok(Output::Done.into()),
         Ok(()) => Ok(Output::Message(lines.join("\n")).into()),
         Err(reason) => Err(refused(
@@ -59,18 +56,14 @@ pub fn join(node: &Node, request: &Request) -> Result {
 }
 
 /// `force_standalone_boot`: restarts the process as a cluster of one.
-pub fn force_standalone(node: &Node, request: &Request) -> Result {
-    node.admin()
-        .force_standalone(on_loss(request))
-        .map_err(failure)?;
+pub fn force_standalone(node: &Node) -> Result {
+    node.admin().force_standalone().map_err(failure)?;
     Ok(Handled::stopping())
 }
 
 /// `reset` if `leave_cluster`, otherwise `force_reset`: deletes all data and restarts the process.
-pub fn reset(node: &Node, request: &Request, leave_cluster: bool) -> Result {
-    node.admin()
-        .reset(leave_cluster, on_loss(request))
-        .map_err(failure)?;
+pub fn reset(node: &Node, leave_cluster: bool) -> Result {
+    node.admin().reset(leave_cluster).map_err(failure)?;
     Ok(Handled::stopping())
 }
 

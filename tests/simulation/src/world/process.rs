@@ -38,7 +38,7 @@ const STOP_TIMEOUT_MS: u64 = 90_000;
 /// The setting by which a plan turns on the HTTP API.
 pub(crate) const HTTP_IP: &str = "management.tcp.ip";
 const NODE_LIST: &str = "cluster_formation.classic_config.nodes";
-const SETTINGS: [(&str, &str); 10] = [
+const SETTINGS: [(&str, &str); 11] = [
     ("leveret.data_dir", DATA_DIR),
     ("leveret.busy_poll", "false"),
     ("listeners.tcp.default", "0.0.0.0:5672"),

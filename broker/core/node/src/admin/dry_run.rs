@@ -175,11 +175,6 @@ impl DryRun<'_> {
         let views = cluster.majorities.survey(SURVEY_TIMEOUT, |_| true);
         let mut survivors = cluster.detector.up_nodes();
         survivors.remove(&node);
-        if node == cluster.groups.id() {
-            // Deployment tools stop all nodes and then reset them at once, so no node may count on
-            // a stopped peer.
-            survivors.retain(|peer| !cluster.holders.is_drained_node(*peer));
-        }
         let views = views.iter().filter(|view| view.has_voter(node));
         let affected = views.filter_map(|view| Some((view.id, (extent(view, &survivors)?, view))));
         let affected = BTreeMap::from_iter(affected);

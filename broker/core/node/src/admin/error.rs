@@ -35,7 +35,7 @@ pub enum AdminError {
     /// The node cannot leave its cluster, because it is still starting for this reason.
     #[error(
         "the cluster cannot remove this node, so nothing was erased: {0}. To erase it anyway, run \
-         force_reset --force, and then forget_cluster_node on another node"
+         force_reset, and then forget_cluster_node on another node"
     )]
     CannotLeave(String),
     /// This many clients did not disconnect in time.

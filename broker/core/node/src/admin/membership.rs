@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::dry_run::{DryRun, Extent, QueueLoss};
+use super::dry_run::{DryRun, Extent};
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::base::data_dir::{DataDirError, is_member_dir, reset};
@@ -17,7 +17,7 @@ const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the cluster to remove this node.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a change of membership does if it would lose messages.
+/// What the removal of a node does if it would lose messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnLoss {
     /// It changes nothing, and names the queues.
@@ -66,35 +66,16 @@ impl Admin {
             let mut losses = DryRun(self).without_replicas_of(cluster, node);
             // A surviving replica may lack the latest messages, so its count proves nothing.
             losses.retain(|loss| loss.extent == Extent::Unreplicated || loss.messages != Some(0));
-            self.refuse_losses(&losses, "Start the nodes that are down")
+            // An exclusive queue ends with its client in any case.
+            let queues = losses.iter().map(|loss| &loss.queue);
+            let ids = BTreeSet::from_iter(queues.filter(|q| !q.is_exclusive()).map(|q| q.id));
+            if ids.is_empty() {
+                return Ok(());
+            }
+            let queues = name_queues(&self.base.topology(), |queue| ids.contains(&queue.id));
+            Err(MembershipError::WouldLoseMessages(queues))
         };
         Ok(membership.forget_reporting(name, FORGET_TIMEOUT, &may_give_up, losses)?)
-    }
-
-    /// Fails if there are `losses` in queues that are meant to outlive their clients.
-    fn refuse_losses(
-        &self,
-        losses: &[QueueLoss],
-        advice: &'static str,
-    ) -> Result<(), MembershipError> {
-        let queues = losses.iter().map(|loss| &loss.queue);
-        let ids = BTreeSet::from_iter(queues.filter(|q| !q.is_exclusive()).map(|q| q.id));
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let queues = name_queues(&self.base.topology(), |queue| ids.contains(&queue.id));
-        Err(MembershipError::WouldLoseMessages { advice, queues })
-    }
-
-    /// Fails if erasing this node would lose messages, while its cluster has not removed it.
-    fn check_erasable(&self) -> Result<(), AdminError> {
-        let is_starting = self.base.readiness().not_ready_reason().is_some();
-        if is_starting && is_member_dir(&self.base.config.node.data_dir)? {
-            return Err(MembershipError::UncountedMessages.into());
-        }
-        let mut losses = DryRun(self).reset(false)?;
-        losses.retain(|loss| loss.messages != Some(0));
-        Ok(self.refuse_losses(&losses, "Let consumers take them, move them")?)
     }
 
     /// The part that changes the members, or the reason why this node has none.
@@ -109,15 +90,8 @@ impl Admin {
     /// Requests a restart as a cluster of one.
     ///
     /// # Errors
-    /// That is unsafe, empties queues, or cannot be recorded.
-    pub fn force_standalone(&self, on_loss: OnLoss) -> Result<(), AdminError> {
-        // If the prediction fails, the command has a reason of its own, or loses nothing.
-        if on_loss == OnLoss::Refuse
-            && let Ok(mut losses) = DryRun(self).force_standalone()
-        {
-            losses.retain(|loss| loss.extent == Extent::All && loss.messages != Some(0));
-            self.refuse_losses(&losses, "Start the other nodes")?;
-        }
+    /// That is unsafe, or cannot be recorded.
+    pub fn force_standalone(&self) -> Result<(), AdminError> {
         self.formation.force_standalone()?;
         self.base.stop().request_restart(Presence::Here);
         Ok(())
@@ -127,9 +101,8 @@ impl Admin {
     /// node first. A node that has served in place of a member sets its data aside instead.
     ///
     /// # Errors
-    /// The node still serves, the cluster cannot remove it, messages would be lost, or its
-    /// directory cannot be changed.
-    pub fn reset(&self, leave_cluster: bool, on_loss: OnLoss) -> Result<(), AdminError> {
+    /// The node still serves, the cluster cannot remove it, or its directory cannot be changed.
+    pub fn reset(&self, leave_cluster: bool) -> Result<(), AdminError> {
         let starting = self.base.readiness().not_ready_reason();
         if starting.is_none() && self.base.serving_state().presence() != Presence::Stopped {
             return Err(AdminError::NotStopped);
@@ -146,17 +119,12 @@ impl Admin {
             // A node that has never joined a cluster has nothing to leave.
             _ => {}
         }
-        // The last of several nodes that leave together has all messages, so check only now.
-        let left = membership.filter(|membership| membership.was_forgotten());
-        if left.is_none() && on_loss == OnLoss::Refuse {
-            self.check_erasable()?;
-        }
         if let Err(error) = self
             .formation
             .note_set_aside()
             .and_then(|()| reset::order(dir))
         {
-            if let Some(membership) = left {
+            if let Some(membership) = membership.filter(|membership| membership.was_forgotten()) {
                 membership.stop_as_forgotten();
             }
             return Err(DataDirError::io(dir, error).into());

@@ -162,7 +162,7 @@ impl Sessions {
             (0, 0) => Ok(()),
             _ => Err(Refusal::precondition("the queue is in use")),
         };
-        if let Some(deleted) = self.metadata.try_delete_if(queue, check) {
+        if let Some(deleted) = self.metadata.try_delete_if(queue, true, check) {
             return Some(deleted.is_ok());
         }
         match self.queues.delete_and_wait(queue, true, true)? {

@@ -22,8 +22,10 @@ const VERSION_8: &[&str] = &[
     r#"{"v":1,"command":{"ChangeMoves":{"switch":{"id":9,"cut":[[1,2,3]]}}}}"#,
 ];
 
-const STANDALONE_VERSION: &str =
-    r#"{"v":1,"command":{"SetGlobalParameter":{"name":"internal_standalone_version","value":10}}}"#;
+const VERSION_10: &[&str] = &[
+    r#"{"v":1,"command":{"SetGlobalParameter":{"name":"internal_standalone_version","value":10}}}"#,
+    r#"{"v":1,"command":{"SetParameter":{"vhost":"/","component":"internal_session","name":"client","value":[5,{"End":"00000000000000000000000000000007"}]}}}"#,
+];
 
 /// The digests and the bytes of each captured command.
 fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -53,7 +55,7 @@ fn every_variant_has_a_captured_sample() {
         captured()
             .map(|(_, entry)| entry)
             .chain(VERSION_8.iter().copied())
-            .chain([STANDALONE_VERSION])
+            .chain(VERSION_10.iter().copied())
     };
     let commands = || entries().map(decode);
     assert_all_variants! { commands(), Command:
@@ -79,7 +81,7 @@ fn every_variant_has_a_captured_sample() {
         Describe Vacate MarkAbsent Pin Exclude Add Remove Settle Started Recreate Inherit
     }
     assert_all_variants! { sessions.iter(), SessionChange:
-        Claim Save SetQueue Release Expire ExpireRetained WillPublished ClaimFrom
+        Claim Save SetQueue Release Expire ExpireRetained WillPublished ClaimFrom End
     }
 }
 

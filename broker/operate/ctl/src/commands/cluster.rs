@@ -48,14 +48,14 @@ pub(super) const NODE: &[Command] = &[
         .banner("Starting node {node} ..."),
     command("reset")
         .about("Removes a stopped node from its cluster, erases its data and restarts it")
-        .usage("[--force] [--dry-run]")
-        .switches(&[flag("force"), DRY_RUN])
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Resetting node {node} ..."),
     command("force_reset")
         .about("Erases the data of a stopped node and restarts it, without telling its cluster")
-        .usage("[--force] [--dry-run]")
-        .switches(&[flag("force"), DRY_RUN])
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Forcefully resetting node {node} ..."),
     command("set_disk_free_limit")
@@ -149,8 +149,8 @@ pub(super) const CLUSTER: &[Command] = &[
         .banner("Discovering peers nodes ..."),
     command("force_standalone_boot")
         .about("Restarts this node as a one-node cluster after the permanent loss of a majority")
-        .usage("[--force] [--dry-run]")
-        .switches(&[flag("force"), DRY_RUN])
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Making node {node} a cluster of its own, with what it has ..."),
 ];

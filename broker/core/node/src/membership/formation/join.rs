@@ -91,14 +91,16 @@ impl Formation {
         Ok(join_file::note(&self.base.config.node.data_dir, &[member])?)
     }
 
-    /// Fails if the node has queues, or more than one user or virtual host. A node with a list of
-    /// nodes keeps its store across the restart, so it must have nothing at all.
+    /// Fails if the node has queues, retained messages, or more than one user or virtual host. A
+    /// node with a list of nodes keeps its store across the restart, so it must have nothing.
     fn check_empty(&self) -> Result<(), JoinError> {
         let keeps_data = !self.base.config.cluster.nodes.is_empty()
             && !self.definitions.has_only_default_content();
         let topology = self.base.topology();
         let what = if topology.queues().next().is_some() {
             "queues"
+        } else if (topology.vhosts()).any(|vhost| vhost.stored().retained_size().messages > 0) {
+            "retained MQTT messages"
         } else if topology.users().count() > 1 {
             "users"
         } else if topology.vhosts().count() > 1 {

@@ -31,18 +31,10 @@ pub enum MembershipError {
     )]
     RemovalBlocked(String, String),
     #[error(
-        "nothing was changed, because the command would lose messages. {advice}, or repeat the \
-         command with --force. --dry-run has the details of these queues:{queues}"
+        "nothing was changed, because the command would lose messages. Start the nodes that are \
+         down, or repeat the command with --force. --dry-run has the details of these queues:{0}"
     )]
-    WouldLoseMessages {
-        advice: &'static str,
-        queues: String,
-    },
-    #[error(
-        "nothing was erased, because this node cannot count its messages before it has reached \
-         its cluster. Start the other nodes, or repeat the command with --force"
-    )]
-    UncountedMessages,
+    WouldLoseMessages(String),
     #[error("{0} will be removed once {1} has joined. Start that node, or forget it too")]
     RemovalAwaitsJoin(String, String),
     #[error(

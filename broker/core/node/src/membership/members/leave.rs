@@ -30,7 +30,7 @@ impl Membership {
         let until = leveret_host::now() + timeout;
         self.is_leaving.store(true, Ordering::SeqCst);
         let left = self.try_leave(until);
-        if self.was_forgotten() {
+        if left.is_ok() {
             return Ok(());
         }
         self.is_leaving.store(false, Ordering::SeqCst);

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::limits::{LimitCheck, Load};
 use super::publish::{Destination, Publisher, Routed};
 use super::{Caller, Messages, Result, lines};
-use crate::queues::search::Content;
+use crate::queues::search::{Content, State};
 
 /// The limit on the messages of one request.
 const MESSAGES_MAX: usize = 100_000;
@@ -91,7 +91,8 @@ impl Messages {
             return Ok(reply);
         }
         let mut stored = Vec::new();
-        let result = publisher.publish(&Vec::from_iter(&contents), &mut stored);
+        let contents = Vec::from_iter(contents.iter().map(|content| (content, State::Ready)));
+        let result = publisher.publish(&contents, &mut stored);
         leveret_audit::note(&format!("messages={}", stored.len()));
         result.map_err(|it| {
             let missing = (0..)
@@ -140,7 +141,7 @@ impl Messages {
                 "the properties exceed frame_max, {frame_max} bytes"
             )));
         }
-        let routed = publisher.route(&content)?;
+        let routed = publisher.route(&content, State::Ready)?;
         Ok((content, routed))
     }
 }

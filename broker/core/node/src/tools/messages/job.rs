@@ -381,7 +381,7 @@ impl Job {
         let Some(publisher) = self.publisher() else {
             return Ok(());
         };
-        let routed = publisher.route(&found.content)?;
+        let routed = publisher.route(&found.content, found.state)?;
         if publisher.checks_limits {
             limits.add_copy(&routed, found.size)?;
         }
@@ -414,7 +414,7 @@ impl Job {
             of_messages: &of_messages,
             has_submitted: &self.has_open_batch,
         });
-        let contents = Vec::from_iter(found.iter().map(|found| &found.content));
+        let contents = Vec::from_iter(found.iter().map(|found| (&found.content, found.state)));
         Publisher {
             receipts,
             ..publisher

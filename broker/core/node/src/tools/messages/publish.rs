@@ -20,7 +20,7 @@ use super::limits::LimitCheck;
 use super::{Caller, Messages, Result};
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
-use crate::queues::search::{Content, Death, unavailable};
+use crate::queues::search::{Content, Death, State, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{
     Attributes, Base, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route,
@@ -34,7 +34,7 @@ const FAN_OUT_MAX: usize = 4096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Destination {
-    /// The queue in which each message last died.
+    /// The queue in which each message last died. For a stuck message, that is its source.
     Origin,
     Queue(String),
     /// An exchange, and a routing key in place of all of each message's own.
@@ -164,11 +164,23 @@ impl Publisher<'_> {
     }
 
     /// Checks the permissions for one message, and finds its queues.
-    pub fn route(&self, original: &Content) -> Result<Routed> {
+    pub fn route(&self, original: &Content, state: State) -> Result<Routed> {
+        // A stuck message has not left yet, so its header `x-death` lacks this death.
+        let stuck_origin;
+        let destination =
+            if state == State::Stuck && matches!(self.destination, Destination::Origin) {
+                stuck_origin = match self.source.delayed_exchange() {
+                    Some(exchange) => Destination::Exchange(exchange.to_owned(), None),
+                    None => Destination::Queue(self.source.name.to_string()),
+                };
+                &stuck_origin
+            } else {
+                self.destination
+            };
         let (tools, vhost, mut content) = (self.tools, &self.source.vhost, original.clone());
         let properties = PropertiesRef::new(&original.properties);
         self.caller.check_user_id(properties.user_id())?;
-        let (exchange, key) = match self.destination {
+        let (exchange, key) = match destination {
             Destination::Queue(name) => ("", name.as_bytes()),
             Destination::Exchange(name, key) => (
                 &**name,
@@ -193,7 +205,7 @@ impl Publisher<'_> {
         };
         tools.check_publish(self.caller, vhost, exchange, key)?;
         // A copy that goes straight to a queue keeps its exchange and key, as far as permitted.
-        if matches!(self.destination, Destination::Exchange(..))
+        if matches!(destination, Destination::Exchange(..))
             || !tools.may_name(
                 self.caller,
                 vhost,
@@ -211,7 +223,7 @@ impl Publisher<'_> {
             content.properties = hidden.into();
         }
         let mut keys = vec![key.to_vec()];
-        match self.destination {
+        match destination {
             Destination::Exchange(_, None) => {
                 keys = all_keys(key, &original.properties, ALL_DEATHS);
                 self.check_extra_keys(exchange, &keys[1..], &properties)?;
@@ -270,10 +282,15 @@ impl Publisher<'_> {
     }
 
     /// Routes a copy, and waits while a bind copies a history on its route.
-    fn route_past_gates(&self, original: &Content, passes: &mut Passes) -> Result<Routed> {
+    fn route_past_gates(
+        &self,
+        original: &Content,
+        state: State,
+        passes: &mut Passes,
+    ) -> Result<Routed> {
         let gates = &self.tools.queues.history_gates;
         loop {
-            let routed = self.route(original)?;
+            let routed = self.route(original, state)?;
             match gates.enter(passes, &routed.queues, true) {
                 Entry::Allowed => return Ok(routed),
                 Entry::RouteAgain => {}
@@ -318,17 +335,17 @@ impl Publisher<'_> {
 
     /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
     /// queues have committed, also after an error.
-    pub fn publish(&self, contents: &[&Content], stored: &mut Vec<usize>) -> Result<()> {
+    pub fn publish(&self, contents: &[(&Content, State)], stored: &mut Vec<usize>) -> Result<()> {
         let mut first = 0;
         while first < contents.len() {
             self.tools.await_metadata()?;
             let mut batch = Batch::default();
             let mut limits = LimitCheck::new(self.tools);
-            for (at, content) in contents.iter().enumerate().skip(first) {
+            for (at, (content, state)) in contents.iter().enumerate().skip(first) {
                 let receipt = self
                     .receipts
                     .and_then(|all| all.of_messages.get(at).copied());
-                let routed = self.route_past_gates(content, &mut batch.passes)?;
+                let routed = self.route_past_gates(content, *state, &mut batch.passes)?;
                 if self.checks_limits {
                     limits.add_copy(&routed, content.body.len() as u32)?;
                 }
