@@ -109,6 +109,18 @@ def test_restarted_shovel_repeats_no_message_that_passed_an_unroutable_one_of_a_
     assert numbers(channel, "to", 3) == [0, 3, 5]
 
 
+def test_retry_of_a_stream_repeats_none_of_many_passed_messages(api, vhost, channel):
+    channel.queue_declare("log", durable=True, arguments=STREAM)
+    channel.queue_bind("to", "amq.direct", "good")
+    # The unroutable messages exceed the shovel's memory, so it reads the stream again for them.
+    fill(channel, "log", ["late", "good"] * 700, padding=64 << 10)
+    shovel(api, vhost, src_queue="log", src_consumer_args=FIRST, dest_exchange="amq.direct")
+    holds(channel, "to", 700)
+    channel.queue_bind(channel.queue_declare("late").method.queue, "amq.direct", "late")
+    holds(channel, "late", 700)
+    assert counts(channel, "to")[0] == 700
+
+
 @pytest.mark.parametrize("has_client", [False, True])
 def test_shovel_does_not_end_an_auto_delete_source(api, vhost, channel, has_client):
     channel.queue_declare("brief", durable=True, auto_delete=True)
@@ -188,7 +200,7 @@ def test_export_names_omitted_passwords_and_its_import_keeps_a_link(api, vhost, 
     first, second = (f"{managed.server.url(vhost)}?heartbeat={seconds}" for seconds in (20, 30))
     shovel(api, vhost, dest_queue="to", src_uri=first)
     exported = api.get(f"/definitions/{vhost}").json
-    assert "--secrets" in exported["omitted_passwords"]
+    assert "export_definitions" in exported["omitted_passwords"]
     for present, kept in ([second, first], first), (second, second):
         shovel(api, vhost, dest_queue="to", src_uri=present)
         assert api.post(f"/definitions/{vhost}", exported).status == 204

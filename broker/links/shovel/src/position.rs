@@ -6,7 +6,10 @@ use leveret_client::amqp::{Delivery, STREAM_OFFSET};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use serde::{Deserialize, Serialize};
 
-/// The most ranges in [`Position::passed`]. A restart repeats the messages that they do not cover.
+use crate::transfer::{HELD_BACK_MAX, UNCONFIRMED_MAX};
+
+/// The most stored ranges of [`Position::passed`]. A restart repeats the messages that they do not
+/// cover.
 const RANGES_MAX: usize = 500;
 
 /// The offset of a message, and a hash of its id, timestamp, length and first 1,024 bytes.
@@ -73,6 +76,15 @@ pub(crate) struct Position {
 }
 
 impl Position {
+    /// The part that is stored.
+    pub fn shortened(&self) -> Position {
+        Position {
+            source: self.source.clone(),
+            passed: self.passed.iter().take(RANGES_MAX).copied().collect(),
+            ..*self
+        }
+    }
+
     /// The consumer's arguments that resume at this position.
     pub fn resume(&self, configured: &FieldTable) -> FieldTable {
         let mut arguments = configured.clone();
@@ -141,7 +153,7 @@ impl Offsets {
             self.next.get_or_insert(mark.0);
             self.newest = self.newest.max(Some(mark.0));
             // The map fills up only with messages that stay at the source.
-            if self.open.len() < crate::transfer::UNCONFIRMED_MAX {
+            if self.open.len() < HELD_BACK_MAX + UNCONFIRMED_MAX {
                 self.open.insert(delivery.tag, mark);
             }
         }
@@ -153,15 +165,27 @@ impl Offsets {
             return;
         };
         let at = self.passed.partition_point(|range| range.1 < offset);
-        self.passed.insert(at, (offset, offset));
-        self.passed.dedup_by(|later, earlier| {
-            let touches = later.0 <= earlier.1.saturating_add(1);
-            if touches {
-                earlier.1 = earlier.1.max(later.1);
-            }
-            touches
-        });
-        self.passed.truncate(RANGES_MAX);
+        let mut merged = (offset, offset);
+        let mut touching = at..at;
+        if let Some(earlier) = self.passed[..at]
+            .last()
+            .filter(|range| range.1 + 1 == offset)
+        {
+            merged.0 = earlier.0;
+            touching.start -= 1;
+        }
+        if let Some(later) = self
+            .passed
+            .get(at)
+            .filter(|range| range.0 <= offset.saturating_add(1))
+        {
+            merged = (merged.0.min(later.0), later.1);
+            touching.end += 1;
+        }
+        // A queue's messages can have any offsets in their headers.
+        if !touching.is_empty() || self.passed.len() < HELD_BACK_MAX {
+            self.passed.splice(touching, [merged]);
+        }
     }
 
     pub fn acknowledged(&mut self, tag: u64) {
@@ -170,7 +194,9 @@ impl Offsets {
             self.next = Some(mark.0.saturating_add(1));
             self.last = Some(mark);
         }
-        let next = self.next;
-        self.passed.retain(|range| Some(range.1) >= next);
+        let behind = self
+            .passed
+            .partition_point(|range| Some(range.1) < self.next);
+        self.passed.drain(..behind);
     }
 }

@@ -273,10 +273,13 @@ async fn delete_objects(link: &Link, keeps_messages: bool) -> Result<Option<Stri
         passive: true,
         ..Default::default()
     };
-    let (consumers, messages) = match find(&mut client, passive).await? {
-        Some(Method::QueueDeclareOk(ok)) => (ok.consumer_count, ok.message_count),
-        _ => (0, 0),
+    let counts = async |client: &mut Client| {
+        Ok::<_, Closed>(match find(client, passive.clone()).await? {
+            Some(Method::QueueDeclareOk(ok)) => (ok.consumer_count, ok.message_count),
+            _ => (0, 0),
+        })
     };
+    let (consumers, _) = counts(&mut client).await?;
     let mut reason = None;
     if consumers > 0 {
         // The link of another upstream may reach the same broker at another address.
@@ -285,6 +288,8 @@ async fn delete_objects(link: &Link, keeps_messages: bool) -> Result<Option<Stri
         for suffix in ["A", "B"] {
             delete_exchange(&mut client, &route.name_with(suffix)?).await?;
         }
+        // The queue has collected messages until now.
+        let (_, messages) = counts(&mut client).await?;
         if keeps_messages && messages > 0 {
             reason = Some("the queue has messages; it collects no more".to_owned());
         } else {

@@ -51,6 +51,11 @@ impl Shovel {
         else {
             return self.first_position(fresh).await;
         };
+        let own = std::mem::take(&mut *self.position.lock());
+        if own.shortened() == position {
+            self.position.lock().clone_from(&own);
+            position = own;
+        }
         if position.stream_id.is_none() && stream_id.is_some() {
             // The position was restored from a backup.
             position.stream_id = stream_id;
@@ -86,7 +91,9 @@ impl Shovel {
     }
 
     pub(super) async fn store(&self, position: &Position) -> Result<(), Failure> {
-        let (host, value) = (Arc::clone(&self.host), serde_json::json!(position));
+        self.position.lock().clone_from(position);
+        let host = Arc::clone(&self.host);
+        let value = serde_json::json!(position.shortened());
         let (vhost, name) = (self.definition.vhost.clone(), self.definition.name.clone());
         match leveret_host::spawn_blocking(move || host.store_position(&vhost, &name, value)).await
         {

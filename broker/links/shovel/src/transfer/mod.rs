@@ -36,7 +36,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The limit on messages that stay unacknowledged while others pass them. Each takes memory in the
 /// source's broker.
-const HELD_BACK_MAX: usize = 1_000_000;
+pub(crate) const HELD_BACK_MAX: usize = 1_000_000;
 /// The time without progress after which a destination is reported as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The consumer's tag.
