@@ -1,7 +1,7 @@
 //! Keeps a node from starting empty beside its data.
 //!
 //! The default data directory depends on the node's name, on the package and on the image's
-//! volumes, which all change without a thought for the data. So a start that finds no store looks
+//! volumes, which all change without a thought for the data. So a start that finds no used store looks
 //! in the other default places first. A directory that the operator has named is used as it is.
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
@@ -37,17 +37,24 @@ fn is_established(dir: &Path) -> bool {
     !matches!(dir.join("journal").try_exists(), Ok(false))
 }
 
-/// The directories with a used store in the default places and in `base`. A volume may have moved from
-/// one of these places to another.
-fn stores(base: Option<&Path>) -> BTreeSet<PathBuf> {
+/// The directories with a used store in the default places and in `base`, as far as they `count`. A
+/// volume may have moved from one of these places to another. There are none if `own` is used.
+fn stores(own: &Path, base: Option<&Path>, count: impl Fn(&Path) -> bool) -> BTreeSet<PathBuf> {
     let volumes = [PACKAGE_DIR, RABBITMQ_DIR].map(system_dir);
     let mut bases = Vec::from_iter(volumes.iter().map(|volume| volume.join("mnesia")));
     bases.extend(base.map(Path::to_owned));
     let entries = bases.iter().flat_map(fs::read_dir).flatten().flatten();
     let nodes = Vec::from_iter(entries.map(|entry| entry.path()));
     let dirs = volumes.into_iter().chain(bases).chain(nodes);
-    dirs.filter(|dir| reset::has_store(dir).unwrap_or(false) && !is_unused_store(dir))
-        .collect()
+    let mut found = BTreeSet::from_iter(
+        dirs.filter(|dir| dir != own && reset::has_store(dir).unwrap_or(false)),
+    );
+    // Reading a store takes time, so an ordinary start reads none.
+    if found.is_empty() || is_established(own) && !is_unused_store(own) {
+        return BTreeSet::new();
+    }
+    found.retain(|dir| count(dir) && !is_unused_store(dir));
+    found
 }
 
 fn is_in_use(dir: &Path) -> bool {
@@ -69,11 +76,10 @@ fn refusal(dir: &Path, found: &BTreeSet<PathBuf>, advice: &str) -> String {
 /// # Errors
 /// The directory is empty, and another default place has data.
 pub(crate) fn check_package_dir(dir: &Path) -> Result<(), String> {
-    if dir != system_dir(PACKAGE_DIR) || is_established(dir) {
+    if dir != system_dir(PACKAGE_DIR) {
         return Ok(());
     }
-    let mut found = stores(None);
-    found.retain(|other| !is_in_use(other));
+    let found = stores(dir, None, |other| !is_in_use(other));
     if found.is_empty() {
         return Ok(());
     }
@@ -90,12 +96,12 @@ pub(crate) fn check_package_dir(dir: &Path) -> Result<(), String> {
 /// # Errors
 /// The directory is empty, and there are data that the node cannot take over.
 pub(crate) fn prepare_named_dir(dir: &Path) -> Result<Option<String>, String> {
-    if is_established(dir) {
-        return Ok(None);
-    }
-    let mut found = stores(dir.parent());
-    // Several nodes may run on one host, under names that differ before the `@`.
-    found.retain(|other| differs_in_host(other, dir) || !is_in_use(other));
+    let has_run = is_established(dir);
+    let found = stores(dir, dir.parent(), |other| {
+        // Several nodes may run on one host, under names that differ before the `@`.
+        let is_neighbour = is_in_use(other) || has_run && other.parent() == dir.parent();
+        differs_in_host(other, dir) || !is_neighbour
+    });
     let Some(old) = found.first() else {
         return Ok(None);
     };
@@ -103,7 +109,7 @@ pub(crate) fn prepare_named_dir(dir: &Path) -> Result<Option<String>, String> {
         name their directory in RABBITMQ_MNESIA_DIR. To start empty, move them to another place, \
         or name a new directory in RABBITMQ_MNESIA_DIR"
         .to_owned();
-    if found.len() == 1 && may_take_over(old, dir) {
+    if found.len() == 1 && !has_run && may_take_over(old, dir) {
         match rename_durably(old, dir) {
             Ok(()) => {
                 return Ok(Some(format!(

@@ -55,6 +55,8 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     if *dir == environment.data_dir() && environment.get("MNESIA_DIR").is_none() {
         let moved = crate::data_location::prepare_named_dir(dir)?;
         config.warnings.extend(moved);
+    } else {
+        crate::data_location::check_package_dir(dir)?;
     }
     if detached {
         return detach();

@@ -114,6 +114,15 @@ def test_data_of_the_other_server_or_of_a_moved_volume_stop_the_start(host):
         assert f"there are data in {host.root}/var/lib/rabbitmq" in host.refusal(command)
 
 
+def test_store_that_was_only_started_does_not_hide_the_data(host):
+    for command, name in (host.leveret_server, ""), (SERVER, "rabbit@second"):
+        with host.running(command, name):
+            pass
+    host.fill(SERVER)
+    for command, name in (SERVER, "rabbit@second"), (host.leveret_server, ""), (ENTRY_POINT, "rabbit@first"):
+        assert f"{MNESIA}/rabbit@first" in host.refusal(command, name)
+
+
 def test_node_that_a_package_has_only_started_leaves_no_data(host):
     with host.running(SERVER):
         pass

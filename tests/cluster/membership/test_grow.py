@@ -193,7 +193,11 @@ def test_transient_messages_survive_only_the_restarts_of_a_growth(trio):
     publish(2, 3, 4)
     one.stop()
     one.settings["cluster.cookie_file"] = cookie
+    # The first attempt leaves the inter-node port closed.
+    trio.cookie.chmod(0o644)
     one.start()
+    trio.cookie.chmod(0o600)
+    one.restart()
     with connect(one) as connection:
         assert connection.channel().basic_get("transient", auto_ack=True)[2] == b"2"
     publish(5, 6)

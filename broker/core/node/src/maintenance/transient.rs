@@ -4,7 +4,7 @@
 //! it copies the transient messages to the journal, and lists them in the checkpoint `transient`.
 //! The next start uses that file only if the node is growing, and removes it in any case.
 //!
-//! The file's data are `had_cookie u8`, and then for each group `id u32 LE, length u32 LE` and a
+//! The file's data are `was_joinable u8`, and then for each group `id u32 LE, length u32 LE` and a
 //! checkpoint of the queues that differ from the group's own checkpoint.
 
 use std::error::Error;
@@ -51,7 +51,7 @@ pub(super) fn save(base: &Base, queues: &Queues) -> Result<(), Box<dyn Error>> {
     if bytes > 0 && (journal.is_starved() || journal.space()?.available_bytes < needed) {
         return Err("the disk is too full".into());
     }
-    let mut data = vec![u8::from(base.config.cluster.cookie_file.is_some())];
+    let mut data = vec![u8::from(!base.inter_node_addresses.lock().is_empty())];
     for (id, group) in (1u32..).zip(groups) {
         if let Some(state) = group.export_transient().map_err(|error| error.0)? {
             data.extend(id.to_le_bytes());
@@ -77,11 +77,12 @@ fn has_kept_messages(machine: &Machine) -> bool {
     transient.any(|queue| queue.depth().ready + queue.depth().unacked > 0)
 }
 
-/// Whether this start is a step into a cluster, and not an ordinary restart.
-fn is_growing(config: &Configuration, had_cookie: bool) -> bool {
+/// Whether this start is a step into a cluster, and not an ordinary restart. A node is joinable
+/// while it has a cookie and its inter-node port.
+fn is_growing(config: &Configuration, was_joinable: bool) -> bool {
     let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
     let is_replaced = matches!(replaced_file::read(&config.node.data_dir), Ok(Some(_)));
-    config.cluster.cookie_file.is_some() && (!had_cookie || has_peers || is_replaced)
+    config.cluster.cookie_file.is_some() && (!was_joinable || has_peers || is_replaced)
 }
 
 /// Gives the saved queues to the replayed `machines` if the node is growing, and removes the file.
@@ -102,10 +103,11 @@ pub(crate) fn restore(
     let saved = saved
         .ok()
         .filter(|saved| is_clean && saved.covers.journal == store.journal().uuid());
-    let Some((had_cookie, data)) = saved.as_ref().and_then(|saved| saved.data.split_first()) else {
+    let Some((was_joinable, data)) = saved.as_ref().and_then(|saved| saved.data.split_first())
+    else {
         return Ok(false);
     };
-    let Some(groups) = is_growing(config, *had_cookie != 0)
+    let Some(groups) = is_growing(config, *was_joinable != 0)
         .then(|| decode(data))
         .flatten()
     else {

@@ -315,15 +315,15 @@ mod tests {
         let (dir, aside) = (outer.path().join("data"), outer.path().join("aside"));
         fill(&dir);
         order(&dir).expect("written");
-        // The last folder cannot be read, so this start fails halfway.
-        let last = dir.join(CLUSTER[0].folder);
+        // The store's last folder cannot be read, so this start fails halfway.
+        let last = dir.join("checkpoints");
         fs::rename(&last, &aside).expect("moved");
         fs::write(&last, "no folder").expect("written");
         assert!(apply(&dir).is_err());
-        assert_eq!(there(&dir, OWN), 0);
+        assert_eq!(there(&dir, OWN), of_cluster());
         fs::remove_file(&last).expect("removed");
         fs::rename(&aside, &last).expect("moved");
-        assert_eq!(there(&dir, OWN), of_cluster());
+        assert!(there(&dir, OWN) > of_cluster());
         assert_eq!(apply(&dir).ok(), Some(true));
         assert_eq!((there(&dir, OWN), there(&dir, OTHERS)), (0, OTHERS.len()));
     }
