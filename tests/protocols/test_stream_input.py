@@ -107,6 +107,15 @@ def test_refused_id_is_stored_once_when_it_is_resent_after_a_higher_one(node, wi
     assert stored(wire, name) == [messages[number] for number in (3 - refused, 3, refused, 4)]
 
 
+def test_gap_behind_the_first_resend_is_recorded_too(node, wire, name):
+    wire.publish(b"1", ids=[1])
+    with dial(node).connect() as again:
+        again.declare_publisher(name, "writer")
+        for ids in [2], [4, 6], [3, 5]:
+            again.publish(*(b"%d" % number for number in ids), ids=ids)
+    assert stored(wire, name) == [b"1", b"2", b"4", b"6", b"3", b"5"]
+
+
 def test_skipped_ids_survive_a_kill_and_a_stop(launch):
     with (node := start_with_protocols(launch)).server:
         for end, ids in (None, [1]), (node.server.kill, [5]), (node.server.stop, [3]), (None, [1, 2, 3, 4, 5]):

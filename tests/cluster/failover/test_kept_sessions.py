@@ -57,6 +57,17 @@ def test_session_with_messages_outlasts_a_day_and_gives_way_to_the_disk(launch):
         check_kept_sessions([node])
 
 
+def test_empty_session_from_before_a_configured_expiry_still_ends(launch):
+    with launch("node") as node:
+        enable(node)
+        start([node], 0)
+        MqttWire(node, "gone", DAY, version=4).subscribe("news").leave()
+        node.settings["mqtt.max_session_expiry_interval_seconds"] = 1
+        node.stop()
+        start([node], 48)
+        until(lambda: not sessions(node), "the session has ended")
+
+
 def test_kept_sessions_in_a_cluster(pytestconfig, tmp_path):
     with closing(Cluster(pytestconfig.getoption("--binary"), tmp_path, 3, **{"cluster.queue_groups": 3})) as cluster:
         check_kept_sessions(cluster.nodes)

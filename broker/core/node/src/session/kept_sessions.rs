@@ -2,7 +2,8 @@
 //! default expiry, and asked for more.
 //!
 //! An overdue session ends if its queues are empty. Otherwise it is kept until its client's own
-//! expiry, or until a node is short of disk space. A configured expiry leaves no session overdue.
+//! expiry, or until a node is short of disk space. A configured expiry applies from a
+//! client's next connect, so only the sessions from before it can be overdue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use super::Sessions;
 use crate::clients::pending_reply::Answer;
 use crate::metadata::restore_hold::is_held;
 
+/// The default expiry. A shorter configured one does not make a session overdue earlier.
+const OVERDUE_S_MIN: u32 = 86_400;
 const SWEEP_INTERVAL_MS: u64 = 1000;
 /// How long a session counts as having messages. A TTL or an operator may remove them.
 const RECHECK_INTERVAL_MS: u64 = 3_600_000;
@@ -100,10 +103,10 @@ impl Sessions {
 
     fn overdue_sessions(&self) -> Vec<Overdue> {
         let (base, settings) = (&self.base, &self.protocols().mqtt);
-        if !settings.keeps_sessions_with_messages || !ClusterFeature::KeptSessions.is_on(base) {
+        if !ClusterFeature::KeptSessions.is_on(base) {
             return Vec::new();
         }
-        let default_s = settings.max_session_expiry_s;
+        let default_s = settings.max_session_expiry_s.max(OVERDUE_S_MIN);
         let reached_ms = base.queue_time().clock().reached_ms(base.now_ms());
         let latest_ms = reached_ms.saturating_sub(u64::from(default_s) * 1000);
         let (topology, mut overdue) = (base.topology(), Vec::new());

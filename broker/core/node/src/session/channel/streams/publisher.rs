@@ -15,6 +15,10 @@ use crate::session::publisher::Mark;
 use crate::session::{ClientSession, Fault, SessionChannel};
 use crate::{EntrySink, Route, enqueue_route, run_blocking};
 
+/// The gaps that are recorded after a declare or a refusal. Each ends a chunk, and a publisher may
+/// use sparse ids.
+const GAPS_MAX: u8 = 64;
+
 /// The content of one message.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamRecord<'a> {
@@ -51,6 +55,8 @@ pub struct StreamPublisher {
     /// The ids after the stream's sequence may have been refused, until one above `highest_id` is
     /// published.
     may_skip: bool,
+    /// The further gaps in the ids that may be refused ones, whose resends come later.
+    gaps_left: u8,
     /// The topology's version and the time at which the stream and the permission were checked.
     checked: (u64, u64),
     stores_chunks: bool,
@@ -76,6 +82,7 @@ impl StreamPublisher {
             last_id: None,
             highest_id: reached,
             may_skip: reached.is_some(),
+            gaps_left: reached.map_or(0, |_| GAPS_MAX),
             checked,
             stores_chunks: ClusterFeature::StreamChunks.is_on(&client.base),
         })
@@ -122,8 +129,9 @@ impl StreamPublisher {
         chunk.entries().last().is_none_or(|last| {
             // The duplicates of a chunk must be its first entries. An id that is not new may be a
             // skipped one between duplicates, so it has a chunk of its own.
+            let follows = last.id < next.id && (self.gaps_left == 0 || last.id + 1 == next.id);
             let is_in_order =
-                self.reference.is_empty() || last.id < next.id && self.highest_id < Some(last.id);
+                self.reference.is_empty() || follows && self.highest_id < Some(last.id);
             self.stores_chunks && is_in_order && chunk.takes(next)
         })
     }
@@ -131,14 +139,22 @@ impl StreamPublisher {
     /// Records that the client is told of the refusal of `id`, and may resend it after higher ones.
     pub fn note_refusal(&mut self, client: &ClientSession, id: u64) {
         self.highest_id = self.highest_id.max(Some(id));
-        self.may_skip = ClusterFeature::RefusedReferences.is_on(&client.base);
+        if ClusterFeature::RefusedReferences.is_on(&client.base) {
+            self.may_skip = true;
+            self.gaps_left = GAPS_MAX;
+        }
     }
 
     /// Advances the publisher to the last id of `entries`, and returns what precedes the first.
     fn advance(&mut self, entries: &[Published<'_>]) -> Predecessor {
         let (first, last) = (entries[0].id, entries.last().map(|last| last.id));
         let before = std::mem::replace(&mut self.last_id, last);
-        let may_skip = self.may_skip;
+        let has_gap = self.gaps_left > 0
+            && self
+                .highest_id
+                .is_some_and(|id| first.saturating_sub(id) > 1);
+        self.gaps_left -= u8::from(has_gap);
+        let may_skip = self.may_skip || has_gap;
         if self.highest_id < last {
             (self.highest_id, self.may_skip) = (last, false);
         }
