@@ -1,5 +1,7 @@
 """What version 10 keeps and earlier ones dropped: writing it, and checking it."""
 
+from functools import partial
+
 from harness.federation import until
 from stored_data import Nodes
 
@@ -36,5 +38,5 @@ def check(nodes: Nodes, names: list[str]) -> None:
             channel.declare(queue, durable=True)
             if body == b"due":
                 channel.bind(queue, name)
-            assert until(lambda channel=channel, queue=queue: channel.get(queue), f"{queue} gets its message").body == body
+            assert until(partial(channel.get, queue), f"{queue} gets its message").body == body
         channel.wire.close()

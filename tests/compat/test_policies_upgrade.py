@@ -12,7 +12,7 @@ def test_finalize_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F8
     nodes, _ = unpack("v8-0.5.0", data, False)
     nodes.start()
     api, target = nodes.apis[0], {"dead-letter-exchange": "amq.fanout", "delivery-limit": 1}
-    for queue, definitions in ("targeted", [target]), ("limited", [{"max-length": 1}, {"max-length": 1, "delivery-limit": 1}]):
+    for queue, definitions in ("targeted", [target | {"max-length": 1}]), ("limited", [{"max-length": 1}, {"max-length": 1, "delivery-limit": 1}]):
         assert api.put(f"/queues/%2F/{queue}", {"durable": True}).status == 201
         for definition in definitions:
             assert api.put(f"/policies/%2F/{queue}", {"pattern": f"^{queue}$", "definition": definition, "priority": 99}).status < 300
@@ -28,6 +28,7 @@ def test_finalize_gives_the_target_but_not_the_limits(unpack, data):  # noqa: F8
 
     assert in_force() == [{}, {}]
     api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    assert "targeted" in ctl(nodes.nodes[0], "doctor", "--formatter", "json", code=None)
     ctl(nodes.nodes[0], "finalize_upgrade")
     assert in_force() == [target, {}]
     channel.declare("synced", durable=True)

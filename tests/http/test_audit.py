@@ -128,7 +128,7 @@ def test_import_backup_and_restore_are_listed_after_a_kill(launch, tmp_path):
     assert [f"{it['via']} {it['action']} {it['details']}" for it in entries] == [
         "file import_definitions vhost 'v'; objects=1 changed=1",
         *("cli backup started vhost=v", "cli backup finished", "cli delete_vhost ", "cli restore started vhost=v", "cli restore finished vhost=v"),
-        "file import_definitions objects=1 changed=0",
+        "file import_definitions objects=0 changed=0",
     ]
 
 

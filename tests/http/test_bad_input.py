@@ -39,6 +39,8 @@ def bad_requests():
         "quoted policy value": ("PUT", "/policies/%2F/p", '{"pattern": "", "definition": {"max-length": ' + escaped + "}}"),
         "long argument": ("POST", "/bindings/%2F/e/amq.headers/q/q", '{"arguments": {"a": ' + text("a") + "}}"),
         "quoted field of an import": ("POST", "/queues/%2F/q/messages/import", '{"dry_run": ' + escaped + "}"),
+        "tags in one text": ("PUT", "/vhosts/v", json.dumps({"tags": "a," * (len(objects) // 2), "default_queue_type": "none"})),
+        "objects in an imported line": ("POST", "/queues/%2F/q/messages/import", json.dumps({"lines": "[" + '{"":0},' * 100_000 + "0]"})),
         "quoted version": ("socket", "", '{"v": ' + escaped + "}"),
         "arguments of a command": ("socket", "", '{"v": 1, "verb": "none", "args": ' + many('"a"') + "}"),
         "objects in an argument": ("socket", "", ctl("set_policy", "p", "", objects)),

@@ -1,7 +1,9 @@
 """A start imports only what is new in `load_definitions`, and undoes no change."""
 
 import json
+import subprocess
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from harness.management import Three, start
@@ -48,6 +50,40 @@ def test_restart_imports_only_changed_objects(launch, tmp_path):
         write(file, "second", bobs_read="")
         assert restarted(server, api) == "second"
         write(file)
+        assert restarted(server, api) == "first"
+
+
+def test_restart_declares_the_non_durable_objects_again(launch, tmp_path):
+    file = Path(write(tmp_path / "d.json"))
+    binding = {"vhost": "/", "source": "brief", "destination": "q", "destination_type": "queue"}
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"exchanges": [{"vhost": "/", "name": "brief", "type": "fanout", "durable": False}], "bindings": [binding]}))
+    server, api, _ = start(launch, load_definitions=str(file))
+    with server:
+        server.restart()
+        assert len(api.eventually("/bindings/%2F/e/brief/q/q", lambda _: True)) == 1
+
+
+def test_start_with_an_unreadable_file_forgets_none_of_its_objects(launch, tmp_path):
+    (folder := tmp_path / "definitions").mkdir()
+    server, api, _ = start(launch, load_definitions=str(Path(write(folder / "all")).parent))
+    with server:
+        change(api)
+        (folder / "all").write_text("{")
+        server.restart()
+        write(folder / "all")
+        assert restarted(server, api) == "first"
+
+
+def test_restored_node_undoes_no_change_of_its_original(launch, tmp_path):
+    file, backup = write(tmp_path / "d.json"), tmp_path / "backup"
+    server, api, _ = start(launch, load_definitions=file)
+    with server:
+        change(api)
+        subprocess.run([server.binary, "backup", backup, "--data-dir", server.data_dir], check=True)
+    server, api, _ = start(launch)
+    with server:
+        subprocess.run([server.binary, "restore", backup, "--data-dir", server.data_dir], check=True)
+        server.settings["load_definitions"] = file
         assert restarted(server, api) == "first"
 
 

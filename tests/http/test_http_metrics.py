@@ -74,8 +74,8 @@ def test_a_publisher_is_a_channel_that_has_published(managed, connection):
     publisher.basic_publish("amq.fanout", "", b"x")
 
     def count(found, name):
-        (value,) = [float(value) for series, value in found.items() if series.split("{")[0] == name]
-        return value
+        # Each protocol that has had a client has its own series.
+        return sum(float(value) for series, value in found.items() if series.split("{")[0] == name)
 
     deadline = time.monotonic() + DEADLINE_S
     while True:

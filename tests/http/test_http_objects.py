@@ -230,7 +230,8 @@ def test_purging(api, vhost):
     assert api.put(f"/queues/{vhost}/q").status == 201
     for _ in range(3):
         assert api.post(f"/exchanges/{vhost}/amq.default/publish", message("q")).json == {"routed": True}
-    assert api.delete(f"/queues/{vhost}/q?if-empty=true").status == 400
+    for value in "true", "True", "1":
+        assert api.delete(f"/queues/{vhost}/q?if-empty={value}").status == 400
     assert api.delete(f"/queues/{vhost}/q/contents").status == 204
     assert api.delete(f"/queues/{vhost}/q?if-empty=true").status == 204
 

@@ -129,7 +129,7 @@ def test_ack_takes_nothing_out_of_a_stream(client, name):
 
 def test_dead_letter_arrives_or_is_unroutable(client, name):
     unroutable, target = client.total("unroutable"), f"{name}-target"
-    arguments = {"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+    arguments = {"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": target, "x-dead-letter-strategy": "at-most-once"}
     client.fill(name, 2, arguments)
     client.shows(name, received=2, expired=2)
     client.fill(target, 0)

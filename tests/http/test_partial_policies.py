@@ -23,6 +23,8 @@ CASES = {
     "added limit": ("classic", None, [TARGET, TARGET | LIMIT], TARGET | LIMIT),
     "added key takes no length limit away": ("classic", None, [size(5), size(5) | LIMIT], size(5)),
     "target": ("classic", None, [TARGET | LIMIT | {"message-ttl": 5}], TARGET | LIMIT | {"message-ttl": 5}),
+    "length limit with its target": ("classic", None, [TARGET | LIMIT | size(5)], TARGET | LIMIT | size(5)),
+    "limits whose letters are not kept": ("classic", None, [TARGET | LIMIT | AT_MOST_ONCE | {"message-ttl": 5}], TARGET | AT_MOST_ONCE),
     "no target": ("classic", None, [LIMIT | size(5) | {"message-ttl": 5, "expires": 600_000}], {}),
     "at most once": ("classic", None, [TARGET | LIMIT | AT_MOST_ONCE], TARGET | AT_MOST_ONCE),
     "overflow": ("classic", None, [REFUSING | LIMIT], REFUSING),
@@ -56,13 +58,13 @@ def declare(api, queue, kind):
     assert api.put(f"/queues/%2F/{queue}", {"durable": True, "arguments": {"x-queue-type": kind}}).status == 201
 
 
-def in_force(api, queue):
-    keys = api.get(f"/queues/%2F/{queue}?disable_stats=true").json.get("effective_policy_definition") or {}
+def in_force(api, queue, vhost="%2F"):
+    keys = api.get(f"/queues/{vhost}/{queue}?disable_stats=true").json.get("effective_policy_definition") or {}
     # This key fits a quorum queue outside the modes of RabbitMQ 4, and has no effect there.
     return {key: value for key, value in keys.items() if key != "max-age" or "quorum" not in queue}
 
 
-def test_keys_in_force_also_after_a_restart(node):
+def test_keys_in_force_also_after_a_restart_and_an_export(node):
     api, expected = node.api, {}
     for case, (kind, lower, definitions, keys) in CASES.items():
         queue = case.replace(" ", "-")
@@ -78,6 +80,10 @@ def test_keys_in_force_also_after_a_restart(node):
             node.server.start()
             api.eventually("/whoami", bool)
         assert {queue: in_force(api, queue) for queue in expected} == expected
+    exported = api.get("/definitions/%2F").json
+    api.put("/vhosts/copy")
+    assert api.post("/definitions/copy", exported).status == 204
+    assert {queue: in_force(api, queue, "copy") for queue in expected} == expected
     assert api.get("/queues/%2F/lower-target").json["policy"] == "lower-target"
     api.delete("/policies/%2F/lower-target-lower")
     assert in_force(api, "lower-target") == {}

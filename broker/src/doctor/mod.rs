@@ -129,17 +129,20 @@ fn will_keep(node: &Node) -> BTreeMap<u64, facts::Dropped> {
     if ClusterFeature::KeptMessages.is_in(version) {
         return BTreeMap::new();
     }
+    let topology = node.topology();
     let dropped = |queue: &QueueInfo| {
         if queue.delayed_exchange().is_some() {
             Some(facts::Dropped::DueMessages)
         } else if queue.settings.dead_letter_exchange.is_none() {
+            if topology.vhost(&queue.vhost)?.has_partial_target(queue) {
+                return Some(facts::Dropped::WithoutPolicy);
+            }
             (queue.keeps_exhausted(NEWEST)).then_some(facts::Dropped::Exhausted)
         } else {
             let changes = queue.keeps_dead_letters(NEWEST) && !queue.keeps_dead_letters(version);
             changes.then_some(facts::Dropped::DeadLetters)
         }
     };
-    let topology = node.topology();
     let queues = topology.queues();
     queues
         .filter_map(|queue| Some((queue.id.0, dropped(queue)?)))

@@ -10,10 +10,12 @@ from celery import Celery
 app = Celery("celery_project", broker=os.environ["BROKERS"].split())
 
 
-@app.task(name="record")
-def record(number: int) -> None:
+def write_record(number: int) -> None:
     time.sleep(0.02)
     (Path(os.environ["RECORDS"]) / str(number)).touch()
+
+
+record = app.task(write_record, name="record")
 
 
 if __name__ == "__main__":

@@ -3,10 +3,11 @@
 import json
 import shutil
 import subprocess
+import time
 
 import pytest
 from harness import management
-from harness.cluster import ctl
+from harness.cluster import ctl, rows
 from harness.federation import until
 from test_dead_letters import WAITING, cell, channel_of, leader_of, receive, send, wait_for
 from test_space import mounted
@@ -134,6 +135,8 @@ def test_mandatory_delayed_message_waits_for_a_binding(node, name):
     send(channel, "later", "", [1], headers={"x-delay": 1}, mandatory=True)
     until(lambda: (cell(node, WAITING, "messages"), cell(node, WAITING, "messages_dlx")) == (1, 1), "only the mandatory one stays")
     channel.declare(name, durable=True)
+    subprocess.run([node.binary, "messages", "copy", WAITING, "--to", name, "--data-dir", node.data_dir], check=True, timeout=30)
+    assert channel.get(name).headers == {"x-delay": 1}
     channel.bind(name, "later")
     message = until(lambda: channel.get(name), "it arrives")
     assert (message.body, message.headers) == (b"1 ", {"x-delay": -1})
@@ -146,6 +149,45 @@ def test_length_limit_bounds_the_stuck_letters_and_keeps_the_ready_messages(node
     until(lambda: any(DROPPED in line and name in line and "ERROR" in line for line in node.log().splitlines()), "the error")
     assert release(node, name) == list(range(80, 90))
     assert receive(node, name, 10) == list(range(90, 100))
+
+
+def test_expired_letters_do_not_make_an_empty_queue_refuse_publishes(node, name):
+    channel = channel_of(node)
+    source(channel, name, max_length=5, overflow="reject-publish", message_ttl=0)
+    for number in range(12):
+        send(channel, "", name, [number])
+        wait_for(node, name, "messages_ready", 0)
+    assert release(node, name) == list(range(7, 12))
+
+
+def test_full_target_leaves_letters_under_the_bound_of_their_source(node, name):
+    channel = channel_of(node)
+    source(channel, f"{name}.dead", max_length=5, overflow="reject-publish-dlx")
+    source(channel, name, max_length=5)
+    for number in range(60):
+        send(channel, "", name, [number])
+    until(lambda: any(DROPPED in line and name in line for line in node.log().splitlines()), "the source drops its oldest letters")
+    assert cell(node, f"{name}.dead", "messages_dlx") < 30
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_expired_queue_with_a_stuck_letter_stops_collecting(launch, cluster_of, nodes):
+    node = cluster_of({}).nodes[0] if nodes == 3 else launch("expiring").start()
+    channel = channel_of(node)
+    source(channel, "brief", expires=1000)
+    channel.bind("brief", "amq.fanout")
+    send(channel, "amq.fanout", "", range(2))
+    reject(channel, "brief", 1)
+    deadline = time.monotonic() + 90
+    while (names := [row["name"] for row in rows(node, "list_queues", "name")]) == ["brief"]:
+        assert time.monotonic() < deadline, "the queue keeps its name"
+        time.sleep(0.5)
+    (ending,) = names
+    send(channel, "amq.fanout", "", range(2, 5))
+    assert ending.startswith("amq.ending.") and cell(node, ending, "messages_ready") == 1
+    channel.declare("brief.dead", durable=True)
+    assert receive(node, "brief.dead", 1) == [0]
+    until(lambda: len(rows(node, "list_queues", "name")) == 1, "the queue is deleted")
 
 
 def test_other_dead_letters_pass_any_number_of_stuck_ones(launch):
@@ -165,7 +207,7 @@ def test_other_dead_letters_pass_any_number_of_stuck_ones(launch):
         assert receive(node, "missing", count) == list(range(count))
 
 
-def fill_with_expired_letters(node, count):
+def fill_with_expired_letters(node, count, has_space=lambda: True):
     """Publishes `count` messages of 100 kB that expire and are unroutable, beside a rejected one."""
     channel = channel_of(node)
     source(channel, "rejecting")
@@ -174,6 +216,7 @@ def fill_with_expired_letters(node, count):
     source(channel, "expiring", message_ttl=0)
     for number in range(count):
         send(channel, "", "expiring", [number], padding=100_000)
+        until(has_space, "letters give way")
 
 
 def check_the_newest_are_left(node, count):
@@ -196,7 +239,8 @@ def test_expired_letters_give_way_before_a_disk_alarm(small_disk, launch, cluste
         short.stop()
         short.data_dir.symlink_to(shutil.move(short.data_dir, small_disk))
         short.start()
-    fill_with_expired_letters(node, count)
+    # A client fills this disk in half a second, which is less than a busy host may need to react.
+    fill_with_expired_letters(node, count, lambda: shutil.disk_usage(small_disk).free > 5.5 * MIB)
     assert "publishers are blocked" not in short.log() and "resource alarm" not in short.log()
     check_the_newest_are_left(node, count)
     if nodes == 1:

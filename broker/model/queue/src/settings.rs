@@ -64,6 +64,9 @@ pub struct Settings {
     /// The owner has not asked for `delivery_limit`, so a message that exceeds it becomes a stuck
     /// letter if there is no dead-letter exchange.
     pub keeps_exhausted: bool,
+    /// With `reject-publish`, the stuck letters that have expired get an allowance of their own,
+    /// instead of making the queue refuse publishes.
+    pub separates_expired: bool,
     /// `x-max-priority`, 0 to 255; 0 means no priorities.
     pub max_priority: u8,
     /// Returns to the queue after which a message is dropped or dead-lettered.

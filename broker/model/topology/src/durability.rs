@@ -176,6 +176,7 @@ mod tests {
                 vhost,
                 name,
                 id: None,
+                keeps_letters: false,
             })
         };
         let close = Command::CloseConnection(CloseConnection {

@@ -10,6 +10,8 @@ use serde_json::Value;
 
 /// Limit on the values of one parsed text.
 pub const VALUES_MAX: usize = 100_000;
+/// Limit on the tags of a user or a virtual host, which one string can have.
+pub const TAGS_MAX: usize = 1000;
 /// The values that an object counts for, because its first field allocates a whole node of a tree.
 const OBJECT_VALUES: usize = 10;
 /// The deepest nesting that the parser accepts.

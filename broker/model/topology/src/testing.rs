@@ -123,6 +123,7 @@ pub(crate) fn policy(name: &str, pattern: &str, definition: serde_json::Value) -
         priority: 0,
         apply_to: ApplyTo::All,
         is_explicit: false,
+        kept_for: Vec::new(),
     }
 }
 

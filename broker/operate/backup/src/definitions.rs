@@ -6,12 +6,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::{Command, RestoreHold, is_reserved_parameter, plan_import};
+use leveret_topology::internal::{
+    ChangeTask, Command, RestoreHold, is_reserved_parameter, plan_import,
+};
 use leveret_topology::{
     Binding, ChangeBinding, DeclareExchange, DeclareQueue, Destination, ExchangeInfo, Exported,
     Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
 };
 use serde_json::Value;
+
+/// The task in which starts record the definitions that they have imported. Without it, a restored
+/// node would import its file again, and undo the changes that the backup has.
+const IMPORTS_TASK: &str = "definitions";
+/// The global parameter as which a backup has that task.
+const IMPORTS_PARAMETER: &str = "leveret_imported_definitions";
+
+/// The command that restores the record of imports, if `command` is its form in a backup.
+pub(crate) fn restored_imports(command: &Command, topology: &Topology) -> Option<Command> {
+    let Command::SetGlobalParameter(set) = command else {
+        return None;
+    };
+    (set.name.as_str() == IMPORTS_PARAMETER).then(|| {
+        Command::ChangeTask(ChangeTask {
+            name: IMPORTS_TASK.to_owned(),
+            revision: topology.task(IMPORTS_TASK).map_or(0, |task| task.revision),
+            value: Some(set.value.clone()),
+        })
+    })
+}
 
 /// When a restore runs a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +171,7 @@ pub(crate) struct Definitions {
     bindings: Vec<(Name, Arc<Binding>)>,
     /// What the queues got at their declares, by virtual host and queue name.
     given: BTreeMap<(Name, Name), Given>,
+    imports: Option<Value>,
 }
 
 impl Definitions {
@@ -164,6 +187,7 @@ impl Definitions {
             queues: Vec::new(),
             bindings: Vec::new(),
             given: topology.queues().filter_map(given).collect(),
+            imports: topology.task(IMPORTS_TASK).map(|task| task.value.clone()),
         };
         for vhost in topology.vhosts() {
             definitions.exchanges.extend(vhost.exchanges());
@@ -193,6 +217,10 @@ impl Definitions {
         };
         let steps = plan_import(json.to_string().as_bytes(), options).map_err(|e| e.to_string())?;
         let mut commands: Vec<Command> = steps.into_iter().map(|step| step.command).collect();
+        commands.extend(self.imports.map(|value| {
+            let name = IMPORTS_PARAMETER.into();
+            Command::SetGlobalParameter(leveret_topology::SetGlobalParameter { name, value })
+        }));
         let exchanges = self.exchanges.iter().filter(|e| !is_built_in(e));
         commands.extend(exchanges.map(|exchange| declare_exchange(exchange)));
         let (exclusive, shared): (Vec<_>, Vec<_>) =

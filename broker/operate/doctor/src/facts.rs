@@ -339,6 +339,8 @@ pub struct Unroutable {
 pub enum Dropped {
     /// Dead letters that are unroutable or refused.
     DeadLetters,
+    /// All dead letters, because the policy with their exchange has a key that the queue lacks.
+    WithoutPolicy,
     /// Messages over the default delivery limit, in a queue without a dead-letter exchange.
     Exhausted,
     /// Mandatory delayed messages that are unroutable when they are due.

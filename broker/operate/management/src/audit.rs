@@ -64,7 +64,7 @@ pub(crate) fn run(
     handler: impl FnOnce() -> Option<Result>,
 ) -> Option<Result> {
     let trail = call.api.security.audit();
-    let is_dry_run = has_dry_run(route) && call.is_set("dry_run");
+    let is_dry_run = has_dry_run(route) && call.guard("dry_run").unwrap_or(false);
     let Some(trail) = trail.filter(|_| is_audited(call.method, route) && !is_dry_run) else {
         return handler();
     };

@@ -93,6 +93,17 @@ impl Call {
         self.query(name) == Some("true")
     }
 
+    /// A query parameter that guards against a change. A misspelled value must not lift the guard.
+    pub fn guard(&self, name: &str) -> Result<bool> {
+        match self.query(name).map(str::to_ascii_lowercase).as_deref() {
+            Some("true") => Ok(true),
+            Some("false") | None => Ok(false),
+            Some(_) => Err(Failure::bad_request(format!(
+                "{name} must be true or false"
+            ))),
+        }
+    }
+
     /// Whether the response leaves out statistics. As in RabbitMQ, a query cannot undo the setting.
     pub fn omits_stats(&self) -> bool {
         self.statistics.is_disabled || self.is_set("disable_stats")

@@ -35,6 +35,7 @@ fn parse_policy(node: &Node, request: &Request, operator: bool) -> Result<SetPol
         priority: priority.unwrap_or(0),
         apply_to,
         is_explicit: true,
+        kept_for: Vec::new(),
     })
 }
 
@@ -201,6 +202,7 @@ pub fn remove_mirroring(node: &Node) -> Result {
                     priority: policy.priority,
                     apply_to: policy.apply_to,
                     is_explicit: false,
+                    kept_for: policy.kept_for.clone(),
                 });
             }
         }

@@ -111,7 +111,7 @@ impl Checker<'_> {
             let has_allowance = match rules.overflow {
                 None | Some(Overflow::DropHead) => true,
                 Some(Overflow::RejectToDeadLetters) => is_expendable,
-                Some(Overflow::Reject) => false,
+                Some(Overflow::Reject) => is_expendable && !rules.prefers_backpressure(),
             };
             has_allowance && rules.is_exceeded_by(letters, bytes)
         };
@@ -121,7 +121,9 @@ impl Checker<'_> {
         }
         let gives_space = is_expendable
             && self.faults.may_lack_space(removal.at_ms)
-            && rules.iter().any(|rules| !rules.prefers_backpressure());
+            && rules.iter().any(|rules| {
+                !(rules.prefers_backpressure() && rules.is_exceeded_by(u64::MAX, u64::MAX))
+            });
         gives_space.then_some(Cause::StuckWithoutSpace)
     }
 

@@ -176,16 +176,20 @@ impl Checker<'_> {
         if !is_exact || copies > 1 {
             return Ok(());
         }
-        let stored = self
-            .ledger
-            .copies_of(deliveries[0].message, Stage::Queue(id));
+        let stored = || (self.ledger).copies_of(deliveries[0].message, Stage::Queue(id));
+        // The next leader may spare an expired letter, which a target can already have.
+        let was_letter = stored().any(|copy| {
+            copy.discard
+                .is_some_and(|(at_ms, _)| at_ms < deliveries[0].at_ms)
+        });
         // `first-acquirer` is false for every dead letter.
         let shows_flag = deliveries[0].deaths.is_empty()
             || !self.history.connections[deliveries[0].connection].is_amqp10;
         if self.faults.starts_with_notes
             && shows_flag
             && level <= Duplicates::Flagged
-            && stored.map(|copy| copy.deliveries.len()).sum::<usize>() == 1
+            && !was_letter
+            && stored().map(|copy| copy.deliveries.len()).sum::<usize>() == 1
             && self.faults.is_planned(from_ms, until_ms)
         {
             Check::FlagOnlySeen.judge(!deliveries[0].is_redelivered)?;

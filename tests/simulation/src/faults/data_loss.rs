@@ -119,7 +119,7 @@ impl Fault {
         world.kill(node);
         self.insist("a node without its disk cannot be forgotten", async || {
             let peer: NodeId = *random.pick(&peers).expect("two other members");
-            match ctl(&world, peer, &["forget_cluster_node", "--force", &name]).await {
+            match ctl(&world, peer, &["forget_cluster_node", &name, "--force"]).await {
                 // An earlier attempt has succeeded.
                 Err(error) if error.contains("is no member of this cluster") => Ok(error),
                 result => result,

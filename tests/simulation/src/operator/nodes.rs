@@ -130,7 +130,7 @@ impl Procedure {
                 asked_ms = world.now_ms();
                 // Clients can see the emptied queues before the command returns.
                 record_loss(asked_ms, Event::RemovalStarted(node));
-                self.ctl(via, &["forget_cluster_node", "--force", &name])
+                self.ctl(via, &["forget_cluster_node", &name, "--force"])
                     .await?;
             }
             // One member's metadata can be behind, and not have the node yet.

@@ -70,6 +70,7 @@ impl Admin {
                 vhost: queue.vhost.clone(),
                 name: queue.name.clone(),
                 id: Some(queue.id),
+                keeps_letters: false,
             });
             (ready, self.metadata.submit_and_wait(&delete)?.1)
         };

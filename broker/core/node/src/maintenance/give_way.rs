@@ -70,7 +70,10 @@ impl GiveWay {
         let is_short = self.base.is_disk_short(self.lead_bytes);
         // A backup's pins keep the segments, whatever is dropped.
         let may_help = self.base.bodies().pins().is_empty();
-        if is_short && may_help && self.idle_since.is_none_or(|at| at.age() >= IDLE_PAUSE) {
+        // Fast writes would use up the margin during a pause.
+        let is_due = self.lead_bytes > self.base.disk_margin_bytes()
+            || self.idle_since.is_none_or(|at| at.age() >= IDLE_PAUSE);
+        if is_short && may_help && is_due {
             self.relieve_disk();
         }
     }

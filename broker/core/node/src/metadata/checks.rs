@@ -241,6 +241,7 @@ mod tests {
             priority: 0,
             apply_to: leveret_topology::ApplyTo::All,
             is_explicit: false,
+            kept_for: Vec::new(),
         };
         assert_eq!(
             node.metadata().try_pattern(&set, Duration::from_secs(60)),

@@ -3,7 +3,9 @@
 //! That lock does not stop a publish or a consumer that has already looked its queue up. The check
 //! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
+use leveret_topology::internal::Command;
 use leveret_topology::{QueueInfo, Refusal};
 
 use crate::queues::UnusedQueues;
@@ -34,14 +36,14 @@ impl MetadataLog {
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<Location>), Refusal> {
         let id = queue.id.0;
-        let Some(((_, command), group)) =
+        let Some(((_, delete), group)) =
             (self.queues.delete_command(id)).zip(self.queues.group(queue.group))
         else {
             return Ok((0, self.unsynced_change()));
         };
         let mut messages = 0;
         let mut is_marked = false;
-        let submitted = self.submit_local_if(&command, || {
+        let submitted = self.submit_local_if(&Command::DeleteQueue(delete), || {
             group.with_machine(|machine| {
                 let Some(state) = machine.queue(id) else {
                     return Ok(());
@@ -63,7 +65,7 @@ impl MetadataLog {
 
 impl UnusedQueues for MetadataLog {
     fn delete_unused(&self, id: u64) {
-        let Some((queue, command)) = self.queues.delete_command(id) else {
+        let Some((queue, mut delete)) = self.queues.delete_command(id) else {
             return;
         };
         let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
@@ -73,17 +75,24 @@ impl UnusedQueues for MetadataLog {
                 .with(|machine, store, effects| machine.postpone_end(id, now_ms, store, effects));
             return self.queues.run_follow_up(follow_up, now_ms);
         }
+        let is_overdue = || {
+            let group = self.queues.group(queue.group);
+            group.is_some_and(|group| group.with_machine(|machine| machine.is_overdue(id, now_ms)))
+        };
+        let keeps_letters = ClusterFeature::KeptMessages.is_on(&self.base) && is_overdue();
+        delete.keeps_letters = keeps_letters;
         let is_unused = || {
             let mut may_go = false;
             if let Some(group) = self.queues.group(queue.group) {
                 (may_go, follow_up) = group.with(|machine, store, effects| {
-                    machine.is_still_unused(id) && machine.close(id, now_ms, store, effects)
+                    machine.is_still_unused(id)
+                        && (keeps_letters || machine.close(id, now_ms, store, effects))
                 });
             }
             let refusal = || Refusal::precondition("the queue is used again, or has dead letters");
             may_go.then_some(()).ok_or_else(refusal)
         };
-        if let Err(error) = self.submit_local_if(&command, is_unused) {
+        if let Err(error) = self.submit_local_if(&Command::DeleteQueue(delete), is_unused) {
             tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
         }
         self.queues.run_follow_up(follow_up, now_ms);

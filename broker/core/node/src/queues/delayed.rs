@@ -20,6 +20,17 @@ use crate::{Attributes, Base, Counts, Queues};
 /// Marks a message that must reach a queue, while it is in a delay queue.
 const MANDATORY_HEADER: &str = "x-leveret-mandatory";
 
+/// The properties with which a message of a delay queue was published.
+pub(crate) fn without_mandatory_mark(properties: &[u8]) -> Vec<u8> {
+    let mut headers = PropertiesRef::new(properties)
+        .decode_headers()
+        .unwrap_or_default();
+    if headers.remove(MANDATORY_HEADER).is_none() {
+        return properties.to_vec();
+    }
+    PropertiesEdit::new(properties).headers(&headers).to_bytes()
+}
+
 /// The part of a route that ends at delay queues.
 #[derive(Debug)]
 pub struct Delayed<'a> {

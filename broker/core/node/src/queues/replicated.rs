@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
+use leveret_topology::internal::Command;
 use leveret_topology::{Outcome, QueueId, QueueInfo, Refusal};
 
 use super::settle_slices;
@@ -216,7 +218,7 @@ impl Queues {
         };
         let replica = Arc::clone(&member.group);
         let queues = Arc::downgrade(self);
-        let Some((queue, command)) = self.delete_command(id) else {
+        let Some((queue, mut delete)) = self.delete_command(id) else {
             // The queue is gone. The requests for it wait until their nodes know that too.
             let index = self.base.topology.latest_command();
             return cluster
@@ -241,7 +243,10 @@ impl Queues {
         match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
-            DeleteStep::Keep => return self.finish_delete(replica, id),
+            DeleteStep::End if ClusterFeature::KeptMessages.is_on(&self.base) => {
+                delete.keeps_letters = true;
+            }
+            DeleteStep::End | DeleteStep::Keep => return self.finish_delete(replica, id),
         }
         let on_done = move |result: Result<Outcome, Refusal>| {
             let Some(queues) = queues.upgrade() else {
@@ -262,7 +267,7 @@ impl Queues {
         cluster
             .groups
             .proposals()
-            .submit_once(&command, Box::new(on_done));
+            .submit_once(&Command::DeleteQueue(delete), Box::new(on_done));
     }
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_topology::internal::Command;
 use leveret_topology::{DeleteQueue, QueueId, QueueInfo};
 
 use crate::Queues;
@@ -103,13 +102,14 @@ impl Queues {
     }
 
     /// A queue and the command that deletes it, or `None` if it is gone.
-    pub(crate) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
+    pub(crate) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, DeleteQueue)> {
         let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
-        let command = Command::DeleteQueue(DeleteQueue {
+        let command = DeleteQueue {
             vhost: queue.vhost.clone(),
             name: queue.name.clone(),
             id: Some(queue.id),
-        });
+            keeps_letters: false,
+        };
         Some((queue, command))
     }
 }

@@ -601,8 +601,14 @@ impl ClientSession {
         }
         let (messages, _) = self.counts_of(found.as_deref(), false)?;
         let (name, id) = (queue, found.map(|found| found.id));
-        let (_, at) =
-            self.propose_for_outcome(|| Command::DeleteQueue(DeleteQueue { vhost, name, id }))?;
+        let (_, at) = self.propose_for_outcome(|| {
+            Command::DeleteQueue(DeleteQueue {
+                vhost,
+                name,
+                id,
+                keeps_letters: false,
+            })
+        })?;
         Ok((messages, at))
     }
 }

@@ -39,7 +39,7 @@ pub fn check_config(config: &Configuration) -> Result<(), String> {
 }
 
 fn check_definitions(path: &Path) -> Result<(), String> {
-    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())? {
+    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
         if definition_files::is_optional(path, &file) {
             continue;
         }
@@ -114,7 +114,7 @@ impl DefinitionsTrial {
                 .apply(&mut topology, index)
                 .map(drop)
         };
-        for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())? {
+        for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
             let (mut errors, mut warnings, mut steps) = (Vec::new(), Vec::new(), Vec::new());
             match self.plan(&rules, &bytes) {
                 Ok(plan) => (warnings, steps) = (plan.warnings, plan.steps),

@@ -98,6 +98,14 @@ impl Node {
                 .raise_data_version(leveret_cluster::version::initial());
             raised.map_err(OpenError::from)?;
         }
+        // Any other node that lacks the default content has had it deleted, so no command may
+        // precede it.
+        if is_new && self.definitions.needs_default_content() {
+            let commands = self.definitions.default_content()?;
+            self.metadata
+                .submit_default_content(&commands)
+                .map_err(StartError::Metadata)?;
+        }
         self.metadata
             .record_standalone_version()
             .map_err(StartError::Metadata)?;
@@ -105,13 +113,6 @@ impl Node {
             // Drop what expired while the node was down.
             let follow_up = group.tick(self.now_ms());
             self.queues.run_follow_up(follow_up, self.now_ms());
-        }
-        // Any other node that lacks the default content has had it deleted.
-        if is_new && self.definitions.needs_default_content() {
-            let commands = self.definitions.default_content()?;
-            self.metadata
-                .submit_default_content(&commands)
-                .map_err(StartError::Metadata)?;
         }
         self.event_exchange.enable_at_start();
         self.definitions.load_definitions()

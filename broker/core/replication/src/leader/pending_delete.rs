@@ -38,6 +38,9 @@ pub enum DeleteStep {
     Propose,
     /// Nothing. The group calls `GroupHost::unused` again when its decision is committed.
     AwaitCommit,
+    /// Propose that the queue [becomes an ending queue](leveret_queue::Machine::is_overdue), and
+    /// then call [`ReplicatedGroup::delete_finished`].
+    End,
     /// Keep the queue, and call [`ReplicatedGroup::delete_finished`].
     Keep,
 }
@@ -241,6 +244,9 @@ impl ReplicatedGroup {
             && leading.machine.is_still_unused(id)
             && !leading.may_be_consumed(id);
         let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        if is_unused && machine.is_overdue(id, now_ms) {
+            return DeleteStep::End;
+        }
         if !is_unused || !machine.close(id, now_ms, &*self.store, effects) {
             return DeleteStep::Keep;
         }

@@ -48,8 +48,7 @@ pub(super) struct PeerSession {
     /// Its node is a [suspect](super::suspects), and its consumers get no deliveries.
     pub(super) is_suspended: bool,
     pub(super) consumers: FxHashMap<ConsumerKey, Attached>,
-    /// Messages blocked behind the first one, which either names a queue that the local metadata
-    /// lacks or publishes to a queue with a pending `if-empty` delete.
+    /// Messages blocked behind the first one, which names a queue that the local metadata lacks.
     pub(super) held_back: VecDeque<ToLeader>,
     /// Messages that the reattach names and that are not read yet. The session's further messages
     /// are held back meanwhile.

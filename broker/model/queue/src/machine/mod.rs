@@ -410,6 +410,12 @@ impl Machine {
         self.queues.get(&id).is_some_and(|q| q.is_unused())
     }
 
+    /// Whether an unused queue has waited so long for stuck letters that it is to become an ending
+    /// queue. It appears in [`Effects::unused`] until then.
+    pub fn is_overdue(&self, id: QueueId, now_ms: u64) -> bool {
+        self.queues.get(&id).is_some_and(|q| q.is_overdue(now_ms))
+    }
+
     /// Declines the deletion of an unused queue. It appears in [`Effects::unused`] again: soon if
     /// it has lost its last consumer, and otherwise after another `x-expires`.
     #[doc(hidden)]

@@ -787,7 +787,7 @@ impl Queue {
     /// See [`crate::Machine::routes_changed`].
     pub fn routes_changed(&mut self, ctx: &mut Ctx<'_>) {
         if let Some(dead) = &mut self.dead {
-            dead.lines.unroutable.request();
+            dead.lines.unroutable.request(dead.stuck.bytes);
             let at_ms = dead.lines.retry_at_ms().max(ctx.now_ms);
             self.ring(at_ms, ctx);
         }
@@ -836,7 +836,10 @@ impl Queue {
     }
 
     fn counts_all_stuck(&self) -> bool {
-        self.settings.sure_dead_letters && self.settings.overflow == Overflow::RejectPublish
+        let settings = &self.settings;
+        settings.sure_dead_letters
+            && settings.overflow == Overflow::RejectPublish
+            && !settings.separates_expired
     }
 
     /// The stuck letters that make a queue refuse publishes. [`Queue::limit_stuck`] bounds the

@@ -77,6 +77,7 @@ impl RestoreHold {
             priority: i64::MAX,
             apply_to: ApplyTo::Queues,
             is_explicit: false,
+            kept_for: Vec::new(),
         })
     }
 

@@ -160,6 +160,10 @@ pub struct DeleteQueue {
     /// If set, only the queue with this id is deleted, and not a newer one of the same name.
     #[serde(default)]
     pub id: Option<QueueId>,
+    /// The queue stays as an ending queue, until its dead letters have arrived. Needs cluster
+    /// version 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_letters: bool,
 }
 
 /// See [`Command::CloseConnection`].
@@ -346,6 +350,9 @@ pub struct SetPolicy {
     /// from cluster version 10 on, for [`crate::Policy::kept_for`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_explicit: bool,
+    /// The [`crate::Policy::kept_for`] that an export or a backup has recorded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_for: Vec<crate::QueueClass>,
 }
 
 /// See [`Command::DeletePolicy`].

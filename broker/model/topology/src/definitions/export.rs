@@ -316,7 +316,7 @@ fn parameters(vhost: &VHost) -> Vec<Value> {
                 "priority": priority,
                 "apply-to": apply_to,
             });
-            parameter("operator_policy", &policy.name, value)
+            with_kept_for(policy, parameter("operator_policy", &policy.name, value))
         })
         .collect();
     let kept = vhost.parameters();
@@ -327,18 +327,26 @@ fn parameters(vhost: &VHost) -> Vec<Value> {
     all
 }
 
+fn with_kept_for(policy: &crate::Policy, mut object: Value) -> Value {
+    if !policy.kept_for.is_empty() {
+        object[super::KEPT_FOR_FIELD] = json!(policy.kept_for);
+    }
+    object
+}
+
 fn policies(vhost: &VHost) -> Vec<Value> {
     vhost
         .policies()
         .map(|policy| {
-            json!({
+            let object = json!({
                 "vhost": vhost.name(),
                 "name": policy.name,
                 "pattern": policy.pattern.source(),
                 "apply-to": policy.apply_to,
                 "priority": policy.priority,
                 "definition": policy.definition,
-            })
+            });
+            with_kept_for(policy, object)
         })
         .collect()
 }

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::ReplyCode;
 use rustc_hash::FxHashSet;
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
@@ -20,7 +21,7 @@ use crate::command::{
 };
 use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
-use crate::policy::ApplyTo;
+use crate::policy::{ApplyTo, QueueClass};
 use crate::refusal::Refusal;
 use crate::setting;
 
@@ -535,7 +536,7 @@ impl Plan<'_, '_> {
 
     fn policy(&mut self, item: &Item<'_>) -> Planned {
         let (vhost, name) = (self.vhost_of(item)?, Name::from(item.text("name")?));
-        let set = set_policy(item, vhost, name, false)?;
+        let set = set_policy(item, kept_for(item), vhost, name, false)?;
         self.add(item, Command::SetPolicy(set));
         Ok(())
     }
@@ -551,7 +552,7 @@ impl Plan<'_, '_> {
                 fields: &item.table("value")?.unwrap_or_default(),
                 object: item.object.clone(),
             };
-            let set = set_policy(&inner, vhost, name, true)?;
+            let set = set_policy(&inner, kept_for(item), vhost, name, true)?;
             self.add(item, Command::SetPolicy(set));
             return Ok(());
         }
@@ -641,8 +642,15 @@ impl Plan<'_, '_> {
     }
 }
 
+/// The field that Leveret's exports add to a policy. See [`crate::Policy::kept_for`].
+fn kept_for(item: &Item<'_>) -> Vec<QueueClass> {
+    let classes = item.get(super::KEPT_FOR_FIELD).map(Vec::deserialize);
+    classes.and_then(Result::ok).unwrap_or_default()
+}
+
 fn set_policy(
     item: &Item<'_>,
+    kept_for: Vec<QueueClass>,
     vhost: Name,
     name: Name,
     operator: bool,
@@ -669,6 +677,7 @@ fn set_policy(
         priority,
         apply_to,
         is_explicit: false,
+        kept_for,
     })
 }
 

@@ -111,7 +111,9 @@ impl<'a> Item<'a> {
     /// Tags: a list, or one string with commas.
     pub fn tags(value: &Value) -> Option<Vec<Name>> {
         let names: Vec<&str> = match value {
-            Value::String(text) => text.split(',').collect(),
+            Value::String(text) if text.split(',').nth(crate::json_input::TAGS_MAX).is_none() => {
+                text.split(',').collect()
+            }
             Value::Array(list) => list.iter().map(Value::as_str).collect::<Option<_>>()?,
             _ => return None,
         };

@@ -18,6 +18,9 @@ pub use json::{
 };
 pub use secrets::{OMITTED_FIELD, hide_exported, hide_passwords, keep_passwords, loses_password};
 
+/// The field of an exported policy that has its [`crate::Policy::kept_for`].
+const KEPT_FOR_FIELD: &str = "kept_for";
+
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub fn hide_exported(definitions: &mut Value) {
         {
             hide_passwords(parameters);
             definitions[OMITTED_FIELD] = "The URIs of shovels and federation upstreams lack their \
-                passwords. Export with --secrets or ?secrets=true to include them."
+                passwords. `leveret ctl help export_definitions` says how to include them."
                 .into();
         }
     }

@@ -40,7 +40,9 @@ fn reserved_arguments_are_ignored_with_a_warning() {
     let plain = file(json!({"x-internal-purpose": "federation"}));
     for name in crate::codec::arguments::RESERVED {
         let plan = file(json!({"x-internal-purpose": "federation", name: true}));
-        assert_eq!(plan.steps, plain.steps, "{name}");
+        let commands =
+            |plan: &ImportPlan| Vec::from_iter(plan.steps.iter().map(|step| step.command.clone()));
+        assert_eq!(commands(&plan), commands(&plain), "{name}");
         assert_eq!((plan.warnings.len(), plain.warnings.len()), (2, 0));
     }
 }

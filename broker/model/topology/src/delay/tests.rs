@@ -66,6 +66,7 @@ fn delay_queue_lives_as_long_as_its_exchange_and_takes_no_policy() {
         vhost: vhost.clone(),
         name,
         id: None,
+        keeps_letters: false,
     };
     for command in [
         Command::DeleteQueue(delete),

@@ -146,6 +146,8 @@ impl QueueInfo {
     /// Whether, at cluster version `version`, a message over the delivery limit stays even without a
     /// dead-letter exchange.
     pub fn keeps_exhausted(&self, version: u16) -> bool {
-        self.settings.has_default_delivery_limit && ClusterFeature::KeptMessages.is_in(version)
+        self.settings.has_default_delivery_limit
+            && self.settings.dead_letter_strategy != Some(DeadLetterStrategy::AtMostOnce)
+            && ClusterFeature::KeptMessages.is_in(version)
     }
 }

@@ -6,9 +6,12 @@
 //! - An exclusive queue with a dead-letter exchange ends with its connection. It loses its bindings
 //!   and takes a reserved name, so that its own can be declared again.
 //! - Such a queue of a stored session ends with that session, in the same way. It stays durable.
+//! - So does an expired or auto-delete queue whose dead letters stay stuck.
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding, and any delay
 //!   queue with a delete of its exchange that has `if-unused`. Its deletion takes the exchange along,
 //!   unless a declare or a new binding has come first.
+
+use std::sync::Arc;
 
 use leveret_bytes::internal::{ClusterFeature, HasClusterVersion};
 use leveret_protocol::FieldValue;
@@ -132,9 +135,18 @@ impl VHost {
         let may_outlive = ClusterFeature::EndingQueues.is_in(version);
         let queue = self.queues.get(name).cloned();
         self.remove_queue(name, outcome);
-        let Some(queue) = queue.filter(|queue| may_outlive && queue.passes_messages_on()) else {
-            return;
-        };
+        if let Some(queue) = queue.filter(|queue| may_outlive && queue.passes_messages_on()) {
+            self.keep_as_ending(queue, version, outcome);
+        }
+    }
+
+    /// Puts a queue that has just been removed back, under its reserved name.
+    pub(crate) fn keep_as_ending(
+        &mut self,
+        queue: Arc<QueueInfo>,
+        version: u16,
+        outcome: &mut Outcome,
+    ) {
         let name = format!("{PREFIX}{}", queue.id.0);
         if self.queues.get(&name).is_some() {
             return;

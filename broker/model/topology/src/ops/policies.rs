@@ -78,7 +78,7 @@ impl Topology {
         let mut policy = valid_policy(set)?;
         if ClusterFeature::PartialPolicies.is_in(vhost.version) {
             let previous = vhost.policy(&set.name, set.operator);
-            policy.kept_for = policy.classes_kept(previous, set.is_explicit);
+            policy.kept_for = policy.classes_kept(previous, set);
         }
         let previous = vhost.policies_mut(set.operator).insert(policy);
         self.unfinished = vhost.begin_update(&set.name, set.operator, previous);

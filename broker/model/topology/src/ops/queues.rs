@@ -169,8 +169,13 @@ impl Topology {
             return Ok(outcome);
         }
         check_not_of_exchange(queue.resource())?;
-        if delete.id.is_none_or(|id| id == queue.id) {
-            vhost.remove_queue(&delete.name, &mut outcome);
+        if delete.id.is_some_and(|id| id != queue.id) {
+            return Ok(outcome);
+        }
+        let queue = Arc::clone(queue);
+        vhost.remove_queue(&delete.name, &mut outcome);
+        if delete.keeps_letters {
+            vhost.keep_as_ending(queue, vhost.version, &mut outcome);
         }
         Ok(outcome)
     }

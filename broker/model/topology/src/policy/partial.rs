@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use super::merge::{Effective, PartialKey};
 use super::{ApplyTo, Policy, parse_max_age};
-use crate::model::{Arguments, DeadLetterStrategy, Overflow, QueueType};
+use crate::command::SetPolicy;
+use crate::model::{Arguments, DeadLetterStrategy, Overflow, QueueInfo, QueueType};
 use crate::setting::{
     DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_STRATEGY, DELIVERY_LIMIT, EXPIRES,
     FEDERATION_UPSTREAM, FEDERATION_UPSTREAM_PATTERN, FEDERATION_UPSTREAM_SET, MAX_AGE, MAX_LENGTH,
@@ -73,25 +74,34 @@ impl Policy {
         !self.has_unfit_key(class) || self.kept_for.contains(&class)
     }
 
-    /// The value of [`Policy::kept_for`] for a policy that replaces `previous`.
+    /// The value of [`Policy::kept_for`] for the policy of `set`, which replaces `previous`.
     ///
-    /// A policy that is set explicitly, and is written for streams, asks for their retention.
+    /// A policy that is set explicitly asks for the retention of streams if it is written for them,
+    /// and for a length limit if it says where the excess goes.
     pub(crate) fn classes_kept(
         &self,
         previous: Option<&Policy>,
-        is_explicit: bool,
+        set: &SetPolicy,
     ) -> Vec<QueueClass> {
         let is_repeated = previous.is_some_and(|previous| {
             previous.definition == self.definition && previous.apply_to == self.apply_to
         });
-        let is_for_streams =
-            self.apply_to == ApplyTo::Streams || self.definition.contains_key(MAX_AGE.key);
-        let asks_for_retention = is_explicit && is_for_streams && !is_repeated;
+        let has = |row: &Setting| self.definition.contains_key(row.key);
+        let is_asked_for = |kind| {
+            if kind == QueueType::Stream {
+                self.apply_to == ApplyTo::Streams || has(MAX_AGE)
+            } else {
+                has(DEAD_LETTER_EXCHANGE)
+                    && (has(MAX_LENGTH) || has(MAX_LENGTH_BYTES))
+                    && !has(EXPIRES)
+            }
+        };
         let is_kept = |class: &QueueClass| {
             let has_applied = previous.is_some_and(|previous| {
                 previous.apply_to.covers_queues(class.kind) && previous.is_whole_for(*class)
             });
-            (has_applied || asks_for_retention && class.kind == QueueType::Stream)
+            let is_asked = set.is_explicit && !is_repeated && is_asked_for(class.kind);
+            (has_applied || is_asked || set.kept_for.contains(class))
                 && self.has_unfit_key(*class)
                 && Setting::in_policy(&self.definition).any(|(row, _)| !row.skips_queue(*class))
         };
@@ -115,6 +125,19 @@ impl Declared<'_> {
 }
 
 impl VHost {
+    /// Whether a queue without a dead-letter exchange gets one from a partial policy, once such
+    /// policies apply.
+    pub fn has_partial_target(&self, queue: &QueueInfo) -> bool {
+        let class = queue.declared().class();
+        let mut policies = self.policies.candidates(&queue.name);
+        queue.kind != QueueType::Stream
+            && policies.any(|policy| {
+                policy.definition.contains_key(DEAD_LETTER_EXCHANGE.key)
+                    && policy.has_unfit_key(class)
+                    && policy.covers_queue(&queue.name, queue.kind)
+            })
+    }
+
     /// Adds the keys of the partial policies to the policies that apply to `queue` in full.
     pub(crate) fn with_partial<'a>(
         &'a self,
@@ -196,8 +219,9 @@ impl<'a> Effective<'a> {
         }
     }
 
-    /// Takes a limit that is no lower than the queue's. A lower one must come with the policy's own
-    /// dead-letter exchange, or with its own `overflow` that refuses messages.
+    /// Takes a limit that is no lower than the queue's. A lower length limit must come with the
+    /// policy's own `overflow` that refuses messages, because it also bounds stuck letters. Another
+    /// must come with the policy's own dead-letter exchange.
     fn take_limit(
         &mut self,
         row: &Setting,
@@ -208,11 +232,11 @@ impl<'a> Effective<'a> {
         if !policy.definition.contains_key(row.key) {
             return;
         }
+        let strategy = self.word(DEAD_LETTER_STRATEGY, queue);
+        let keeps_letters = queue.is_durable
+            && self.has_target(queue)
+            && strategy != Some(DeadLetterStrategy::AtMostOnce.as_str());
         if row.skips_queue(queue.class()) {
-            let strategy = self.word(DEAD_LETTER_STRATEGY, queue);
-            let keeps_letters = queue.is_durable
-                && self.has_target(queue)
-                && strategy != Some(DeadLetterStrategy::AtMostOnce.as_str());
             if row.key == DELIVERY_LIMIT.key && keeps_letters {
                 self.take(row, policy, is_operator);
             }
@@ -224,9 +248,10 @@ impl<'a> Effective<'a> {
         let refuses = is_length
             && own_overflow.is_some_and(|own| own != Overflow::DropHead.as_str())
             && overflow.unwrap_or_default() != Overflow::DropHead;
-        let dead_letters = row.key != EXPIRES.key
-            && policy.definition.contains_key(DEAD_LETTER_EXCHANGE.key)
-            && self.has_target(queue);
+        let dead_letters = keeps_letters
+            && !is_length
+            && row.key != EXPIRES.key
+            && policy.definition.contains_key(DEAD_LETTER_EXCHANGE.key);
         let before = self.limit(row, queue);
         self.take(row, policy, is_operator);
         if self.limit(row, queue) < before && !refuses && !dead_letters {

@@ -156,6 +156,7 @@ fn paused_routing_does_not_confuse_a_new_queue_with_a_deleted_one() {
                 vhost: "/".into(),
                 name: "q0".into(),
                 id: None,
+                keeps_letters: false,
             };
             add(state, Command::DeleteQueue(delete));
             add(state, queue("unbound"));

@@ -239,6 +239,7 @@ impl Op {
                     vhost,
                     name,
                     id: None,
+                    keeps_letters: false,
                 })
             }
             "delete_exchange" => {

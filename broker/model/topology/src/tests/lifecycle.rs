@@ -19,6 +19,7 @@ fn delete_queue(name: &str) -> Command {
         vhost: Name::from("/"),
         name: Name::from(name),
         id: None,
+        keeps_letters: false,
     })
 }
 
@@ -75,6 +76,7 @@ fn delete_by_id_keeps_a_newer_queue_of_the_same_name() {
         vhost,
         name,
         id: Some(first),
+        keeps_letters: false,
     }));
     assert!(!outcome.changed);
     assert!(state.topology.queue("/", "q").is_some());

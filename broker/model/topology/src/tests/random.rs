@@ -145,7 +145,7 @@ fn command() -> impl Strategy<Value = Command> {
             16 => change_binding().prop_map(Command::Bind),
             4 => change_binding().prop_map(Command::Unbind),
             2 => (vhost(), name())
-                .prop_map(|(vhost, name)| Command::DeleteQueue(DeleteQueue { vhost, name, id: None })),
+                .prop_map(|(vhost, name)| Command::DeleteQueue(DeleteQueue { vhost, name, id: None, keeps_letters: false })),
             2 => (vhost(), name(), any::<bool>()).prop_map(|(vhost, name, if_unused)| {
                 Command::DeleteExchange(DeleteExchange { vhost, name, if_unused })
             }),

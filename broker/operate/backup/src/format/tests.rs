@@ -205,6 +205,7 @@ fn contradictions_are_refused_despite_correct_checksums() {
         priority: 0,
         apply_to: ApplyTo::Queues,
         is_explicit: false,
+        kept_for: Vec::new(),
     });
     let cut = Record::Message(MessageRecord {
         properties: &[0x10, 0],

@@ -396,6 +396,12 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         if matches!(command, Command::PauseLink(_)) {
             require_states(node)?;
         }
+        let imports = crate::definitions::restored_imports(command, &node.topology());
+        if let Some(record) = imports {
+            require_states(node)?;
+            apply(node, &record)?;
+            continue;
+        }
         let user = user_of(command).filter(|_| vhost_of(command).is_none());
         if !user.is_some_and(|user| kept.contains(user)) {
             apply(node, command)?;

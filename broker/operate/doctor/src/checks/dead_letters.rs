@@ -33,7 +33,12 @@ fn will_keep(queue: &Queue, dropped: Dropped) -> Finding {
     let (what, to_drop) = match dropped {
         Dropped::DeadLetters => (
             "dead letters that are unroutable or refused",
-            "give it `dead-letter-strategy: at-most-once`",
+            "give it `dead-letter-strategy: at-most-once` after the finalize. Before it, that key can \
+             disable a classic queue's whole policy",
+        ),
+        Dropped::WithoutPolicy => (
+            "its dead letters, because their policy has a key that does not fit the queue",
+            "remove the dead-letter exchange from that policy",
         ),
         Dropped::Exhausted => (
             "messages over the default delivery limit",

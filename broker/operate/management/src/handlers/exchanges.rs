@@ -250,7 +250,7 @@ pub fn delete(call: &Call) -> Result {
     }
     let delete = ExchangeDelete {
         exchange: short(call.exchange("exchange"))?,
-        if_unused: call.is_set("if-unused"),
+        if_unused: call.guard("if-unused")?,
         ..Default::default()
     };
     call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))?;

@@ -40,15 +40,6 @@ fn find(call: &Call, operator: bool) -> Result<Value> {
         .ok_or_else(Failure::missing)
 }
 
-/// Whether a request asks for a dry run. A misspelled value must not change the policy.
-fn is_dry_run(call: &Call) -> Result<bool> {
-    match call.query("dry_run") {
-        Some("true") => Ok(true),
-        Some("false") | None => Ok(false),
-        Some(_) => Err(Failure::bad_request("dry_run must be true or false")),
-    }
-}
-
 fn preview(call: &Call, command: &Command) -> Result {
     let mut preview = call.api.metadata.preview_policy(command)?;
     // As in `/nodes`, only a monitoring user sees the state of nodes.
@@ -100,8 +91,9 @@ fn put_of(call: &Call, operator: bool) -> Result {
         priority,
         apply_to,
         is_explicit: true,
+        kept_for: Vec::new(),
     };
-    if is_dry_run(call)? {
+    if call.guard("dry_run")? {
         return preview(call, &Command::SetPolicy(set));
     }
     let made = call.operations().set_policy(set)?;
@@ -110,7 +102,7 @@ fn put_of(call: &Call, operator: bool) -> Result {
 
 fn delete_of(call: &Call, operator: bool) -> Result {
     find(call, operator)?;
-    if is_dry_run(call)? {
+    if call.guard("dry_run")? {
         let delete = DeletePolicy {
             vhost: Name::from(call.vhost()),
             name: Name::from(call.param("name")),

@@ -533,8 +533,8 @@ pub fn delete(call: &Call) -> Result {
     find(call).ok_or_else(Failure::missing)?;
     let delete = QueueDelete {
         queue: short(call.param("queue"))?,
-        if_unused: call.is_set("if-unused"),
-        if_empty: call.is_set("if-empty"),
+        if_unused: call.guard("if-unused")?,
+        if_empty: call.guard("if-empty")?,
         ..Default::default()
     };
     call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))?;

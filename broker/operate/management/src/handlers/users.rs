@@ -1,5 +1,6 @@
 //! Users.
 
+use leveret_topology::json_input::TAGS_MAX;
 use leveret_topology::{HashingAlgorithm, PasswordHash, User, check_pattern};
 use serde_json::{Map, Value, json};
 
@@ -41,11 +42,14 @@ pub fn get(call: &Call) -> Result {
 
 /// Parses user or virtual host tags from a list or a comma-separated string.
 pub fn tags(value: &Value) -> Result<Vec<&str>> {
-    let tags = match value {
-        Value::String(text) => Some(text.split(',').collect()),
+    let tags: Option<Vec<&str>> = match value {
+        Value::String(text) => Some(text.split(',').take(TAGS_MAX + 1).collect()),
         Value::Array(items) => items.iter().map(Value::as_str).collect(),
         _ => None,
     };
+    if tags.as_ref().is_some_and(|tags| tags.len() > TAGS_MAX) {
+        return Err(Failure::bad_request(format!("more than {TAGS_MAX} tags")));
+    }
     tags.ok_or_else(|| Failure::bad_request("tags are neither a text nor a list of texts"))
 }
 

@@ -82,9 +82,12 @@ impl<B: Backend> VhostHandle<B> {
             for name in created {
                 let (vhost, id) = (self.name.clone(), None);
                 // The first error is the one to report, and the next attempt uses a stream that stays.
-                let _ = self
-                    .backend
-                    .commit(Command::DeleteQueue(DeleteQueue { vhost, name, id }));
+                let _ = self.backend.commit(Command::DeleteQueue(DeleteQueue {
+                    vhost,
+                    name,
+                    id,
+                    keeps_letters: false,
+                }));
             }
         }
         result
@@ -116,6 +119,7 @@ impl<B: Backend> VhostHandle<B> {
                 vhost: stream.vhost.clone(),
                 name: stream.name.clone(),
                 id: Some(stream.id),
+                keeps_letters: false,
             }))?;
         }
         self.backend.commit(Command::DeleteExchange(DeleteExchange {

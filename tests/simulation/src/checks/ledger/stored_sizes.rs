@@ -61,7 +61,8 @@ impl Ledger {
                     let was_held = copy.stored_ms.is_some() && copy.left_ms.is_none();
                     was_held && !machine.live.contains_key(seq)
                 };
-                let has_gap = lifetime.copies.iter().any(is_lost);
+                // The later removal of a lost message still subtracts its size.
+                let has_gap = count.bytes < expected || lifetime.copies.iter().any(is_lost);
                 lifetime.has_uncertain_size = has_gap;
                 if has_gap {
                     return;

@@ -121,10 +121,12 @@ fn stuck_letter_gives_way_beyond_a_length_limit_that_drops() {
         run.fails(UNASKED);
         run.arguments().max_length = Some(0);
         run.passes();
-        run.arguments().overflow = Some(Overflow::Reject);
+        for overflow in [Overflow::RejectToDeadLetters, Overflow::Reject] {
+            run.arguments().overflow = Some(overflow);
+            assert_eq!(run.checker().check().is_ok(), reason == Reason::Expired);
+        }
+        run.arguments().strategy = Some(Strategy::AtLeastOnce);
         run.fails(UNASKED);
-        run.arguments().overflow = Some(Overflow::RejectToDeadLetters);
-        assert_eq!(run.checker().check().is_ok(), reason == Reason::Expired);
     }
 }
 
@@ -140,6 +142,8 @@ fn only_an_expendable_letter_gives_way_to_short_space() {
     run.passes();
     run.arguments().strategy = Some(Strategy::AtLeastOnce);
     run.arguments().overflow = Some(Overflow::Reject);
+    run.passes();
+    run.arguments().max_length = Some(1);
     run.fails(UNASKED);
 }
 

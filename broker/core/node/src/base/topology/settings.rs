@@ -30,6 +30,7 @@ pub(crate) fn settings(queue: &QueueInfo, version: Version) -> Settings {
         dead_letter: s.dead_letter_exchange.is_some(),
         sure_dead_letters: queue.keeps_dead_letters(version),
         keeps_exhausted: queue.keeps_exhausted(version),
+        separates_expired: !s.prefers_backpressure(),
         max_priority: s.max_priority.unwrap_or(0),
         // Limits from 2^31 on are reserved for `Settings::rabbitmq_4`.
         delivery_limit: s

@@ -108,6 +108,7 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
         apply_to: ApplyTo::from_name(apply_to)
             .ok_or_else(|| format!("`{apply_to}` is not a value of `apply_to`"))?,
         is_explicit: false,
+        kept_for: Vec::new(),
     };
     let mut commands = content.default_commands(Default::default());
     commands.push(Command::SetPolicy(set.clone()));

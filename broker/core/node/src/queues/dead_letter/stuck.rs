@@ -107,7 +107,9 @@ impl Source {
     }
 
     fn expendable_bytes(&self, groups: &Queues, queue: &QueueInfo) -> u64 {
-        if queue.settings.prefers_backpressure() {
+        let settings = &queue.settings;
+        let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+        if is_limited && settings.prefers_backpressure() {
             return 0;
         }
         let bytes = self.read(groups, queue.id.0, |queue| queue.expendable_bytes());

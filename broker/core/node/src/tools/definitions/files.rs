@@ -27,17 +27,22 @@ pub(crate) fn is_optional(path: &Path, file: &Path) -> bool {
     file != path && file.extension().is_none_or(|ending| ending != "json")
 }
 
-/// Reads a definitions file, or a directory's files in name order. Returns paths and contents.
-pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
+/// A path and its content.
+type File = (PathBuf, Vec<u8>);
+
+/// Reads a definitions file, or a directory's files in name order. Returns them, and whether a file
+/// that may be meant for the import was skipped.
+pub(crate) fn read(path: &Path) -> Result<(Vec<File>, bool), StartError> {
     if !path.is_dir() {
         let text = std::fs::read(path).map_err(|error| failed(path, error))?;
-        return Ok(vec![(path.to_path_buf(), text)]);
+        return Ok((vec![(path.to_path_buf(), text)], false));
     }
     let entries = std::fs::read_dir(path).map_err(|error| failed(path, error))?;
     let paths: Result<Vec<_>, _> = entries.map(|entry| entry.map(|e| e.path())).collect();
     let mut paths = paths.map_err(|error| failed(path, error))?;
     paths.sort();
     let mut files = Vec::new();
+    let mut has_skipped = false;
     for file in paths {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let text = if name.ends_with(".json") {
@@ -49,6 +54,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
             match read_other(&file, &name) {
                 Ok(text) => text,
                 Err(reason) => {
+                    has_skipped |= !is_inactive(&name) && file.is_file();
                     tracing::warn!(
                         file = %file.display(),
                         reason,
@@ -61,7 +67,13 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
         };
         files.push((file, text));
     }
-    Ok(files)
+    Ok((files, has_skipped))
+}
+
+fn is_inactive(name: &str) -> bool {
+    name.starts_with('.')
+        || name.contains(".json")
+        || COPY_ENDINGS.iter().any(|end| name.ends_with(end))
 }
 
 /// Reads a file whose name does not end in `.json`, if it holds a JSON object.
@@ -69,8 +81,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
 /// # Errors
 /// The reason for skipping the file. A backup is skipped because it could restore old passwords.
 fn read_other(file: &Path, name: &str) -> Result<Vec<u8>, String> {
-    let is_copy = name.contains(".json") || COPY_ENDINGS.iter().any(|end| name.ends_with(end));
-    if is_copy || name.starts_with('.') {
+    if is_inactive(name) {
         return Err("it is named like a backup or a hidden file".to_owned());
     }
     let metadata = file.metadata().map_err(|error| error.to_string())?;
@@ -105,7 +116,12 @@ mod tests {
         }
         std::fs::write(path("README"), "Definitions go here.").unwrap();
         std::os::unix::fs::symlink(path("..data/4.conf"), path("4.conf")).unwrap();
-        let found: Vec<PathBuf> = read(dir.path()).unwrap().into_iter().map(|f| f.0).collect();
+        let found: Vec<PathBuf> = read(dir.path())
+            .unwrap()
+            .0
+            .into_iter()
+            .map(|f| f.0)
+            .collect();
         assert_eq!(found, ["1.json", "2-queues", "3.JSON", "4.conf"].map(path));
     }
 }

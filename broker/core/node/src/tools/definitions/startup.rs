@@ -5,7 +5,7 @@ use std::path::Path;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_bytes::internal::ClusterFeature;
 use leveret_topology::internal::{Command, ImportPlan, ImportStep};
-use leveret_topology::{Name, Topology};
+use leveret_topology::{Destination, Name, Topology};
 use rustc_hash::FxHashSet;
 
 use super::batch::Import;
@@ -50,8 +50,59 @@ fn needs(command: &Command) -> (Option<&Name>, Option<&Name>) {
     }
 }
 
-/// Removes the `known` steps, and the new ones that must not take effect because of those.
-fn keep_new(plans: &mut [ImportPlan], known: &FxHashSet<u64>, topology: &Topology) {
+/// A queue or an exchange: its virtual host, and its name.
+type Declared = (Name, Destination);
+
+/// The object of a declare, if it is missing and can have ended by itself. A standalone node also
+/// forgets its non-durable objects at each start.
+fn ended_object(command: &Command, topology: &Topology, is_standalone: bool) -> Option<Declared> {
+    match command {
+        Command::DeclareQueue(queue) => {
+            let expires = queue.arguments.contains("x-expires");
+            let is_temporary = queue.auto_delete || expires || is_standalone && !queue.durable;
+            let is_missing = topology.vhost(&queue.vhost).is_some()
+                && topology.queue(&queue.vhost, &queue.name).is_none();
+            (is_temporary && is_missing)
+                .then(|| (queue.vhost.clone(), Destination::Queue(queue.name.clone())))
+        }
+        Command::DeclareExchange(exchange) => {
+            let is_temporary = exchange.auto_delete || is_standalone && !exchange.durable;
+            let is_missing = topology.vhost(&exchange.vhost).is_some()
+                && topology
+                    .expect_exchange(&exchange.vhost, &exchange.name)
+                    .is_err();
+            (is_temporary && is_missing).then(|| {
+                (
+                    exchange.vhost.clone(),
+                    Destination::Exchange(exchange.name.clone()),
+                )
+            })
+        }
+        _ => None,
+    }
+}
+
+/// Removes the `known` steps, and the new ones that must not take effect because of those. The steps
+/// of temporary objects that have ended stay, with their bindings.
+fn keep_new(
+    plans: &mut [ImportPlan],
+    known: &FxHashSet<u64>,
+    topology: &Topology,
+    is_standalone: bool,
+) {
+    let ended_by = |step: &ImportStep| ended_object(&step.command, topology, is_standalone);
+    let ended = FxHashSet::from_iter(steps(plans).filter_map(ended_by));
+    let revives = |step: &ImportStep| {
+        let Command::Bind(bind) = &step.command else {
+            return ended_by(step).is_some();
+        };
+        let ends = [
+            Destination::Exchange(bind.source.clone()),
+            bind.destination.clone(),
+        ];
+        ends.into_iter()
+            .any(|end| ended.contains(&(bind.vhost.clone(), end)))
+    };
     let (mut deleted_users, mut deleted_vhosts) = (FxHashSet::default(), FxHashSet::default());
     // Of several steps for one object, the last one decides.
     let mut settled = FxHashSet::default();
@@ -79,7 +130,7 @@ fn keep_new(plans: &mut [ImportPlan], known: &FxHashSet<u64>, topology: &Topolog
         steps, warnings, ..
     } in plans
     {
-        steps.retain(|step| !skipped.contains(&step.digest));
+        steps.retain(|step| !skipped.contains(&step.digest) || revives(step));
         steps.retain(|step| {
             let (user, vhost) = needs(&step.command);
             let is_orphan = user.is_some_and(|name| deleted_users.contains(name))
@@ -118,7 +169,7 @@ impl Definitions {
     }
 
     fn import_path(&self, path: &Path) -> Result<(), StartError> {
-        let files = files::read(path)?;
+        let (files, mut is_incomplete) = files::read(path)?;
         let hash = hash_of(files.iter().map(|(_, text)| text));
         let mut import = Import::new(&self.base, &self.metadata);
         let tolerate = |import: &mut Import<'_>, file: &Path, reason: ImportError| {
@@ -133,6 +184,7 @@ impl Definitions {
         let mut plans = Vec::new();
         for (file, text) in &files {
             plans.push(self.plan(text, None, None).or_else(|reason| {
+                is_incomplete = true;
                 tolerate(&mut import, file, reason).map(|()| ImportPlan::default())
             })?);
         }
@@ -143,7 +195,12 @@ impl Definitions {
         } else {
             Record::of(&self.base.topology()).known_to(self.name_in_record())
         };
-        keep_new(&mut plans, &known, &self.base.topology());
+        if is_incomplete || digests.is_empty() {
+            // The objects of a file that is unreadable now must not count as new when it is back.
+            digests.extend(&known);
+        }
+        let is_standalone = !self.queues.is_replicated();
+        keep_new(&mut plans, &known, &self.base.topology(), is_standalone);
         for ((file, _), plan) in files.iter().zip(plans) {
             let new = plan.steps.iter();
             let new = Vec::from_iter(new.map(|step| (step.object.clone(), step.digest)));

@@ -20,6 +20,8 @@ type Result<T> = std::result::Result<T, String>;
 const DEPTH_MAX: usize = 16;
 /// The limit on the JSON values of a line. A parsed value takes many times the size of its text.
 const VALUES_MAX: usize = 400_000;
+/// The values that a JSON object counts for.
+const OBJECT_VALUES: usize = 40;
 const ORIGINAL_BYTES_MAX: usize = 1 << 20;
 /// The fields of exports, listings and `basic.get` over HTTP that an import ignores.
 const IGNORED_FIELDS: &str = "id enqueued_at due_at age_ms state offset redelivered message_count death oslo formatted truncated \
@@ -242,9 +244,15 @@ fn decode_properties(value: &Value) -> Result<Vec<u8>> {
 
 /// Parses a line. A message without a routing key gets `queue` as one.
 pub(super) fn decode(line: &str, queue: &str) -> Result<Content> {
-    let starts_value =
-        |(c, is_quoted): &(char, bool)| !is_quoted && matches!(c, ',' | '[' | '{' | ':');
-    if line.len() > VALUES_MAX && with_quoting(line).filter(starts_value).count() > VALUES_MAX {
+    // The first field of an object allocates a whole node of a tree.
+    let values = |(c, is_quoted): (char, bool)| match c {
+        ',' | '[' | ':' if !is_quoted => 1,
+        '{' if !is_quoted => OBJECT_VALUES,
+        _ => 0,
+    };
+    if line.len() > VALUES_MAX / OBJECT_VALUES
+        && with_quoting(line).map(values).sum::<usize>() > VALUES_MAX
+    {
         return Err(format!("the line has more than {VALUES_MAX} JSON values"));
     }
     let mut fields = match serde_json::from_str(line) {

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::LimitCheck;
 use super::{Caller, Messages, Result};
+use crate::queues::delayed::without_mandatory_mark;
 use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, State, unavailable};
@@ -171,7 +172,7 @@ impl Publisher<'_> {
             if state == State::Stuck && matches!(self.destination, Destination::Origin) {
                 stuck_origin = match self.source.delayed_exchange() {
                     Some(exchange) => Destination::Exchange(exchange.to_owned(), None),
-                    None => Destination::Queue(self.source.name.to_string()),
+                    None => Destination::Queue(self.source.declared_name().to_owned()),
                 };
                 &stuck_origin
             } else {
@@ -217,6 +218,9 @@ impl Publisher<'_> {
                 Bytes::copy_from_slice(exchange.as_bytes()),
                 Bytes::copy_from_slice(key),
             );
+        }
+        if self.source.delayed_exchange().is_some() {
+            content.properties = without_mandatory_mark(&content.properties).into();
         }
         // An import and a delay queue may have this header, which no consumer may see.
         if let Some(hidden) = hide_bcc(&tools.base, &content.properties) {

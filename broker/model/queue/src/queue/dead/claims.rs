@@ -90,11 +90,12 @@ impl Queue {
     /// Drops the oldest stuck letters beyond the length limit, and returns their number. They have
     /// an allowance of their own, so they never push a ready message out.
     ///
-    /// A queue that refuses publishes counts stuck letters in its length instead. With
-    /// `reject-publish-dlx` that cannot bound the expendable ones, because each refusal adds one.
+    /// A queue that refuses publishes counts stuck letters in its length instead, except for the
+    /// expendable ones: they would make an empty queue refuse publishes for good.
     pub fn limit_stuck(&mut self, ctx: &mut Ctx<'_>) -> u64 {
         let limit = self.limit();
         let overflow = self.settings.overflow;
+        let separates_expired = self.settings.separates_expired;
         self.drop_stuck(Some(Reason::MaxLen), ctx, |claims| {
             let Claims {
                 backlog,
@@ -103,6 +104,7 @@ impl Queue {
             let length = match overflow {
                 Overflow::DropHead => expendable.length.plus(backlog.length),
                 Overflow::RejectPublishDlx => expendable.length,
+                Overflow::RejectPublish if separates_expired => expendable.length,
                 Overflow::RejectPublish => return None,
             };
             let oldest = expendable.seqs.first().or(backlog.seqs.first());

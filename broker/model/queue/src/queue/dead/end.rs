@@ -5,6 +5,9 @@
 //! so the queue finally *closes*: it dead-letters no further ready messages, which are deleted with
 //! it. That also keeps new letters from appearing while the deletion is committed. A delay queue
 //! waits for all its messages.
+//!
+//! Stuck letters may never arrive, and the queue would collect messages for ever. After
+//! [`OVERDUE_MS`] it is therefore *overdue*: the node takes its name and its bindings away.
 
 use super::TargetFilter;
 use crate::Overflow;
@@ -15,6 +18,9 @@ const POLL_MS: u64 = 250;
 /// A queue that waits polls after an eighth of the time that it has waited, up to this interval. The
 /// arrival of its last letter wakes it at once.
 const POLL_MS_MAX: u64 = 30_000;
+
+/// The time for which an unused queue waits for stuck letters under its own name.
+const OVERDUE_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum End {
@@ -64,9 +70,20 @@ impl Queue {
             }
             // Resume what was held back, and set the timer for `x-expires` again.
             self.ring(ctx.now_ms, ctx);
-        } else if self.close(ctx) {
+        } else if self.close(ctx) || self.is_overdue(ctx.now_ms) {
             ctx.effects.unused.push(self.id);
         }
+    }
+
+    /// See [`crate::Machine::is_overdue`].
+    pub fn is_overdue(&self, now_ms: u64) -> bool {
+        let has_waited = self.dead.as_ref().is_some_and(|dead| {
+            let claims = &dead.claims;
+            matches!(dead.end, End::Waiting(_))
+                && now_ms.saturating_sub(dead.ending_since_ms) >= OVERDUE_MS
+                && claims.backlog.length.messages + claims.expendable.length.messages > 0
+        });
+        has_waited && self.is_unused() && self.settings.expires_ms != Some(0)
     }
 
     /// See [`crate::Machine::close`].

@@ -29,9 +29,11 @@ impl Queue {
         // and settles it. A closed queue must therefore still pass it on.
         let was_delayed = || store.was_delayed(&entry.first_properties());
         let may_refuse = || hand_on.is_some() || !(has_deaths || was_delayed());
+        // Nothing drops a letter that is taken over, so its source keeps it under its own bounds.
+        let is_jammed = (self.dead.as_ref()).is_some_and(|it| it.stuck.exceeds(self.limit()));
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
-            && (self.settings.durable || !is_kept)
+            && (self.settings.durable && !is_jammed || !is_kept)
             && !(self.is_closed() && may_refuse())
             && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
     }

@@ -15,6 +15,8 @@ const WINDOW: usize = 1024;
 const PAUSE_MS_MIN: u64 = 50;
 /// That time is a millisecond for this many letters, if that is longer.
 const LETTERS_PER_MS: u64 = 100;
+/// Or a millisecond for this many bytes of their bodies.
+const BYTES_PER_MS: u64 = 100_000;
 /// It doubles with each sweep that moves nothing, up to this factor.
 const BACKOFF_MAX: u64 = 16;
 
@@ -31,6 +33,8 @@ pub(super) struct Sweep {
     /// The earliest start of the next sweep.
     start_ms: u64,
     backoff: u64,
+    /// The bytes of the stuck bodies at the last request.
+    bytes: u64,
 }
 
 impl Sweep {
@@ -50,7 +54,8 @@ impl Sweep {
     }
 
     /// Asks for a sweep. The node asks again for a letter that returns after this call.
-    pub fn request(&mut self) {
+    pub fn request(&mut self, stuck_bytes: u64) {
+        self.bytes = stuck_bytes;
         self.is_requested = !self.waiting.is_empty();
     }
 
@@ -68,7 +73,8 @@ impl Sweep {
     }
 
     fn start(&mut self, now_ms: u64) {
-        let pause_ms = PAUSE_MS_MIN.max(self.waiting.len() as u64 / LETTERS_PER_MS);
+        let work_ms = (self.waiting.len() as u64 / LETTERS_PER_MS).max(self.bytes / BYTES_PER_MS);
+        let pause_ms = PAUSE_MS_MIN.max(work_ms);
         let was_quiet = now_ms - self.start_ms > pause_ms * BACKOFF_MAX;
         let backoff = if was_quiet { 0 } else { self.backoff };
         self.backoff = (2 * backoff).clamp(1, BACKOFF_MAX);

@@ -109,6 +109,7 @@ fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), Co
         vhost: queue.vhost.clone(),
         name: queue.name.clone(),
         id: Some(queue.id),
+        keeps_letters: false,
     });
     for delete in deletes.collect::<Vec<_>>() {
         Command::DeleteQueue(delete).apply(topology, index)?;

@@ -266,6 +266,7 @@ fn unfinished_restore_or_pending_restart_refuses_the_conversion() {
         priority: 0,
         apply_to: ApplyTo::Queues,
         is_explicit: false,
+        kept_for: Vec::new(),
     };
     node.propose(&Command::SetPolicy(hold)).expect("valid");
     let refusal = node.formation().accept(&joiner).expect_err("held");
