@@ -359,7 +359,8 @@ impl Backlogs {
         let nodes = cx.world.members().len();
         let mut wanted = count.unwrap_or(nodes).min(nodes);
         if let Trouble::Down(down) = trouble {
-            if row.members == [cx.world.name(down)] {
+            // An only replica that was moving has left a group of two.
+            if row.members.len() <= 2 && row.members.contains(&cx.world.name(down)) {
                 return false;
             }
             wanted = wanted.min(healthy.len());
