@@ -39,4 +39,5 @@ def check(nodes: Nodes, names: list[str]) -> None:
             if body == b"due":
                 channel.bind(queue, name)
             assert until(partial(channel.get, queue), f"{queue} gets its message").body == body
+            channel.delete(queue)
         channel.wire.close()

@@ -748,6 +748,21 @@ impl Journal {
         self.leaves(KEPT_SHARE, bytes)
     }
 
+    /// Like `has_room`, for a caller that does not wait for its earlier appends. Those may already
+    /// need segments that are not allocated yet.
+    pub fn has_room_in_burst(&self, bytes: u64) -> bool {
+        let ahead = self
+            .end()
+            .segment()
+            .saturating_sub(self.written().segment());
+        let needed = (u64::from(ahead) + 1) * u64::from(self.shared.config.segment_size_bytes);
+        self.has_room(bytes)
+            && (ahead == 0
+                || self
+                    .space()
+                    .is_ok_and(|space| space.available_bytes > needed))
+    }
+
     /// Like `has_room`, for essential appends that can still be skipped as a last resort. The
     /// remaining space is reserved for the next start.
     pub fn has_last_room(&self, bytes: u64) -> bool {

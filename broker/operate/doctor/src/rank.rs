@@ -92,13 +92,27 @@ pub(crate) fn arrange(mut all: Vec<Finding>) -> Vec<Finding> {
 /// One finding that stands for `rest`, which are of one kind and sorted worst first.
 fn group(rest: &[Finding]) -> Option<Finding> {
     let worst = rest.first()?;
-    let subjects = some_of(rest.iter().map(|finding| finding.subject.clone()));
+    let subjects = rest.iter().map(|finding| finding.subject.clone());
+    // These need no fix that would bring the next ones into view.
+    let is_announcement = [Kind::QueueWillKeep, Kind::ShovelDrops]
+        .map(AnyKind::from)
+        .contains(&worst.exact_kind);
+    let (subjects, advice) = if is_announcement {
+        (
+            Vec::from_iter(subjects).join(", "),
+            "The advice above applies to these too.",
+        )
+    } else {
+        (
+            some_of(subjects),
+            "Fix the findings above, and run the command again to see the next ones.",
+        )
+    };
     let more = format!("{} more", rest.len());
     let command = worst
         .command
         .as_ref()
         .map(|_| "leveret ctl doctor".to_owned());
-    let advice = "Fix the findings above, and run the command again to see the next ones.";
     let mut group = Finding::new(worst.exact_kind, worst.severity, more, "of the same kind")
         .because(subjects)
         .fix(advice, command);

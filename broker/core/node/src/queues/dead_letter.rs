@@ -188,7 +188,8 @@ impl DeadLetters {
         let _moving = self.moving.read();
         let mut follow_up = FollowUp::default();
         let (message, journal) = (&letter.dead.message, self.base.store.journal());
-        let fits = !message.is_persistent() || journal.has_room(message.encoded_len() as u64);
+        let fits =
+            !message.is_persistent() || journal.has_room_in_burst(message.encoded_len() as u64);
         let mut attempt = self.begin_attempt(groups, &mut letter, fits, now_ms);
         let dead = letter.dead;
         for (target, entry) in attempt.take_entries() {
