@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::internal::Configuration;
-use leveret_ctl::Tool;
-use leveret_ctl::internal::is_top_level_verb;
+use leveret_config::Config;
+use leveret_ctl::{Tool, is_top_level_verb};
 
 use crate::local_cluster;
 use crate::server::Ephemeral;
@@ -294,9 +293,9 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     }
 }
 
-fn load(config: Option<&Path>, overrides: &[(String, String)]) -> Result<Configuration, String> {
+fn load(config: Option<&Path>, overrides: &[(String, String)]) -> Result<Config, String> {
     let variables = |name: &str| std::env::var(name).ok();
-    Configuration::for_server(config, &variables, overrides).map_err(|e| e.to_string())
+    Config::for_server(config, &variables, overrides).map_err(|e| e.to_string())
 }
 
 fn run(
@@ -316,7 +315,7 @@ fn run(
 
 /// Moves the plain AMQP listeners to `port`. They keep their interfaces, so that `--port` never
 /// opens a node to more hosts.
-fn set_port(config: &mut Configuration, port: u16) -> Result<(), String> {
+fn set_port(config: &mut Config, port: u16) -> Result<(), String> {
     let configured = std::mem::take(&mut config.net.tcp_listeners);
     if configured.is_empty() {
         return Err("--port conflicts with `listeners.tcp = none`".to_owned());
@@ -343,7 +342,7 @@ mod tests {
     fn listeners_with_port(settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let owned = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
         let settings: Vec<_> = settings.iter().map(owned).collect();
-        let mut config = Configuration::for_server(None, &|_| None, &settings).unwrap();
+        let mut config = Config::for_server(None, &|_| None, &settings).unwrap();
         set_port(&mut config, 7000)?;
         Ok(config
             .net

@@ -47,7 +47,7 @@ fn launcher() -> Launcher {
             .is_some(),
     };
     if is_service && std::process::id() != 1 {
-        return unit(&leveret_host::internal::control_groups().unwrap_or_default());
+        return unit(&leveret_host::control_groups().unwrap_or_default());
     }
     // A container restarts only its first process, which may be an init such as tini.
     if std::process::id() == 1 || parent_id() == 1 {

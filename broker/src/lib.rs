@@ -22,8 +22,6 @@
 //! | [`BrokerBuilder`] | Adds a data directory or settings. |
 //! | [`BrokerError`] | Says why a start or a stop failed. |
 //!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
-//!
 //! # The parts of the binary
 //!
 //! The modules make up the `leveret` binary; `ARCHITECTURE.md` describes the crates below them.
@@ -47,7 +45,6 @@
 
 pub mod admin;
 pub mod cli;
-mod compat;
 mod data_location;
 mod deployment;
 mod doctor;
@@ -61,7 +58,5 @@ pub mod shovels;
 mod status;
 mod version;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use server::embedded::{Broker, BrokerBuilder, BrokerError};
 pub use version::set_commit;

@@ -13,12 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::{Configuration, Consequence, Ignored};
-use leveret_config::{ListenAddr, ListenHost};
+use leveret_config::{Config, Consequence, Ignored, ListenAddr, ListenHost};
 
 pub use leveret_ctl::environment::Environment;
-use leveret_ctl::internal::switched_plugins;
 use leveret_ctl::offline::BUILT_IN_PLUGINS;
+use leveret_ctl::switched_plugins;
 
 use crate::listeners::http::apply_plugin;
 use crate::listeners::plugin_list::PluginList;
@@ -67,7 +66,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
 
 /// Reads the configuration that [`main`] would start with, and writes nothing.
 /// The flag says that the start would create a cookie file from `RABBITMQ_ERLANG_COOKIE`.
-pub(crate) fn inspect() -> Result<(Configuration, bool), String> {
+pub(crate) fn inspect() -> Result<(Config, bool), String> {
     let environment = Environment::read()?;
     let creates_cookie = environment.variable("RABBITMQ_ERLANG_COOKIE").is_some();
     let (config, _) = configure(&environment, false, Files::Leave)?;
@@ -109,12 +108,11 @@ fn configure(
     environment: &Environment,
     no_console: bool,
     files: Files,
-) -> Result<(Configuration, PluginList), String> {
+) -> Result<(Config, PluginList), String> {
     let directory = environment.folder("etc/rabbitmq");
     let variables = |name: &str| environment.variable(name).map(str::to_owned);
     let load = |settings: &[(String, String)]| {
-        Configuration::for_rabbitmq_server(&directory, &variables, settings)
-            .map_err(|e| e.to_string())
+        Config::for_rabbitmq_server(&directory, &variables, settings).map_err(|e| e.to_string())
     };
     let of_files = load(&[])?;
     let plugins = PluginList::read(environment, &of_files)?;
@@ -236,10 +234,7 @@ fn settings(
 
 /// Sets the inter-node addresses. All nodes use the same port by default, because there is no epmd
 /// to look up another.
-fn configure_inter_node(
-    config: &mut Configuration,
-    environment: &Environment,
-) -> Result<(), String> {
+fn configure_inter_node(config: &mut Config, environment: &Environment) -> Result<(), String> {
     let port = environment.dist_port()?;
     for node in &mut config.cluster.nodes {
         let address = NodeAddress::parse(node, port).map_err(|e| e.to_string())?;

@@ -20,7 +20,7 @@ fn start(disk: &SimDisk) -> Arc<Node> {
     config.journal.segment_size_bytes = 256 << 10;
     // Only awaited writes are synced during the test.
     config.journal.sync_interval_ms = 3_600_000;
-    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).expect("a start");
+    let (node, _) = crate::start_node_on(config, Arc::new(disk.clone())).expect("a start");
     Arc::new(node)
 }
 

@@ -102,7 +102,7 @@ fn in_process_connection_may_use_plain() {
     let mut config = Config::default();
     config.node.data_dir = dir.path().to_path_buf();
     config.access.mechanisms = vec![Mechanism::External];
-    let (node, _) = Node::start(config, 1 << 30).unwrap();
+    let (node, _) = crate::start_node(config, 1 << 30).unwrap();
     let node = Arc::new(node);
     let peer = Peer {
         within: true,

@@ -15,8 +15,6 @@ use leveret_queue::{
     ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, Location, NewMessage, Overflow,
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
-use leveret_replication::BodyStore;
-use leveret_replication::internal::{self, LeaderHost};
 use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
@@ -25,6 +23,7 @@ use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLead
 use leveret_replication::session::{
     EARLY_ACKS, Leader, OUTCOME_UNKNOWN, Refused, Session, Transport,
 };
+use leveret_replication::{self, BodyStore, GroupHost};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;
@@ -78,7 +77,7 @@ struct World {
     busy: OnceLock<(Weak<ReplicatedGroup>, Leader)>,
 }
 
-impl LeaderHost for World {
+impl GroupHost for World {
     fn propose(&self, _: GroupId, _: u64, payload: Bytes) {
         self.proposed.lock().push(payload);
     }
@@ -165,9 +164,9 @@ impl Group {
             u64::MAX >> 1,
             Box::new(|error| panic!("{error}")),
         );
-        let surroundings = world.clone() as Arc<dyn LeaderHost>;
+        let surroundings = world.clone() as Arc<dyn GroupHost>;
         let replica = Replica::new();
-        let group = ReplicatedGroup::with_host(256, 1, replica, Arc::new(bodies), surroundings);
+        let group = ReplicatedGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
         Group {
             group: Arc::new(group),
             world,
@@ -882,7 +881,7 @@ fn lease_probe_is_answered_only_under_the_leader_lease() {
     let (request, got) = (4, None);
     group.world.lacks_lease.store(true, Ordering::Relaxed);
     let probe = internal::ToLeader::LeaseProbe { request };
-    group.group.handle_message(own, group.leader, probe, NOW_MS);
+    group.group.receive(own, group.leader, probe, NOW_MS);
     assert_eq!(*group.world.told.lock(), []);
     group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
@@ -1093,7 +1092,7 @@ fn attach_to_stream() -> ToLeader {
 #[test]
 fn no_read_is_answered_by_the_lease_alone() {
     use internal::ToLeader::{Backlog, Counts, Get, Purge};
-    use leveret_queue::internal::StreamQuery;
+    use leveret_queue::StreamQuery;
     let (request, queue, holder, key, touch) = (1, QUEUE, None, 7, false);
     let of_stream = |query| internal::ToLeader::StreamQuery {
         request,
@@ -1124,7 +1123,7 @@ fn no_read_is_answered_by_the_lease_alone() {
     ];
     for read in reads {
         let (group, session) = Group::with_followers();
-        (group.group).handle_message(session, group.leader, read.clone(), NOW_MS);
+        (group.group).receive(session, group.leader, read.clone(), NOW_MS);
         group.commit();
         assert_eq!(group.take_replies(), 0, "{read:?}");
         group.confirm();

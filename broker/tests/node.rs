@@ -71,7 +71,7 @@ fn a_body_fits_into_a_record() {
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_path_buf();
     config.limits.max_message_size = 512 << 20;
-    let (node, _) = Node::start(config, 1 << 30).unwrap();
+    let (node, _) = crate::start_node(config, 1 << 30).unwrap();
     // The record also holds the properties and the earlier content of the entry.
     assert!(node.message_bytes_max() + (8 << 20) < 256 << 20);
 }
@@ -87,7 +87,7 @@ fn sparse_pages_do_not_pin_segments() {
     config.journal.segment_size_bytes = 64 << 10;
     // All but the first messages of a queue go to disk.
     config.resources.memory_budget_bytes = Some(0);
-    let (node, _) = Node::start(config, 1 << 30).unwrap();
+    let (node, _) = crate::start_node(config, 1 << 30).unwrap();
     let node = Arc::new(node);
     let mut wire = client(&node);
     wire.declare(1, "unread");
@@ -327,7 +327,7 @@ fn full_disk_refuses_only_the_writes_that_do_not_fit() {
     config.journal.segment_size_bytes = 64 << 10;
     let start = || {
         let disk = Arc::new(disk.clone());
-        Arc::new(Node::start_on(config.clone(), 1 << 30, disk).unwrap().0)
+        Arc::new(crate::start_node_on(config.clone(), disk).unwrap().0)
     };
     let until = |holds: &mut dyn FnMut() -> bool| {
         let begun = Instant::now();
@@ -493,7 +493,7 @@ impl Disk for Hanging {
 fn stalled_disk_delays_no_alarm() {
     let disk = Hanging::default();
     let config = leveret_config::Config::default();
-    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).unwrap();
+    let (node, _) = crate::start_node_on(config, Arc::new(disk.clone())).unwrap();
     let until = |holds: &dyn Fn() -> bool| {
         let begun = Instant::now();
         while !holds() {
@@ -517,7 +517,7 @@ fn stalled_disk_delays_no_alarm() {
 #[test]
 fn new_watermark_applies_to_the_budgets_before_the_next_sample() {
     let config = leveret_config::Config::default();
-    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(Hanging::default())).unwrap();
+    let (node, _) = crate::start_node_on(config, Arc::new(Hanging::default())).unwrap();
     node.set_memory_high_watermark(Limit::Absolute(123 << 20));
     assert_eq!(node.bodies().memory_budget().watermark(), 123 << 20);
 }
@@ -530,7 +530,7 @@ fn failed_checkpoint_is_retried_on_an_idle_node() {
     config.journal.checkpoint_interval_ms = 1;
     // With a disk reserve, the first attempt would succeed.
     config.resources.disk_free_limit = Limit::Absolute(0);
-    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).unwrap();
+    let (node, _) = crate::start_node_on(config, Arc::new(disk.clone())).unwrap();
     let node = Arc::new(node);
     disk.full.store(true, Ordering::Release);
     let _maintenance = Maintenance::start(Arc::clone(&node)).unwrap();
@@ -569,7 +569,7 @@ fn alarms_are_current_once_the_maintenance_has_started() {
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_path_buf();
     config.resources.disk_free_limit = Limit::Absolute(1 << 60);
-    let node = Arc::new(Node::start(config, 1 << 20).unwrap().0);
+    let node = Arc::new(crate::start_node(config, 1 << 20).unwrap().0);
     let _maintenance = Maintenance::start(Arc::clone(&node)).unwrap();
     assert_eq!((node.alarms().disk(), node.alarms().memory()), (true, true));
 }

@@ -35,7 +35,7 @@ fn start(disk: &SimDisk) -> Option<Arc<Node>> {
     // A unit of large messages spans several segments.
     config.journal.segment_size_bytes = 64 << 10;
     config.journal.sync_interval_ms = 5;
-    match Node::start_on(config, 1 << 30, Arc::new(disk.clone())) {
+    match crate::start_node_on(config, Arc::new(disk.clone())) {
         Ok((node, _)) => Some(Arc::new(node)),
         Err(error) => {
             assert!(disk.power_is_cut(), "{error}");

@@ -20,7 +20,7 @@ fn start(dir: &Path) -> Arc<Node> {
     let mut config = Config::default();
     config.node.data_dir = dir.to_path_buf();
     config.journal.segment_size_bytes = SEGMENT_BYTES;
-    let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
+    let (node, _) = crate::start_node(config, 1 << 30).expect("the node starts");
     Arc::new(node)
 }
 
@@ -406,7 +406,7 @@ fn plain_backlog_is_not_read_again() {
     let mut config = Config::default();
     config.node.data_dir = dir.path().to_path_buf();
     config.journal.segment_size_bytes = 1 << 20;
-    let node = Arc::new(Node::start(config, 1 << 30).unwrap().0);
+    let node = Arc::new(crate::start_node(config, 1 << 30).unwrap().0);
     let mut client = Client::new(&node);
     (0..1100).for_each(|n| client.wire.publish(1, "q", &body(n)));
     active(&node);

@@ -229,7 +229,7 @@ fn start() -> (TempDir, Arc<Node>, Client) {
     config.node.data_dir = dir.path().to_owned();
     config.journal.segment_size_bytes = 4 << 20;
     config.limits.max_message_size = BODY_BYTES_MAX as u64;
-    let node = Arc::new(Node::start(config, 1 << 30).unwrap().0);
+    let node = Arc::new(crate::start_node(config, 1 << 30).unwrap().0);
     let client = Client::connect(&node).unwrap();
     (dir, node, client)
 }

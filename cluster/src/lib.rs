@@ -18,8 +18,6 @@
 //! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
 //! replica on every member unless they are [placed](is_placed), and an entry is committed once a
 //! majority of the group has it.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -28,12 +26,9 @@ pub mod address_book;
 pub mod blocking;
 pub mod boot;
 pub mod bootstrap;
-mod compat;
 pub mod fuzzing;
 pub mod identity;
 pub mod ids;
-#[doc(hidden)]
-pub mod internal;
 pub mod log;
 pub mod name;
 pub mod pace;
@@ -46,12 +41,12 @@ pub mod timeouts;
 pub mod version;
 pub mod wire;
 
-#[doc(hidden)]
-pub use compat::*;
+pub use leveret_bytes::{ClusterFeature, DataFeature};
 pub use log::{
     DurableWatch, GroupLog, LogStore, LogStoreConfig, Mode, Notify, OpenError, Recovered,
     RecoveredGroup, Replica, STAGED,
 };
+pub use peers::repeats::RepeatFinder;
 
 /// A group's number. 0 is the metadata group.
 pub type GroupId = u32;

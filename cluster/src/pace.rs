@@ -20,7 +20,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(200);
 
 /// The measurements of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeTiming {
     /// The node's latest journal sync, or the one in progress if that is longer.
     pub sync: Duration,
@@ -34,7 +33,6 @@ pub struct NodeTiming {
 
 /// The measurements of a cluster, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Timings {
     /// This node and its reachable peers, by node id.
     pub nodes: BTreeMap<u64, NodeTiming>,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_cluster::internal::DataFeature;
+use leveret_cluster::DataFeature;
 use leveret_cluster::peers::{
     Handlers, Inbound, PeerState, Peers, PeersConfig, RequestError, Timing,
 };

@@ -7,8 +7,6 @@
 //!
 //! The crate is independent of AMQP and Raft: a record has a kind, a group, an index, a term and a
 //! payload. It has no retention policy; the caller decides which segments to remove.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![deny(unsafe_code)]
@@ -23,25 +21,18 @@ mod location;
 pub mod record;
 mod reserve;
 
-/// Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
-/// release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::disk::in_flight::has_calls_in_flight;
-    pub use crate::reserve::{maintain_reserve, release_start_reserve};
-}
-
+pub use disk::in_flight::has_calls_in_flight;
 pub use error::{AppendError, Damage, Failure, JournalError, ReadError, ReplayError};
 pub use journal::append::{NewRecord, Wait};
 pub use journal::buffers::release_read_buffers;
 pub use journal::config::{JournalConfig, SyncPolicy};
 pub use journal::damage::{DamageRegister, DamagedRange};
-pub use journal::offline;
 pub use journal::recovery::{Cut, RecoveryReport};
 pub use journal::segment::SegmentInfo;
 pub use journal::stats::{Histogram, HistogramCell, JournalStats};
 pub use journal::walk::{Verify, Walk};
 pub use journal::writer::set_writer_sleep_hook;
-pub use journal::{Journal, Progress};
+pub use journal::{Journal, Progress, offline};
 pub use location::Location;
 pub use record::{Record, RecordHeader, RecordKind};
+pub use reserve::{maintain_reserve, release_start_reserve};

@@ -1,7 +1,6 @@
 """Prints the import cycles of a crate, among its top-level modules and inside each group, and the size of the node's central types.
 
-Run it in `tests` as `python -m harness.layout [SOURCE_FOLDER...]`. Tests and the `compat` module, which keeps
-the paths of earlier releases, are ignored.
+Run it in `tests` as `python -m harness.layout [SOURCE_FOLDER...]`. Tests are ignored.
 """
 
 import argparse
@@ -24,10 +23,6 @@ AMQP = ROOT / "broker/protocols/amqp/src"
 Edge = tuple[str, str]
 # For each pair of an importing and an imported module, the lines that import.
 Imports = dict[Edge, list[str]]
-
-
-def product_modules(source: Path) -> list[Module]:
-    return [module for module in modules(source) if "compat" not in module.path]
 
 
 def from_root(path: RustPath, module: RustPath) -> RustPath:
@@ -70,7 +65,7 @@ def resolve(path: RustPath, aliases: Mapping[RustPath, RustPath]) -> RustPath:
 
 def imports(source: Path) -> dict[RustPath, Imports]:
     """The imports between the children of the root, whose path is empty, and between those of each top-level group."""
-    crate = product_modules(source)
+    crate = modules(source)
     aliases = re_exports(crate)
     parents = [module.path for module in crate if not module.path or (len(module.path) == 1 and is_group(module))]
     children = {parent: sorted({m.path[-1] for m in crate if m.path and m.path[:-1] == parent}) for parent in parents}
@@ -167,7 +162,7 @@ def methods(of: str, crate: list[Module]) -> dict[str, Path]:
 
 def counts() -> dict[str, int]:
     """Measures, by text search, how much code depends on `Node` and `ClusterNode`."""
-    node, binary, amqp = map(product_modules, (NODE, BINARY, AMQP))
+    node, binary, amqp = map(modules, (NODE, BINARY, AMQP))
     found = {}
     for name in ("Node", "ClusterNode"):
         own = methods(name, node)

@@ -18,7 +18,7 @@ def test_modules_form_no_import_cycle(source):
 def test_groups_of_the_node_use_only_later_rows_of_its_table():
     order = [layout.names_in(row[0])[0] for row in layout.table_rows(layout.NODE / "lib.rs")]
     order.insert(0, "internal")
-    assert {*order[1:], "compat", "internal.rs", "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
+    assert {*order[1:], "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
     edges = layout.imports(layout.NODE)[()]
     assert not {edge: lines for edge, lines in edges.items() if order.index(edge[0]) > order.index(edge[1])}
 
@@ -33,27 +33,11 @@ def test_groups_of_crates_use_only_what_the_table_allows():
     assert not {edge: lines for edge, lines in edges.items() if edge not in allowed}
 
 
-def test_http_api_uses_the_released_broker_trait_only_in_compat():
-    modules = layout.product_modules(ROOT / "broker/operate/management/src")
-    assert modules
-    assert not [module.file for module in modules if ".broker()" in module.code or "dyn Broker" in module.code]
-
-
 @pytest.mark.parametrize("group", ["model", "access", "core", "protocols", "links", "operate"])
 def test_readme_of_a_group_lists_its_crates(group):
     folder = ROOT / "broker" / group
     listed = [name for row in layout.table_rows(folder / "README.md") for name in layout.names_in(row[0])]
     assert sorted(listed) == sorted(manifest.parent.name for manifest in folder.glob("*/Cargo.toml"))
-
-
-def test_no_crate_makes_the_node_wait_for_the_http_api():
-    """The feature `compat` would put the node above the HTTP API and the shovels, for the whole workspace."""
-    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
-    manifests = [file for member in workspace["members"] for file in ROOT.glob(f"{member}/Cargo.toml")]
-    tables = [workspace, *(tomllib.loads(file.read_text()) for file in manifests)]
-    uses = [table.get(kind, {}).get("leveret-node") for table in tables for kind in ("dependencies", "dev-dependencies")]
-    assert any(uses)
-    assert not [use for use in uses if use and use.get("features")]
 
 
 def test_each_file_of_integration_tests_is_compiled():
@@ -82,8 +66,7 @@ def imports_of_crate(folder, low):
     """A crate in which `high` imports `middle`, which imports `low`. `low` has the given code."""
     (folder / "low").mkdir()
     for name, code in {
-        "lib.rs": "mod compat; mod high; pub mod low; mod middle; pub use high::{High, deep::Deep as Renamed};",
-        "compat.rs": "pub use crate::High;",
+        "lib.rs": "mod high; pub mod low; mod middle; pub use high::{High, deep::Deep as Renamed};",
         "high.rs": "use crate::middle::{A, B};",
         "middle.rs": "use crate::low::{C, D};",
         "low/mod.rs": low,
@@ -119,10 +102,9 @@ def test_upward_import_is_a_cycle(tmp_path, low):
         "#[cfg(test)] mod child;",
         "#[cfg(test)] mod tests { fn f() {} use crate::High; }",
         "mod inline { use super::*; }",
-        "pub use crate::compat::High;",
     ],
 )
-def test_comments_tests_and_compat_are_ignored(tmp_path, low):
+def test_comments_and_tests_are_ignored(tmp_path, low):
     assert layout.layers(imports_of_crate(tmp_path, low)) == [["low"], ["middle"], ["high"]]
 
 

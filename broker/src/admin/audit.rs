@@ -70,7 +70,7 @@ fn system_user(uid: u32) -> String {
 pub(super) fn local_origin(peer: UCred) -> Origin {
     let pid = peer.pid().unwrap_or_default();
     let mut source = format!("local pid {pid}");
-    if let Some(uid) = leveret_host::internal::login_uid(pid).filter(|uid| *uid != peer.uid()) {
+    if let Some(uid) = leveret_host::login_uid(pid).filter(|uid| *uid != peer.uid()) {
         source.push_str(&format!(", login {}", system_user(uid)));
     }
     Origin::new(Via::Cli, system_user(peer.uid()), source)

@@ -4,12 +4,11 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_audit::Origin;
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
-use leveret_ctl::internal::parts::{self, Cursor};
+use leveret_ctl::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
-use leveret_node::Node;
-use leveret_node::internal::AdminRequest;
+use leveret_node::{AdminRequest, Node};
 
 use super::audit;
 use super::handlers::Handled;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_ctl::internal::parts::{self, Cursor};
+use leveret_ctl::parts::{self, Cursor};
 use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
 use parking_lot::Mutex;

@@ -4,12 +4,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
 use leveret_management::{ApiSlot, Reach, Traces};
-use leveret_node::Node;
-use leveret_node::internal::{AdminRequest, RequestHandler};
+use leveret_node::{AdminHandler, AdminRequest, Node};
 use serde_json::to_vec;
 
 use super::forward::{ForwardedCommand, OK_START};
@@ -23,12 +22,12 @@ use crate::{doctor, shovels};
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {
     leveret_node::set_build(crate::version::BUILD.as_str());
-    node.set_request_handler(Arc::new(Handler));
+    node.set_admin_handler(Arc::new(Handler));
 }
 
 struct Handler;
 
-impl RequestHandler for Handler {
+impl AdminHandler for Handler {
     fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>> {
         match request {
             AdminRequest::Command(json) => answer_command(node, json),

@@ -8,18 +8,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::ListenHost;
-use leveret_config::internal::{Configuration, Consequence, Ignored, ListenerSettings, Service};
+use leveret_config::{Config, Consequence, Ignored, ListenHost, ListenerSettings, Service};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
-use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
 use leveret_node::events::explicit_plugins;
-use leveret_node::internal::inter_node_address;
+use leveret_node::{DefinitionsTrial, inter_node_address};
 use leveret_shovel::registry::check_import;
-use leveret_tls::internal::chain_gap;
-use leveret_topology::internal::Compatibility;
+use leveret_tls::chain_gap;
+use leveret_topology::Compatibility;
 
 use crate::server::discovery;
 
@@ -76,13 +74,13 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     } else {
         let path = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
         let variables = |name: &str| std::env::var(name).ok();
-        let loaded = Configuration::for_server(path, &variables, &super::overrides(matches)?);
+        let loaded = Config::for_server(path, &variables, &super::overrides(matches)?);
         (
             (loaded.map_err(|e| e.to_string())?, false),
             "command line or variable",
         )
     };
-    let trial = DefinitionsTrial::from_configuration(&config, check_import);
+    let trial = DefinitionsTrial::run(&config, check_import);
     config.warnings.extend(warnings(&config, &trial));
     add_stored_plugins(&mut config, matches.get_flag("rabbitmq-server"));
     let has_cookie = config.cluster.cookie_file.is_some() || creates_cookie;
@@ -109,7 +107,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
 }
 
 /// Enables the plugins that `enable` has stored in the data directory, as a starting node does.
-fn add_stored_plugins(config: &mut Configuration, stay_on_loopback: bool) {
+fn add_stored_plugins(config: &mut Config, stay_on_loopback: bool) {
     let names = explicit_plugins(&config.node.data_dir).unwrap_or_default();
     for plugin in Service::OPTIONAL {
         if names.iter().any(|name| implies(name, plugin.plugin())) {
@@ -124,7 +122,7 @@ fn one_line(text: &str) -> String {
 }
 
 /// One line for each part of the configuration and the definitions that will not run.
-fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
+fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     let is_in =
         |prefixes: &str, key: &str| prefixes.split(' ').any(|prefix| key.starts_with(prefix));
     let is_lost = |setting: &&Ignored| {
@@ -136,7 +134,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
         || config.target_cluster_size > Some(1)
         || join_file::has_joined(&config.node.data_dir);
     lines.extend(config.altered_values(is_clustered));
-    let possible = leveret_net::internal::connections_at_hard_limit();
+    let possible = leveret_net::connections_at_hard_limit();
     if let Some(asked) = config.net.connection_max.filter(|asked| *asked > possible) {
         lines.push(format!(
             "`connection_max = {asked}` counts as at most {possible} under this command's \
@@ -172,7 +170,7 @@ fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
 }
 
 /// One line for each protocol that listens only for this host.
-fn protocol_warnings(config: &Configuration) -> impl Iterator<Item = String> {
+fn protocol_warnings(config: &Config) -> impl Iterator<Item = String> {
     Service::OPTIONAL.into_iter().filter_map(move |protocol| {
         let (own, key) = (config.listener(protocol)?, protocol.key());
         let address = if protocol.is_web() {
@@ -190,7 +188,7 @@ fn protocol_warnings(config: &Configuration) -> impl Iterator<Item = String> {
 }
 
 /// One line for each certificate file of a listener, a backend or syslog whose chain is incomplete.
-fn chain_warnings(config: &Configuration) -> BTreeSet<String> {
+fn chain_warnings(config: &Config) -> BTreeSet<String> {
     let listeners = tls_listeners(config).into_iter();
     let listeners = listeners.map(|(_, own)| (own.tls.cert_file, own.tls.ca_file));
     let clients = [
@@ -208,7 +206,7 @@ fn chain_warnings(config: &Configuration) -> BTreeSet<String> {
 }
 
 /// Runs the checks of a start that need more than the configuration's own text.
-fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
+fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
     let cluster = &config.cluster;
     let has_peers = !cluster.nodes.is_empty() || config.discovers_peers();
     if has_peers && cluster.cookie_file.is_none() && !creates_cookie {
@@ -217,7 +215,7 @@ fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    leveret_node::internal::check_config(config)?;
+    leveret_node::check_config(config)?;
     for (key, listener) in tls_listeners(config) {
         TlsState::load_with(&listener.tls, &listener.limits).map_err(|e| format!("{key}: {e}"))?;
     }
@@ -225,7 +223,7 @@ fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
 }
 
 /// The settings of each service with a TLS listener, and the key that names it.
-fn tls_listeners(config: &Configuration) -> Vec<(&'static str, ListenerSettings)> {
+fn tls_listeners(config: &Config) -> Vec<(&'static str, ListenerSettings)> {
     let restrictions = &config.restrictions;
     let http = |http, limits| crate::listeners::http::listener(config, http, limits);
     let api = http(&config.management, &restrictions.management);

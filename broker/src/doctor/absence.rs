@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::internal::LaterFacts;
+use leveret_doctor::LaterFacts;
 use leveret_node::Node;
 use parking_lot::Mutex;
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_ctl::internal::Declared;
-use leveret_doctor::Scope;
-use leveret_doctor::internal::{LaterFacts, UnknownArgument};
+use leveret_ctl::Declared;
+use leveret_doctor::{LaterFacts, Scope, UnknownArgument};
 use leveret_node::Node;
 use leveret_topology::Arguments;
 

@@ -6,8 +6,7 @@ use leveret_doctor::facts::{Channel, Connection, MoreFacts, Publishing, Unroutab
 use leveret_doctor::{Facts, Scope};
 use leveret_management::{ChannelReport, Channels, Counted, Flow, Numbers, Reach, Window};
 use leveret_node::Node;
-use leveret_stats::internal::ConnectionStatus;
-use leveret_stats::{DetailedChannel, ExchangeReport, Exchanges};
+use leveret_stats::{ConnectionReport, DetailedChannel, ExchangeReport, Exchanges};
 
 use crate::status::queries;
 
@@ -52,7 +51,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
     facts.connections = clients.into_values().collect();
 }
 
-fn client(report: &ConnectionStatus) -> ((String, String), Connection) {
+fn client(report: &ConnectionReport) -> ((String, String), Connection) {
     let connection = Connection {
         name: report.name.clone(),
         client_name: report.client_name.clone().or_else(|| {

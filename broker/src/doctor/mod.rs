@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
@@ -293,7 +293,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             name: info.name.to_string(),
             // An exchange's own queue also has a backlog and no consumer by design.
             stream: info.kind == QueueType::Stream
-                || leveret_topology::internal::belongs_to_exchange(&info.name),
+                || leveret_topology::belongs_to_exchange(&info.name),
             quorum: info.kind == QueueType::Quorum,
             bounded: length_limits != (None, None)
                 || age_limit.is_some()

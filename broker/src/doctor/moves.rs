@@ -1,8 +1,7 @@
 //! Finds the queues that need another group.
 
-use leveret_doctor::internal::LaterFacts;
-use leveret_topology::Topology;
-use leveret_topology::internal::{MoveDestination, Moves};
+use leveret_doctor::LaterFacts;
+use leveret_topology::{MoveDestination, Moves, Topology};
 
 pub(super) fn gather(topology: &Topology, facts: &mut LaterFacts) {
     let wishes = &Moves::of(topology).wishes;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_config::internal::Service as Listener;
+use leveret_config::Service as Listener;
 use leveret_doctor::service::{Refusal, Service, Session, Step};
 use leveret_management::Window;
 use leveret_node::outbox::ChannelReport;

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use leveret_doctor::facts::MoreFacts;
 use leveret_doctor::service::{Limit, Limited, Policy, Tier};
 use leveret_node::Node;
-use leveret_stats::internal::ConnectionStatus;
+use leveret_stats::ConnectionReport;
 use leveret_topology::{Overflow, Topology};
 
-pub(super) fn gather(node: &Node, connections: &[ConnectionStatus], more: &mut MoreFacts) {
+pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut MoreFacts) {
     let topology: &Topology = &node.topology();
     let mut used: HashMap<(Limited, &str), u64> = HashMap::new();
     for connection in connections {

@@ -1,6 +1,6 @@
 //! Gathers the shovels that have failed, hold messages back or drop them.
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::MoreFacts;
 use leveret_management::ShovelReport;
 use leveret_node::Node;

@@ -1,7 +1,7 @@
 //! The facts about nodes that cannot join their cluster without an operator.
 
 use leveret_cluster::bootstrap::Waiting;
-use leveret_doctor::internal::{LaterFacts, StartObstacle};
+use leveret_doctor::{LaterFacts, StartObstacle};
 use leveret_node::Node;
 
 pub(super) fn gather(node: &Node, later: &mut LaterFacts) {

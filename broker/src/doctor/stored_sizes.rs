@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::Facts;
-use leveret_doctor::internal::{LaterFacts, TighteningLimit};
+use leveret_doctor::{Facts, LaterFacts, TighteningLimit};
 use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_topology::{QueueType, Topology};

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::{Facts, Queue};
-use leveret_doctor::internal::{Discards, LaterFacts, Symptoms, TopPublisher};
+use leveret_doctor::{Discards, LaterFacts, Symptoms, TopPublisher};
 use leveret_node::Node;
 use leveret_topology::Topology;
 

@@ -1,6 +1,6 @@
 //! Why this node refuses new clients, for the readiness checks and for `doctor`.
 
-use leveret_config::internal::{Ignored, Service};
+use leveret_config::{Ignored, Service};
 use leveret_doctor::service::Barrier;
 use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
 use leveret_node::Node;

@@ -7,12 +7,10 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_config::internal::{Configuration, ExplicitAddress, ListenerSettings};
-use leveret_config::{HttpConfig, HttpLimits};
+use leveret_config::{Config, ExplicitAddress, HttpConfig, HttpLimits, ListenerSettings};
 use leveret_host::sync::WaitMutex;
 use leveret_management::{CONNECTIONS_MAX, Http};
-use leveret_net::Listeners;
-use leveret_net::Serving;
+use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -25,7 +23,7 @@ const UNREAD_TIMEOUT_MS: u64 = 60_000;
 
 /// The listener configuration of the API or of the metrics endpoint.
 pub(crate) fn listener(
-    config: &Configuration,
+    config: &Config,
     http: &HttpConfig,
     limits: &HttpLimits,
 ) -> ListenerSettings {
@@ -78,7 +76,7 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Whether nothing but the defaults asks for this endpoint.
     fn is_default(&self) -> bool {
-        let defaults = Configuration::default();
+        let defaults = Config::default();
         [defaults.management, defaults.prometheus].contains(&self.http)
             && self.explicit == ExplicitAddress::default()
     }
@@ -86,7 +84,7 @@ impl Endpoint {
     /// Closes the `previous` listeners and opens this endpoint's, in a task of `runtime`. Blocks.
     fn open(
         &self,
-        config: &Configuration,
+        config: &Config,
         runtime: &Handle,
         previous: Option<Serving>,
     ) -> Result<Serving, String> {
@@ -97,7 +95,7 @@ impl Endpoint {
             if let Some(previous) = previous {
                 previous.stop().await;
             }
-            let open = Listeners::from_settings(&settings).await.map(|listeners| {
+            let open = Listeners::bind(&settings).await.map(|listeners| {
                 listeners.accept(move |accepted| {
                     let service = service.clone();
                     async move {

@@ -6,13 +6,11 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_config::internal::Service;
-use leveret_config::{NetConfig, Protocols};
+use leveret_config::{NetConfig, Protocols, Service};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
-use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
-use leveret_node::internal::service_of;
+use leveret_node::{Node, service_of};
 use litemap::LiteMap;
 use tokio::runtime::Handle;
 
@@ -56,7 +54,7 @@ pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
     for protocol in Service::OPTIONAL {
         if let Some(listener) = node.configuration().listener(protocol) {
-            let bound = Listeners::from_settings(&listener).await;
+            let bound = Listeners::bind(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
             sockets.bound.insert(protocol, bound);
             sockets.settings.insert(protocol, listener.net);
@@ -179,7 +177,7 @@ async fn reconcile(node: &Arc<Node>) {
         let bound = match (bound, sockets.stopped.get(&protocol)) {
             (Some(bound), _) => Ok(bound),
             (None, Some(stopped)) => Listeners::again(stopped).await,
-            (None, None) => Listeners::from_settings(&listener).await,
+            (None, None) => Listeners::bind(&listener).await,
         };
         sockets.settings.insert(protocol, listener.net);
         admission::record(node, protocol, bound.as_ref());
@@ -194,11 +192,8 @@ async fn reconcile(node: &Arc<Node>) {
         match bound {
             Ok(listeners) => {
                 let node = Arc::clone(node);
-                let serving = leveret_transport::internal::accept_service(
-                    listeners.within(limit),
-                    node,
-                    protocol,
-                );
+                let serving =
+                    leveret_transport::accept_service(listeners.within(limit), node, protocol);
                 sockets.open.insert(protocol, serving);
             }
             Err(error) => tracing::error!(

@@ -6,12 +6,11 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leveret_config::Protocols;
-use leveret_config::internal::{Configuration, Service};
+use leveret_config::{Config, Protocols, Service};
 use leveret_ctl::enabled_plugins::{self, implies};
 use leveret_ctl::environment::Environment;
-use leveret_ctl::internal::switched_plugins;
 use leveret_ctl::protocol::Request;
+use leveret_ctl::switched_plugins;
 use parking_lot::Mutex;
 
 const MANAGEMENT: &str = "rabbitmq_management";
@@ -36,7 +35,7 @@ pub(crate) fn get() -> Option<&'static PluginList> {
 
 impl PluginList {
     /// Reads the list. `config` has the settings of the configuration files alone.
-    pub(crate) fn read(environment: &Environment, config: &Configuration) -> Result<Self, String> {
+    pub(crate) fn read(environment: &Environment, config: &Config) -> Result<Self, String> {
         let path = enabled_plugins::path(environment);
         let names = enabled_plugins::read(environment);
         let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;

@@ -4,8 +4,7 @@ use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_node::Node;
-use leveret_node::internal::LogSink;
+use leveret_node::{LogSink, Node};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use chrono::{DateTime, Datelike, Local, NaiveDate, NaiveDateTime};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use leveret_config::internal::{Days, Rotation, Schedule};
+use leveret_config::{Days, Rotation, Schedule};
 
 /// A file that is also reopened when another program has moved or removed it.
 pub(super) struct LogFile {
@@ -176,7 +176,7 @@ mod tests {
             ("$ML", "02-28T00:00"),
         ] {
             let text = format!("log.file.rotation.date = {date}");
-            let config = leveret_config::internal::Configuration::from_text(&text, "test").unwrap();
+            let config = leveret_config::Config::from_text(&text, "test").unwrap();
             let schedule = config.logging.rotation("file").schedule.unwrap();
             assert_eq!(
                 next_after(schedule, saturday),

@@ -1,7 +1,6 @@
 //! Decides which lines an output gets, by their level and category.
 
-use leveret_config::LogLevel;
-use leveret_config::internal::Named;
+use leveret_config::{LogLevel, Named};
 use parking_lot::Mutex;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::{Registry, reload};

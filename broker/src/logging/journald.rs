@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 
-use leveret_config::internal::{Journald, LineFormat};
+use leveret_config::{Journald, LineFormat};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};

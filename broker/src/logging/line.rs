@@ -3,7 +3,7 @@
 use std::fmt;
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
-use leveret_config::internal::{LevelFormat, LineFormat, TimeFormat};
+use leveret_config::{LevelFormat, LineFormat, TimeFormat};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};

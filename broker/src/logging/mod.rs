@@ -17,9 +17,8 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use leveret_config::internal::{Configuration, LOG_CATEGORIES, LineFormat};
-use leveret_config::{LogConfig, LogFormat, LogLevel};
-use leveret_management::internal::Severity;
+use leveret_config::{Config, LOG_CATEGORIES, LineFormat, LogConfig, LogFormat, LogLevel};
+use leveret_management::Severity;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
@@ -61,7 +60,7 @@ struct Style {
 }
 
 impl Style {
-    fn of(config: &Configuration, output: &str, kind: LogFormat) -> Style {
+    fn of(config: &Config, output: &str, kind: LogFormat) -> Style {
         Style {
             kind,
             details: config
@@ -169,7 +168,7 @@ where
 /// # Errors
 /// Fails if the log file cannot be opened or a log thread cannot be started.
 pub fn start(config: &LogConfig) -> Result<(), String> {
-    let mut all = Configuration::default();
+    let mut all = Config::default();
     all.log = config.clone();
     let given = &mut all.explicit;
     (given.log_level, given.console_level, given.file_level) = (true, true, true);
@@ -179,7 +178,7 @@ pub fn start(config: &LogConfig) -> Result<(), String> {
 /// The categories that have files other than `main`, by path. A relative name is in `log.dir`, or
 /// else beside the main file.
 pub(crate) fn category_files(
-    config: &Configuration,
+    config: &Config,
     main: Option<&Path>,
 ) -> BTreeMap<PathBuf, Vec<&'static str>> {
     let dir = config.log.dir.as_deref().or(main.and_then(Path::parent));
@@ -198,7 +197,7 @@ pub(crate) fn category_files(
 }
 
 /// Like [`start`], with rotation, categories, syslog, journald and the log exchange.
-pub(crate) fn start_all(config: &Configuration) -> Result<(), String> {
+pub(crate) fn start_all(config: &Config) -> Result<(), String> {
     let (log, more, explicit) = (&config.log, &config.logging, &config.explicit);
     let given =
         |level, is_explicit: bool| (is_explicit || level != LogLevel::Info).then_some(level);
@@ -388,7 +387,7 @@ mod tests {
 
     /// Like [`logged`], for a console with these keys.
     fn logged_with(keys: &str, format: LogFormat, work: impl FnOnce()) -> String {
-        let config = Configuration::from_text(keys, "test").unwrap();
+        let config = Config::from_text(keys, "test").unwrap();
         let style = Style {
             has_colors: true,
             ..Style::of(&config, "console", format)

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use leveret_management::internal::{LogLine, LogQuery, Severity};
+use leveret_management::{LogLine, LogQuery, Severity};
 use parking_lot::Mutex;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;

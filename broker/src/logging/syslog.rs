@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use chrono::{Local, SecondsFormat, Utc};
 use leveret_client::tls::{self, TlsOptions};
-use leveret_config::internal::{SyslogServer, SyslogTransport};
+use leveret_config::{SyslogServer, SyslogTransport};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Runtime;

@@ -13,8 +13,6 @@ use leveret_node::Node;
 use subjects::NodeSubjects;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-#[doc(hidden)]
-pub use crate::compat::management::*;
 use crate::listeners::http::{self, Endpoint, HttpListeners};
 
 /// Name of the threads that handle HTTP requests.

@@ -6,27 +6,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_calls::internal::{Metrics, Summary};
+use leveret_calls::{Metrics, Summary};
 use leveret_config::Restrictions;
 use leveret_ctl::salt;
-use leveret_management::internal::{
-    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
-    LogQuery, Messages, Metadata, QueueRow, Queues, Security, Settings, Streams, Traffic,
-};
 use leveret_management::{
-    ChannelReport, Channels, ExchangeReport, Exchanges, LoginReport, Logins, Look, NodeReport,
-    Peek, Place, QueueReport, Reach, Samples, ShovelReport, TraceQuestion, VhostReport, Window,
+    Calls, ChannelReport, Channels, Cluster, Commands, Connections, Cursors, ExchangeReport,
+    Exchanges, GroupChanges, Links, LocalNode, LogLine, LogQuery, LoginReport, Logins, Look,
+    Messages, Metadata, NodeReport, Peek, Place, QueueReport, QueueRow, Queues, Reach, Samples,
+    Security, Settings, ShovelReport, Streams, TraceQuestion, Traffic, VhostReport, Window,
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
-use leveret_stats::internal::{
-    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamPublisherReport,
-    StreamTrackingReport, WaitReport,
-};
 use leveret_stats::{
-    ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
+    ChannelTotals, ConnectionReport, Counted, DetailedChannel, MessageStats, NodeDetails,
+    NodeTotals, QueueActivity, QueueDetails, SoleConsumer, StreamConsumerReport,
+    StreamPublisherReport, StreamTrackingReport, WaitReport,
 };
 use leveret_storage::Location;
 use leveret_topology::{
@@ -72,16 +68,16 @@ impl Metadata for NodeSubjects {
         self.node.topology()
     }
 
-    fn commit(&self, command: &leveret_topology::internal::Command) -> Result<(), Refusal> {
+    fn commit(&self, command: &leveret_topology::Command) -> Result<(), Refusal> {
         let (_, durable) = self.node.metadata().submit_and_wait(command)?;
         self.wait(durable)
     }
 
     fn preview_policy(
         &self,
-        command: &leveret_topology::internal::Command,
+        command: &leveret_topology::Command,
     ) -> Result<serde_json::Value, Refusal> {
-        let preview = leveret_node::internal::PolicyPreview::of(self.node.admin(), command)?;
+        let preview = leveret_node::PolicyPreview::of(self.node.admin(), command)?;
         Ok(serde_json::json!(preview))
     }
 
@@ -449,7 +445,7 @@ impl Messages for NodeSubjects {
 }
 
 impl Connections for NodeSubjects {
-    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionStatus> {
+    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {
         queries::connections(&self.node, reach, samples)
     }
 

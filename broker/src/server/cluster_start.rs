@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::Configuration;
-use leveret_node::internal::{open_listed, open_member};
-use leveret_node::{Member, Node, Presence, StartReport, external_commands};
+use leveret_config::Config;
+use leveret_node::{
+    Member, Node, Presence, StartReport, external_commands, open_listed, open_member,
+};
 use leveret_shovel::registry::check_import;
 
 use super::{Frontend, Signals};
@@ -31,7 +32,7 @@ pub enum Begun {
 /// # Errors
 /// Returns the reason why the node cannot start.
 pub(super) async fn start(
-    config: Configuration,
+    config: Config,
     memory_bytes: u64,
     join_targets: Vec<NodeAddress>,
     presence: Presence,

@@ -4,10 +4,9 @@
 //! node's name and the target size give the whole list. The node itself finds its cluster with the
 //! other backends, and with `k8s` without a size.
 
-use leveret_config::PeerDiscovery;
-use leveret_config::internal::Configuration;
+use leveret_config::{Config, PeerDiscovery};
 use leveret_node::data_dir::is_member_dir;
-use leveret_node::internal::{pod_names, port_between_nodes};
+use leveret_node::{pod_names, port_between_nodes};
 
 const SIZE_KEY: &str = "cluster_formation.target_cluster_size_hint";
 /// The largest target size.
@@ -17,7 +16,7 @@ const SIZE_MAX: u64 = 64;
 ///
 /// # Errors
 /// Fails if the list cannot be derived, unless the node knows its cluster from `join_cluster`.
-pub(crate) fn resolve(config: &mut Configuration, has_joined: bool) -> Result<(), String> {
+pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), String> {
     if config.cluster.discovery == PeerDiscovery::ClassicConfig || !config.cluster.nodes.is_empty()
     {
         return Ok(());
@@ -51,7 +50,7 @@ pub(crate) fn resolve(config: &mut Configuration, has_joined: bool) -> Result<()
 }
 
 /// The names of the first pods of the StatefulSet that the node `name` belongs to.
-fn members(name: &str, config: &Configuration) -> Result<Vec<String>, String> {
+fn members(name: &str, config: &Config) -> Result<Vec<String>, String> {
     let size = config.target_cluster_size;
     let size = size
         .or(config.discovers_peers().then_some(1))
@@ -76,7 +75,7 @@ mod tests {
         let text = format!(
             "cluster_formation.peer_discovery_backend = k8s\nleveret.node_name = {name}\n{settings}"
         );
-        let mut config = Configuration::from_text(&text, "test").unwrap();
+        let mut config = Config::from_text(&text, "test").unwrap();
         config.node.data_dir = dir.path().to_owned();
         resolve(&mut config, has_joined).map(|()| config.cluster.nodes)
     }

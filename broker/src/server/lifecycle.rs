@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
-use leveret_node::internal::{
-    apply_join_file, discovers_as_member, finish_conversion, may_be_member, start_standalone,
-    wait_as_first_pod, wait_before_first_start,
-};
 use leveret_node::members::rejoin;
-use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
+use leveret_node::{
+    Node, Presence, StartReport, Stop, apply_join_file, discovers_as_member, finish_conversion,
+    machine_memory_bytes, may_be_member, start_standalone, wait_as_first_pod,
+    wait_before_first_start,
+};
 use leveret_shovel::registry::check_import;
 use leveret_storage::disk::{Disk, HostDisk};
 use tokio::runtime::Handle;
@@ -81,7 +81,7 @@ impl Exit {
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
 pub(super) fn run(
-    mut config: Configuration,
+    mut config: Config,
     presence: Presence,
     mut signals: Signals,
     runtime: &Handle,
@@ -92,7 +92,7 @@ pub(super) fn run(
         .resources
         .total_memory_bytes
         .unwrap_or_else(machine_memory_bytes);
-    leveret_storage::internal::release_start_reserve(&HostDisk, &config.node.data_dir);
+    leveret_storage::release_start_reserve(&HostDisk, &config.node.data_dir);
     reset::apply(&config.node.data_dir)?;
     finish_conversion(&config)?;
     rejoin::set_aside(&config.node.data_dir)?;
@@ -155,7 +155,7 @@ pub(super) fn run(
 
 /// Before a node starts standalone without data, finds out whether it has been a member. If so, the
 /// join file then names its cluster.
-async fn wait_for_earlier_cluster(config: &Configuration) -> Result<(), String> {
+async fn wait_for_earlier_cluster(config: &Config) -> Result<(), String> {
     if config.discovers_peers() {
         wait_as_first_pod(config).await?;
     } else if may_be_member(config)? {

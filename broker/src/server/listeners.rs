@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::PartitionHandling;
-use leveret_config::internal::Service;
+use leveret_config::{PartitionHandling, Service};
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
@@ -27,7 +26,7 @@ impl Closure {
                 "Start the missing nodes, or repair the network",
             ),
             Closure::Drained => (
-                leveret_node::internal::DRAINED,
+                leveret_node::DRAINED,
                 "Run `leveret ctl revive` to accept clients again",
             ),
             Closure::Stopped => (
@@ -126,7 +125,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             {
                 let listeners = match &stopped {
                     Some(stopped) => Listeners::again(stopped).await,
-                    None => Listeners::from_settings(&node.configuration().amqp_listener()).await,
+                    None => Listeners::bind(&node.configuration().amqp_listener()).await,
                 };
                 match listeners {
                     Ok(listeners) => {
@@ -160,5 +159,5 @@ pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> S
     admission::record(node, Service::Amqp, Ok(&listeners));
     optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
-    leveret_transport::internal::accept_service(listeners, node, Service::Amqp)
+    leveret_transport::accept_service(listeners, node, Service::Amqp)
 }

@@ -2,7 +2,6 @@
 
 mod announce;
 pub(crate) mod cluster_start;
-pub(crate) mod compat;
 pub(crate) mod discovery;
 pub(crate) mod embedded;
 mod ephemeral;
@@ -17,9 +16,7 @@ mod signal;
 mod watchdog;
 
 pub use crate::logging;
-pub use compat::{run, run_node};
 pub(crate) use ephemeral::Ephemeral;
-#[doc(hidden)]
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
 pub use lifecycle::{Exit, Frontend};
@@ -30,7 +27,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_node::Node;
 use leveret_node::data_dir::reset;
 use leveret_storage::disk::{Disk, HostDisk};
@@ -85,17 +82,17 @@ impl Frontend for Process<'_> {
 }
 
 /// Opens the log, writes the configuration's warnings to it, and runs the node.
-pub(crate) fn run_loaded(config: Configuration) -> Result<ExitCode, String> {
+pub(crate) fn run_loaded(config: Config) -> Result<ExitCode, String> {
     run_loaded_as(config, None)
 }
 
 /// Like [`run_loaded`], for a node that may be ephemeral.
 pub(crate) fn run_loaded_as(
-    config: Configuration,
+    config: Config,
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
     logging::start_all(&config)?;
-    announce::starting(leveret_node::internal::worker_threads(&config));
+    announce::starting(leveret_node::worker_threads(&config));
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -111,7 +108,7 @@ pub(crate) fn run_loaded_as(
 }
 
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
-fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
+fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
     leveret_cluster::ticks::align_beats();
     let runtime = prepare(&config)?;
@@ -150,8 +147,8 @@ fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCo
 
 /// Takes the steps that precede a node's run in any real process, and returns its runtime.
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
-fn prepare(config: &Configuration) -> Result<WorkerRuntime, String> {
-    leveret_node::internal::check_restrictions(config)?;
+fn prepare(config: &Config) -> Result<WorkerRuntime, String> {
+    leveret_node::check_restrictions(config)?;
     for ignored in &config.ignored {
         tracing::info!(
             key = ignored.key,

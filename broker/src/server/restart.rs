@@ -31,7 +31,7 @@ pub(super) fn restart(presence: Presence, variable: Option<(&str, String)>) -> S
 fn exec(presence: Presence, variable: Option<(&str, String)>) -> std::io::Error {
     use std::os::unix::process::CommandExt;
     // The peers know this build, so it keeps running until an operator restarts the node.
-    let program = match leveret_host::internal::running_program() {
+    let program = match leveret_host::running_program() {
         Ok(program) => program,
         Err(error) => return error,
     };

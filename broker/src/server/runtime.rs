@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::internal::Configuration;
-use leveret_host::internal::{Pacing, Workers};
+use leveret_config::Config;
+use leveret_host::{Pacing, Workers};
 use leveret_net::worker;
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -22,8 +22,8 @@ pub(super) struct WorkerRuntime {
 }
 
 impl WorkerRuntime {
-    pub(super) fn start(config: &Configuration) -> std::io::Result<WorkerRuntime> {
-        let count = leveret_node::internal::worker_threads(config);
+    pub(super) fn start(config: &Config) -> std::io::Result<WorkerRuntime> {
+        let count = leveret_node::worker_threads(config);
         let workers = Workers::new(count, leveret_node::release_thread_pages);
         let [started, parked, unparked] = [(); 3].map(|()| Arc::clone(&workers));
         let busy_polls = config.busy_polls;
@@ -35,7 +35,7 @@ impl WorkerRuntime {
             .on_thread_park(move || {
                 leveret_node::release_thread_pages();
                 worker::on_park(busy_polls);
-                let polled = busy_polls.then(leveret_net::internal::take_polled_time);
+                let polled = busy_polls.then(leveret_net::worker::take_polled);
                 parked.on_park(polled.unwrap_or_default());
             })
             .on_thread_unpark(move || unparked.on_unpark())
@@ -45,7 +45,7 @@ impl WorkerRuntime {
             runtime.spawn(worker::busy_poll());
         }
         if config.measures_serial_parts {
-            leveret_host::internal::measure_serial_parts();
+            leveret_host::measure_serial_parts();
         }
         let pacing = workers.pace(runtime.handle(), config.active_workers_min)?;
         Ok(WorkerRuntime { pacing, runtime })

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
-use leveret_node::external_commands;
-use leveret_node::internal::Registration;
-use leveret_node::{Maintenance, Node, Presence, STOPPED};
+use leveret_node::{Maintenance, Node, Presence, Registration, STOPPED, external_commands};
 
 use super::listeners::{follow_serving_state, serve_listeners};
 use super::{Frontend, Signals};
@@ -32,7 +30,7 @@ struct Services {
 
 /// Binds the configured listeners of all protocols, and returns those of AMQP.
 async fn bind(node: &Node) -> Result<Listeners, String> {
-    let listeners = Listeners::from_settings(&node.configuration().amqp_listener())
+    let listeners = Listeners::bind(&node.configuration().amqp_listener())
         .await
         .map_err(|e| e.to_string())?;
     optional::bind(node).await?;

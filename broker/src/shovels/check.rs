@@ -1,6 +1,6 @@
 //! Validation of shovel parameters.
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::validate::speaks_amqp10;
 use leveret_topology::{Command, Refusal};

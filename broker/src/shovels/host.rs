@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
 use leveret_queue::Store;
 use leveret_shovel::shovel::Host;
-use leveret_topology::internal::{Command, ShovelId};
-use leveret_topology::{QueueId, QueueType};
+use leveret_topology::{Command, QueueId, QueueType, ShovelId};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;

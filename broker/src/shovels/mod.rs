@@ -27,8 +27,7 @@ use leveret_node::backup::is_held;
 use leveret_shovel::definition::{Definition, Source, Target};
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
-use leveret_topology::internal::{Command, LINK_IS_PAUSED, LinkId, ShovelId};
-use leveret_topology::{ClearParameter, Name};
+use leveret_topology::{ClearParameter, Command, LINK_IS_PAUSED, LinkId, Name, ShovelId};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -104,8 +103,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()
             .worker_threads(
-                (leveret_node::internal::worker_threads(node.configuration()) / 2)
-                    .clamp(1, THREADS_MAX),
+                (leveret_node::worker_threads(node.configuration()) / 2).clamp(1, THREADS_MAX),
             )
             .max_blocking_threads(4)
             .thread_name("shovels")

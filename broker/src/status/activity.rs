@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::internal::ClusterFeature;
-use leveret_node::Node;
-use leveret_node::internal::ActivityReports;
-use leveret_stats::internal::QueueActivity;
+use leveret_cluster::ClusterFeature;
+use leveret_node::{ActivityReports, Node};
+use leveret_stats::QueueActivity;
 
 use super::queries::by_node;
 use super::query::StatusQuery;

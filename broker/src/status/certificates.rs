@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use leveret_config::TlsConfig;
-use leveret_node::Node;
-use leveret_node::internal::port_between_nodes;
+use leveret_node::{Node, port_between_nodes};
 use leveret_tls::{ca_file_expiry, chain_file_expiry};
 
 /// The certificate files of a TLS listener.

@@ -6,18 +6,19 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::internal::ClusterFeature;
-use leveret_management::internal::{LogLine, LogQuery};
+use leveret_cluster::ClusterFeature;
 use leveret_management::{
-    Channels, Exchanges, LoginReport, NodeReport, Peek, Reach, Samples, Shown, TraceQuestion,
-    Window,
+    Channels, Exchanges, LogLine, LogQuery, LoginReport, NodeReport, Peek, Reach, Samples, Shown,
+    TraceQuestion, Window,
 };
 use leveret_node::Node;
 use leveret_node::outbox::Event;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
-use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
-use leveret_stats::{DetailedChannel, ExchangeReport, ProtocolName, QueueReport, VhostReport};
+use leveret_stats::{
+    ConnectionProfile, ConnectionReport, DetailedChannel, ExchangeReport, ProtocolName,
+    QueueReport, VhostReport,
+};
 use leveret_topology::{OwnerId, QueueInfo};
 use litemap::LiteMap;
 use rustc_hash::FxHashMap;
@@ -82,7 +83,7 @@ pub(crate) fn connections(
     node: &Node,
     reach: Reach,
     samples: Option<Samples>,
-) -> Vec<ConnectionStatus> {
+) -> Vec<ConnectionReport> {
     let own = own_connections(node, samples.as_ref()).collect();
     let mut all = gather(node, reach, &StatusQuery::Connections(samples), own);
     if reach == Reach::Everywhere && !ClusterFeature::ConnectionDetails.is_on(node.base()) {
@@ -227,9 +228,9 @@ pub(crate) fn peek_local(
         .is_some_and(|info| info.delayed_exchange().is_some());
     let value = |got: &GetResult| {
         let mut properties = BasicProperties::decode(got.message.properties()).unwrap_or_default();
-        let counts = info.iter().flat_map(|info| {
-            leveret_node::internal::count_headers(info, &got.message, got.delivery_count)
-        });
+        let counts = info
+            .iter()
+            .flat_map(|info| leveret_node::count_headers(info, &got.message, got.delivery_count));
         for (name, count) in counts {
             let headers = properties.headers.get_or_insert_default();
             headers.insert(name, FieldValue::Long(count));

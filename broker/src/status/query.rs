@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_management::internal::LogQuery;
-use leveret_management::{Peek, TraceQuestion};
+use leveret_management::{LogQuery, Peek, TraceQuestion};
 use leveret_node::trace::TracePoll;
 use leveret_stats::{Channels, Exchanges, Samples, Window};
 use leveret_topology::OwnerId;
@@ -16,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum StatusQuery {
     /// Returns a `NodeReport`.
     Node,
-    /// Returns a list of `ConnectionStatus`, with time series for the selected connections.
+    /// Returns a list of `ConnectionReport`, with time series for the selected connections.
     Connections(Option<Samples>),
     /// Returns a list of `DetailedChannel`, with time series for the window.
     Channels(Channels, Option<Window>),
@@ -35,7 +34,7 @@ pub(crate) enum StatusQuery {
     #[serde(rename = "Close")]
     CloseConnection(OwnerId, String),
     /// Returns the `GroupChanges` of each group that the node leads.
-    QueueChanges(leveret_management::internal::Cursors),
+    QueueChanges(leveret_management::Cursors),
     /// Returns a `QueueRow` for each of these queues that the node leads.
     QueueRows(Vec<u64>),
     /// Returns a list of `StreamPublisherReport`. From cluster version 8.
@@ -108,7 +107,7 @@ mod tests {
             StatusQuery::StreamConsumers,
             StatusQuery::RecentLog(LogQuery {
                 search: "disk".into(),
-                level: leveret_management::internal::Severity::Warning,
+                level: leveret_management::Severity::Warning,
                 limit: 5,
             }),
             StatusQuery::Shovels,

@@ -12,8 +12,9 @@ use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_protocol::FieldTable;
 use leveret_queue::QueueView;
-use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
-use leveret_stats::{ChannelDetails, DetailedChannel, idle_since};
+use leveret_stats::{
+    ChannelDetails, ConnectionProfile, ConnectionReport, DetailedChannel, idle_since,
+};
 use leveret_topology::{OwnerId, arguments_to_json};
 use rustc_hash::FxHashSet;
 
@@ -51,14 +52,14 @@ pub fn queue(view: &QueueView) -> QueueReport {
 pub fn connections(
     node: &Node,
     samples: Option<&Samples>,
-) -> impl Iterator<Item = ConnectionStatus> {
+) -> impl Iterator<Item = ConnectionReport> {
     let now_ms = node.now_ms();
     let of = move |c: Arc<ConnectionInfo>| {
         let wanted = samples.filter(|samples| samples.of.contains(&c.name));
         let traffic = c
             .traffic
             .snapshot(now_ms, wanted.map(|samples| samples.window));
-        ConnectionStatus {
+        ConnectionReport {
             id: c.id,
             node: node.name().to_owned(),
             name: c.name.clone(),
@@ -240,8 +241,8 @@ pub fn descriptors() -> (u64, u64) {
     if leveret_host::is_simulated() {
         return (0, 0);
     }
-    let open = leveret_host::internal::open_descriptors();
-    let limit = leveret_host::internal::descriptor_limit();
+    let open = leveret_host::open_descriptors();
+    let limit = leveret_host::descriptor_limit();
     (open.unwrap_or(0), limit.unwrap_or(0))
 }
 
@@ -361,9 +362,8 @@ pub fn own(node: &Node) -> NodeReport {
     let mut listeners = listeners(node);
     // A node that is drained, stopped, suspended or in a minority has no client listeners.
     let takes_clients = node.serving_state().is_listening();
-    listeners.retain(|l| {
-        takes_clients || leveret_config::internal::Service::of_listener(&l.protocol).is_none()
-    });
+    listeners
+        .retain(|l| takes_clients || leveret_config::Service::of_listener(&l.protocol).is_none());
     listeners.extend(inter_node_listeners(node));
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();

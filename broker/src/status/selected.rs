@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::internal::ClusterFeature;
-use leveret_management::Reach;
-use leveret_management::internal::{Cursors, GroupChanges, QueueRow, SampledFigures};
-use leveret_node::Node;
-use leveret_node::internal::ChangedViews;
-use leveret_queue::internal::Cursor;
+use leveret_cluster::ClusterFeature;
+use leveret_management::{Cursors, GroupChanges, QueueRow, Reach, SampledFigures};
+use leveret_node::{ChangedViews, Node};
+use leveret_queue::Cursor;
 
 use super::queries::{ask_all, gather};
 use super::query::StatusQuery;

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::internal::ClusterFeature;
-use leveret_config::internal::StreamSettings;
+use leveret_cluster::ClusterFeature;
+use leveret_config::StreamSettings;
 use leveret_management::Reach;
-use leveret_node::Node;
-use leveret_node::internal::StreamClients;
-use leveret_node::internal::streams::StreamAdmin;
-use leveret_stats::internal::{StreamConsumerReport, StreamPublisherReport, StreamTrackingReport};
+use leveret_node::streams::StreamAdmin;
+use leveret_node::{Node, StreamClients};
+use leveret_stats::{StreamConsumerReport, StreamPublisherReport, StreamTrackingReport};
 use leveret_topology::{QueueId, QueueInfo};
 
 use super::queries::gather;

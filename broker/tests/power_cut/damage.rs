@@ -24,7 +24,7 @@ fn try_start(disk: &SimDisk) -> Result<Arc<Node>, StartError> {
     let mut config = Config::default();
     config.node.data_dir = "data".into();
     config.journal.segment_size_bytes = 64 << 10;
-    let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone()))?;
+    let (node, _) = crate::start_node_on(config, Arc::new(disk.clone()))?;
     Ok(Arc::new(node))
 }
 

@@ -25,7 +25,7 @@ pub fn node(dir: &Path) -> Arc<Node> {
     let mut config = Config::default();
     config.node.data_dir = dir.to_path_buf();
     config.journal.segment_size_bytes = 4 << 20;
-    let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
+    let (node, _) = crate::start_node(config, 1 << 30).expect("the node starts");
     Arc::new(node)
 }
 

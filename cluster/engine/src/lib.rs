@@ -4,8 +4,30 @@
 //! level. This crate boxes the future that starts a group, so it holds the machine code of all
 //! the tasks that the group spawns. The profile `dev` can therefore optimise Raft alone, and a
 //! change to the node does not compile Raft again. The source of a group is in `leveret-cluster`.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
-#[doc(hidden)]
-pub mod internal;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use leveret_cluster::raft::group::{GroupConfig, StartError};
+use leveret_cluster::raft::network::GroupNetwork;
+use leveret_cluster::raft::node::{self, NodeGroup};
+use leveret_cluster::raft::state_machine::Machine;
+use leveret_cluster::{LogStore, RecoveredGroup};
+
+/// The start of a group.
+pub type Starting = Pin<Box<dyn Future<Output = Result<Arc<NodeGroup>, StartError>> + Send>>;
+
+/// Boxes [`node::start_group_electing`]. Inlining would move openraft into the caller's crate.
+#[inline(never)]
+pub fn start_group_electing(
+    elects: bool,
+    config: GroupConfig,
+    store: Arc<LogStore>,
+    recovered: RecoveredGroup,
+    machine: Box<dyn Machine>,
+    network: GroupNetwork,
+) -> Starting {
+    Box::pin(node::start_group_electing(
+        elects, config, store, recovered, machine, network,
+    ))
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
-use leveret_bytes::internal::{DataFeature, HasDataVersion};
+use leveret_bytes::{DataFeature, HasDataVersion};
 use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret_host::internal::limit_unsent_bytes;
+use leveret_host::limit_unsent_bytes;
 use leveret_host::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};

@@ -21,7 +21,6 @@ impl Peers {
     /// A peer's state for decisions that depend on its leases. `Gone` is proven. A peer that only
     /// refuses connections counts as cut off: `Up` until its leases have expired, and then
     /// `Silent`.
-    #[doc(hidden)]
     pub fn proven_state(&self, node: NodeId) -> PeerState {
         let inner = &self.0;
         let (state, refusal) = inner.board.state_and_refusal(node);
@@ -39,7 +38,6 @@ impl Peers {
     }
 
     /// Whether a peer's exit is proven, or it refuses connections and has sent nothing for 1.5 s.
-    #[doc(hidden)]
     pub fn is_presumed_exited(&self, node: NodeId) -> bool {
         let inner = &self.0;
         self.proven_state(node) == PeerState::Gone

@@ -12,13 +12,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_bytes::internal::DataFeature;
-use leveret_host::internal::{StallMeter, Workers};
+use leveret_bytes::DataFeature;
+use leveret_host::{StallMeter, Workers};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
@@ -392,13 +393,11 @@ impl Peers {
     }
 
     /// Tells the peers whether this node has enough work to fill one worker.
-    #[doc(hidden)]
     pub fn set_loaded(&self, is_loaded: bool) {
         self.0.own.is_loaded.store(is_loaded, Relaxed);
     }
 
     /// Whether this node or a reachable peer has called [`Peers::set_loaded`] with `true`.
-    #[doc(hidden)]
     pub fn has_loaded_node(&self) -> bool {
         let is_up = |node| self.0.board.state(node).0 == PeerState::Up;
         let entries = self.0.entries.read();

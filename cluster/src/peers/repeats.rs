@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Inner, Peers, RequestError};
@@ -29,7 +29,6 @@ pub type RepeatFinder = fn(&[u8], &mut dyn FnMut(Range<usize>));
 impl Peers {
     /// Makes all connections leave out the repeats that `finder` reports, once the data version
     /// allows it.
-    #[doc(hidden)]
     pub fn find_repeats_with(&self, finder: RepeatFinder) {
         self.0.repeat_finder.get_or_init(|| finder);
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
@@ -85,7 +85,6 @@ pub(super) fn is_connected(inner: &Inner, entry: &Entry) -> bool {
 impl Peers {
     /// Whether `node` can connect to this node, but not the other way round.
     /// [`Peers::reach_through`] then takes `node` as its own relay.
-    #[doc(hidden)]
     pub fn needs_reverse_connection(&self, node: NodeId) -> bool {
         DataFeature::ReverseConnections.is_in(self.data_version())
             && self.0.entry(node).is_some_and(|entry| {

@@ -21,7 +21,6 @@ const FIRST_BUILD: &str = "0.1.0";
 
 /// The release announced by a peer's most recent process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Release {
     /// The boot number of that process.
     pub boot: u64,

@@ -19,7 +19,6 @@
 
 pub mod checkpoint;
 pub mod codec;
-pub mod deadline;
 mod driver;
 pub(crate) mod fetched;
 pub mod figures;

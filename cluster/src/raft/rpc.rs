@@ -136,7 +136,6 @@ pub fn decode_append<R: AsyncRuntime>(
 }
 
 /// Converts a decoded result to the reply that openraft expects for a single append.
-#[doc(hidden)]
 pub fn response_of<R: AsyncRuntime>(
     _last: Option<LogId>,
     result: StreamAppendResult<Types<R>>,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
@@ -38,10 +38,10 @@ use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{decode_body, encode_body};
 use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
-use crate::version;
 use crate::wire::hello::NodeId;
 use crate::{
     GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
+    version,
 };
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.

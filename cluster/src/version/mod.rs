@@ -51,7 +51,6 @@ pub fn initial() -> Version {
 }
 
 /// Lowers [`initial`] for this process, so that the simulation has an upgrade to finalize.
-#[doc(hidden)]
 pub fn set_initial(version: Version) {
     INITIAL.store(version.min(NEWEST), Ordering::Relaxed);
 }

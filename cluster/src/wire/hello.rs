@@ -24,7 +24,7 @@ use leveret_tls::Watched;
 use sha2::Sha256;
 
 use super::rotation::Cookies;
-use leveret_host::internal::SerialPart;
+use leveret_host::SerialPart;
 
 use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};

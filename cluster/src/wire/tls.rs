@@ -28,7 +28,6 @@ pub struct TlsFiles {
 
 /// What a node allows in TLS connections with its peers. The default is TLS 1.3 with all checks.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TlsPolicy {
     /// The IANA numbers of the allowed cipher suites, which also decide the versions.
     pub suites: Option<Vec<u16>>,

@@ -12,7 +12,6 @@ use crate::{CrlCheck, FileError, Loaded, Verifier, chain, expiry, key, pem, revo
 
 /// The files of a TLS endpoint. It has no `Debug`, because of the password.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Files {
     /// The CAs that peers are verified against. Without it, peers are not verified.
     pub ca: Option<PathBuf>,
@@ -32,7 +31,6 @@ pub struct Files {
 
 impl Files {
     /// Has the chain completed from the CA file `path` if there is none to verify peers with.
-    #[doc(hidden)]
     pub fn complete_chain_from(&mut self, path: Option<&Path>) {
         let is_needed = self.ca.is_none() && self.certificate.is_some();
         self.issuers = path.filter(|_| is_needed).map(Path::to_owned);

@@ -12,8 +12,6 @@
 //! - no error quotes a key or a password.
 //!
 //! The crate fetches nothing from the network, so it has no OCSP and no CRL downloads.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
@@ -21,8 +19,6 @@ mod chain;
 mod credentials;
 mod error;
 mod expiry;
-#[doc(hidden)]
-pub mod internal;
 mod key;
 mod pem;
 mod read;
@@ -32,9 +28,12 @@ mod verifier;
 mod view;
 mod watch;
 
+pub use chain::chain_gap;
 pub use credentials::{Credentials, Files};
 pub use error::{FileError, explained, rejection};
 pub use expiry::{ca_file_expiry, chain_file_expiry};
+pub use pem::certificates_as_text;
+pub use read::poll_read_tls;
 pub use revocation::CrlCheck;
 pub use verifier::Verifier;
-pub use watch::{Loaded, Status, Watched, poll_at_least_every, status};
+pub use watch::{Loaded, Status, Watched, leave_sighup_to_program, poll_at_least_every, status};

@@ -220,7 +220,6 @@ impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watch for Watched<T
 
 /// The state of all watched files.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Status {
     /// Each certificate file and CA file, with the expiry of what is in use, in seconds since 1970.
     pub expiries: Vec<(PathBuf, i64)>,

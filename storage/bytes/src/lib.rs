@@ -2,14 +2,12 @@
 //!
 //! Integers are little-endian. A read fails with [`Invalid`] if the input is too short; it never
 //! panics or allocates. AMQP is big-endian, and has its own reader in `leveret-protocol`.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
 mod features;
-#[doc(hidden)]
-pub mod internal;
+
+pub use features::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
 
 /// The offset of a field that is truncated or has an impossible value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

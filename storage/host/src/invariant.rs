@@ -18,7 +18,6 @@ macro_rules! invariant {
 /// The failure of [`invariant!`].
 #[cold]
 #[track_caller]
-#[doc(hidden)]
 pub fn broken_invariant(what: fmt::Arguments<'_>) -> ! {
     panic!(
         "broken invariant: {what}. This is a bug in Leveret; the node stops, and its next start \

@@ -8,8 +8,6 @@
 //!
 //! A simulated node runs in one thread. Code must therefore hold no ordinary lock while it blocks:
 //! see [`sync::WaitMutex`].
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 pub mod disk;
 mod invariant;
@@ -24,29 +22,23 @@ pub mod thread;
 mod time;
 mod workers;
 
-/// Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
-/// release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::os::{
-        Activity, ThreadSample, abstract_socket_address, control_groups, descriptor_limit, is_root,
-        limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
-        set_user_timeout, short_path_of, threads,
-    };
-    pub use crate::serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};
-    pub use crate::workers::{
-        BusyTime, Pacing, StallMeter, Workers, active_workers, run_hook_on_suspended_workers,
-    };
-}
-
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 pub use invariant::broken_invariant;
+pub use os::{
+    Activity, ThreadSample, abstract_socket_address, control_groups, descriptor_limit, is_root,
+    limit_unsent_bytes, login_uid, open_descriptors, process_exists, running_program,
+    set_user_timeout, short_path_of, threads,
+};
+pub use serial::{SerialPart, SerialTimer, measure_serial_parts, serial_times};
 pub use task::{block_on, set_blocking_hook, spawn, spawn_blocking, spawn_blocking_on, spawn_on};
 pub use time::{Age, now, origin, wall_time};
+pub use workers::{
+    BusyTime, Pacing, StallMeter, Workers, active_workers, run_hook_on_suspended_workers,
+};
 
 /// A task, as a [`Host`] receives it.
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;

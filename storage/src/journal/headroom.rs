@@ -10,7 +10,6 @@ impl Journal {
     ///
     /// # Errors
     /// The free space cannot be read.
-    #[doc(hidden)]
     pub fn headroom(&self, limit_bytes: u64) -> io::Result<u64> {
         let supply = &self.shared.supply;
         let segment_bytes = u64::from(self.shared.config.segment_size_bytes);

@@ -634,7 +634,6 @@ impl Journal {
     }
 
     /// The size of a new segment.
-    #[doc(hidden)]
     pub fn segment_size_bytes(&self) -> u32 {
         self.shared.config.segment_size_bytes
     }

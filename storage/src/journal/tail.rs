@@ -48,7 +48,7 @@ pub(crate) struct Pending {
 
 impl Pending {
     /// A record that only the journal writes.
-    pub(crate) fn internal(kind: RecordKind, location: Location) -> Pending {
+    pub(crate) fn own_record(kind: RecordKind, location: Location) -> Pending {
         Pending {
             payload: Bytes::new(),
             checksum: None,
@@ -382,7 +382,7 @@ impl Tail {
             return None;
         }
         self.end = Location::new(location.segment(), end);
-        Some(Pending::internal(RecordKind::Mark, location))
+        Some(Pending::own_record(RecordKind::Mark, location))
     }
 
     /// Copies up to `count` unwritten records at or after `location` to `out`.

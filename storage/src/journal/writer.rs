@@ -24,9 +24,8 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use leveret_host::Age;
-use leveret_host::invariant;
 use leveret_host::sync::WaitMutex;
+use leveret_host::{Age, invariant};
 
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::tail::{Pending, Work};
@@ -483,7 +482,7 @@ impl Writer {
 
     /// Seals and syncs the current segment, and switches to the one that starts with `first`.
     fn roll(&mut self, shared: &Shared, first: &Pending) -> Result<(), Failed> {
-        self.encode(&Pending::internal(RecordKind::Seal, self.written), 0);
+        self.encode(&Pending::own_record(RecordKind::Seal, self.written), 0);
         self.flush(shared, &[])?;
         if shared.config.syncs() {
             self.sync(shared)?;

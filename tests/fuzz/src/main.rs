@@ -11,12 +11,14 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::{env, fs, process};
 
-use leveret_cluster::{fuzzing as raft, wire::fuzzing as peer};
+use leveret_cluster::fuzzing as raft;
+use leveret_cluster::wire::fuzzing as peer;
 use leveret_config::fuzzing as config;
 use leveret_protocol::fuzzing as amqp;
 use leveret_queue::fuzzing as queue;
 use leveret_storage::fuzzing as journal;
-use leveret_stream_codec::internal;
+// The module `stream` finds the items of its own crate here.
+use leveret_stream_codec::*;
 
 // The node depends on the stream codec. With the codec's feature `fuzzing`, the gate would check
 // the node a second time, so this program compiles the module itself.
@@ -39,7 +41,7 @@ const TARGETS: &[(&str, Check, Samples)] = &[
     ("amqp-table", amqp::table, FILES),
     ("amqp10", leveret_amqp10::fuzzing::check, leveret_amqp10::fuzzing::samples),
     ("backup", leveret_backup::fuzzing::check, leveret_backup::fuzzing::samples),
-    ("calls-message", leveret_calls::internal::fuzz_message, FILES),
+    ("calls-message", leveret_calls::fuzz_message, FILES),
     ("config-file", config::config, FILES),
     ("config-terms", config::terms, FILES),
     ("journal-checkpoint", journal::checkpoint, FILES),
@@ -51,7 +53,7 @@ const TARGETS: &[(&str, Check, Samples)] = &[
     ("peer-messages", |input| _ = peer::messages(input), FILES),
     ("queue-batch", queue::batch, FILES),
     ("queue-checkpoint", queue::checkpoint, FILES),
-    ("queue-chunks", queue::entry, leveret_queue::internal::chunk_samples),
+    ("queue-chunks", queue::entry, leveret_queue::chunk_samples),
     ("queue-entry", queue::entry, FILES),
     ("queue-replica", queue::replica, FILES),
     ("raft-codec", raft::codec, FILES),

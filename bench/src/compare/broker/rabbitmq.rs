@@ -64,7 +64,7 @@ pub struct RabbitMq {
     pub kind: Kind,
     /// First port of its block.
     pub base: u16,
-    /// Configuration, logs and data.
+    /// Config, logs and data.
     pub folder: PathBuf,
 }
 

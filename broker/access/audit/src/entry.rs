@@ -14,7 +14,6 @@ const TEXT_BYTES_MAX: usize = 256;
 /// The interface through which a request arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Via {
     /// The HTTP API, which includes the page and `leveret ctl --uri`.
     Http,
@@ -49,7 +48,6 @@ impl Via {
 
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Origin {
     /// The interface.
     pub via: Via,
@@ -70,7 +68,6 @@ impl Origin {
 /// The result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Verdict {
     /// The request succeeded.
     Ok,
@@ -96,7 +93,6 @@ impl Verdict {
 
 /// One administrative request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Entry {
     /// The end of the request, in microseconds since 1970. With `node`, it identifies the entry.
     pub time_us: u64,

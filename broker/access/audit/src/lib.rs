@@ -5,8 +5,6 @@
 //! The [`Trail`] logs each entry, and keeps the recent ones in memory and in a file.
 //!
 //! An [`Action`] removes secrets while it is built, so an [`Entry`] never holds one.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

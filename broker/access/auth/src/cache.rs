@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_config::BackendKind;
-use leveret_config::internal::CacheSettings;
+use leveret_config::{BackendKind, CacheSettings};
 use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::SystemRandom;

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::internal::Configuration;
-use leveret_config::{BackendKind, BackendPair};
+use leveret_config::{BackendKind, BackendPair, Config};
 use leveret_topology::INTERNAL_USER;
 use tokio::sync::{Semaphore, watch};
 
@@ -77,7 +76,7 @@ impl std::fmt::Debug for Auth {
 
 /// Builds each backend once, however many steps name it.
 struct Builder<'a> {
-    config: &'a Configuration,
+    config: &'a Config,
     /// By kind, and whether the cache is in front of it.
     built: HashMap<(BackendKind, bool), Arc<dyn Backend>>,
     guards: Vec<Arc<Guard>>,
@@ -172,8 +171,7 @@ impl Auth {
     ///
     /// # Errors
     /// Names the first setting that is missing or invalid.
-    #[doc(hidden)]
-    pub fn from_configuration(config: &Configuration) -> Result<Option<Arc<Auth>>, String> {
+    pub fn new(config: &Config) -> Result<Option<Arc<Auth>>, String> {
         let (amqp, http) = (config.auth.amqp_chain(), config.auth.http_chain());
         if amqp
             .iter()
@@ -228,7 +226,6 @@ impl Auth {
     ///
     /// # Errors
     /// As [`Auth::log_in`].
-    #[doc(hidden)]
     pub async fn log_in_client(
         self: Arc<Self>,
         mut login: Login,
@@ -305,7 +302,6 @@ impl Auth {
     }
 
     /// Like [`Auth::resume`], for a client that had this id.
-    #[doc(hidden)]
     pub async fn resume_client(
         &self,
         backend: &str,

@@ -11,7 +11,7 @@ use crate::backend::{Denial, failed};
 /// The default timeout. It is half of the default `handshake_timeout`, so that the next backend of
 /// a chain is still tried, and the client is told of a refusal.
 const TIMEOUT_MS: u64 = 5_000;
-const TIMEOUT_MS_MAX: u64 = leveret_config::internal::BACKEND_TIMEOUT_MS_MAX;
+const TIMEOUT_MS_MAX: u64 = leveret_config::BACKEND_TIMEOUT_MS_MAX;
 
 /// The configured timeout, within its bound.
 pub(crate) fn timeout(configured_ms: Option<u64>) -> Duration {
@@ -20,7 +20,6 @@ pub(crate) fn timeout(configured_ms: Option<u64>) -> Duration {
 
 /// The outcomes of one backend's logins and permission checks since the node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BackendStatus {
     /// `ldap`, `http`, `oauth2`, `sso`, or `cache` for the answers that the cache had.
     pub backend: &'static str,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_config::internal::HttpAuthSettings;
+use leveret_config::HttpAuthSettings;
 
 use crate::backend::{
     Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject, refused,

@@ -253,13 +253,11 @@ impl Identity {
     }
 
     /// The address from which a user has logged in.
-    #[doc(hidden)]
     pub fn peer(&self) -> std::net::IpAddr {
         self.subject.peer
     }
 
     /// Makes the next checks ask the backend again. If it fails, the earlier permissions stand.
-    #[doc(hidden)]
     pub fn expire_decisions(&self) {
         self.decisions.lock().expire();
     }

@@ -12,21 +12,16 @@
 //! decodes LDAP responses, and this crate encodes the three requests. The client `ldap3` 0.12 is
 //! not used because it panics on malformed responses and does not bound their nesting, so a faulty
 //! directory could abort the broker.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
 mod backend;
 mod cache;
 mod chain;
-mod compat;
 mod decisions;
 mod guard;
 mod http;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
 mod ldap;
 mod oauth;
 mod recheck;
@@ -39,7 +34,8 @@ mod web;
 pub use backend::{Denial, Host, Login, Protocol};
 pub use chain::{Auth, printable_name};
 pub use guard::BackendStatus;
-pub use identity::Identity;
+pub use identity::{Identity, request_key};
 pub use oauth::sso::SingleSignOn;
 pub use recheck::{Rechecks, Revoked};
 pub use task::Task;
+pub use web::{encode, load_tls};

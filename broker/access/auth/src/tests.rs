@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_stats::Logins;
 use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource, Topology};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use crate::backend::now_ms;
 use crate::{Auth, Denial, Host, Identity, Login, Protocol};
 
-pub(crate) fn config(text: &str) -> Configuration {
-    Configuration::from_text(text, "test").unwrap()
+pub(crate) fn config(text: &str) -> Config {
+    Config::from_text(text, "test").unwrap()
 }
 
 /// A web service that gives every GET request the same answer.
@@ -124,9 +124,7 @@ struct Broker(Arc<Auth>, Arc<Node>);
 impl Broker {
     fn new(settings: &str) -> Broker {
         Broker(
-            Auth::from_configuration(&config(settings))
-                .unwrap()
-                .unwrap(),
+            Auth::new(&config(settings)).unwrap().unwrap(),
             Arc::default(),
         )
     }
@@ -182,7 +180,7 @@ fn node_with_only_stored_users_has_no_backends() {
         "",
         "auth_backends.1 = internal\nauth_ldap.servers.1 = unused",
     ] {
-        assert!(Auth::from_configuration(&config(text)).unwrap().is_none());
+        assert!(Auth::new(&config(text)).unwrap().is_none());
     }
 }
 
@@ -204,7 +202,7 @@ fn unusable_settings_are_refused_by_name() {
             "auth_cache.cached_backend = cache",
         ),
     ] {
-        let error = Auth::from_configuration(&config(&format!("{base}\n{line}"))).unwrap_err();
+        let error = Auth::new(&config(&format!("{base}\n{line}"))).unwrap_err();
         assert!(error.contains(line.split(' ').next().unwrap()), "{error}");
         assert!(!error.contains("s3cret"), "{error}");
     }

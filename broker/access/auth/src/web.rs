@@ -4,7 +4,7 @@ mod endpoint;
 mod pool;
 
 use leveret_client::tls::{Connector, CrlCheck, TlsOptions};
-use leveret_config::internal::ClientTls;
+use leveret_config::ClientTls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 pub(crate) use endpoint::{Call, Endpoint};

@@ -114,7 +114,6 @@ impl Server {
     }
 
     /// Like [`Server::send`], with a further header's name and value.
-    #[doc(hidden)]
     pub async fn send_with_header(
         &self,
         method: Method,

@@ -11,17 +11,15 @@
 //! The AMQP client is not lapin for three reasons. In-process connections run over a pipe, which
 //! lapin cannot use. Shovels pass message properties through as raw bytes. And lapin would bring
 //! its own async reactor, with about forty crates.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod amqp;
 pub mod http;
-#[doc(hidden)]
-pub mod internal;
 pub mod link;
 mod stream;
 pub mod tls;
 pub mod uri;
+
+pub use stream::StreamClient;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use leveret_stream_codec::internal::{
+use leveret_stream_codec::{
     ClientFrame, Code, Request, Response, ResponseBody, SIZE_BYTES, ServerFrame, next_frame,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};

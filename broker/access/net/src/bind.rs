@@ -46,7 +46,6 @@ pub async fn listen(
 }
 
 /// [`listen`] with tokio's sockets, as released in 0.1.0.
-#[doc(hidden)]
 pub async fn bind(
     address: &ListenAddr,
     options: &TcpOptions,

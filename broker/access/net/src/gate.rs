@@ -19,7 +19,6 @@ pub enum Full {
 
 /// The TLS or PROXY handshakes that have failed since one succeeded.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct FailedHandshakes {
     /// Their number.
     pub count: u64,

@@ -10,18 +10,13 @@
 //! - An invalid TLS configuration never replaces a working one.
 //!
 //! AMQP and its handshake timeout are not part of this crate.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod bind;
-mod compat;
 mod descriptors;
 mod gate;
-#[doc(hidden)]
-pub mod internal;
 mod listeners;
 pub mod proxy;
 mod stats;
@@ -31,8 +26,9 @@ mod work_tracker;
 pub mod worker;
 
 pub use bind::{BindError, bind, listen};
-pub use descriptors::for_connections as descriptors_for_connections;
+pub use descriptors::{connections_at_hard_limit, for_connections as descriptors_for_connections};
 pub use gate::{FailedHandshakes, Full, Gate};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
 pub use stats::{ConnectionLimit, ConnectionSlot, Counters};
 pub use stream::Stream;
+pub use work_tracker::{Work, WorkTracker};

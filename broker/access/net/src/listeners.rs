@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_config::NetConfig;
-use leveret_config::internal::ListenerSettings;
+use leveret_config::{ListenerSettings, NetConfig};
 use leveret_host::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -97,8 +96,7 @@ impl Listeners {
     ///
     /// # Errors
     /// The first address or file that cannot be used.
-    #[doc(hidden)]
-    pub async fn from_settings(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
+    pub async fn bind(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
         let tls = if settings.net.tls_listeners.is_empty() {
             None
         } else {
@@ -187,7 +185,6 @@ impl Listeners {
     }
 
     /// [`Listeners::accept`] with tokio's sockets, as released in 0.1.0.
-    #[doc(hidden)]
     pub fn serve<H, F>(self, handler: H) -> Serving
     where
         H: Fn(Accepted) -> F + Send + Sync + 'static,

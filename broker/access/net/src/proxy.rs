@@ -31,7 +31,6 @@ impl Addresses {
     ///
     /// A client on the loopback of another host gets that host's address. It must not count as
     /// local for `loopback_users`.
-    #[doc(hidden)]
     pub fn seen_through(self, proxy: IpAddr) -> (SocketAddr, SocketAddr) {
         let mut source = canonical(self.source);
         if source.ip().is_loopback() && !proxy.is_loopback() {

@@ -127,7 +127,7 @@ pub fn on_park(busy_polls: bool) {
 }
 
 #[inline]
-pub(crate) fn take_polled() -> Duration {
+pub fn take_polled() -> Duration {
     Duration::from_nanos(update(|load| std::mem::take(&mut load.polled_ns)).into())
 }
 

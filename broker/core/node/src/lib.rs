@@ -19,12 +19,8 @@
 //! | `metadata` | Orders and applies changes of virtual hosts, users, exchanges and queues. |
 //! | `queues` | The queue groups, local or replicated. |
 //! | `replicas` | The Raft groups, leases, leadership and failure detection. |
-//! | `base` | Configuration, clocks, topology and alarms. |
+//! | `base` | Config, clocks, topology and alarms. |
 //! | `clients` | The registry, outboxes and counters of open connections. |
-//!
-//! `compat` keeps the items of earlier releases, and may use every folder.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -32,11 +28,7 @@
 pub mod admin;
 mod base;
 mod clients;
-mod compat;
-#[doc(hidden)]
-pub mod internal;
 mod maintenance;
-#[doc(hidden)]
 pub mod membership;
 pub mod metadata;
 mod queues;
@@ -47,7 +39,7 @@ mod startup;
 mod tools;
 mod wiring;
 
-// The public modules at their released paths. Other crates use these paths, not those of the folders.
+// Other crates use these paths, not those of the folders.
 pub use base::{data_dir, event_backlog as events, panic_scope, scheduler};
 pub use clients::{outbox, pending_reply, traffic};
 #[doc(inline)]
@@ -59,32 +51,36 @@ pub use session::{principal as auth, publisher};
 pub use tools::{backup, messages};
 pub use wiring::{cluster_node as cluster, trace};
 
+pub use admin::dry_run::{DryRun, Extent, QueueLoss};
+pub use admin::moves::{PlannedMove, QueueMoves};
+pub use admin::policy_preview::PolicyPreview;
+pub use admin::queues::check_delete;
+pub use admin::redundancy::MirrorReport;
 pub use base::Base;
 pub use base::admin_lock::{AdminGuard, AdminLock};
 pub use base::alarms::{Alarms, Limits};
 pub use base::blocking_wait::NoMajority;
 pub use base::clock::{QueueTime, wall_ms};
-pub use base::cluster_config::SetupError;
+pub use base::cluster_config::listener::inter_node_address;
+pub use base::cluster_config::{SetupError, port_between_nodes};
 pub use base::readiness::Readiness;
 pub use base::resources::allocator::{Allocator, release_thread_pages};
 pub use base::resources::incoming::Reservation;
 pub use base::resources::monitor::ResourceMonitor;
-pub use base::serving_state::{Presence, STOPPED, ServingState};
+pub use base::scaling::worker_threads;
+pub use base::serving_state::{DRAINED, Presence, STOPPED, ServingState};
 pub use base::start_error::{StartError, StartReport};
 pub use base::stop::Stop;
 pub use base::topology::log::Metadata;
 pub(crate) use base::{DISK_FULL, default_name};
-pub use clients::connections::{ConnectionInfo, Connections, Traffic};
+pub use clients::connections::streams::{ListedPublisher, ListedSubscription, StreamClients};
+pub use clients::connections::{ConnectionInfo, Connections, Traffic, service_of};
 pub use clients::in_use::InUse;
 pub use clients::reply_routes::{ReplyRoutes, Taken};
 pub use clients::submission::{CommitPoint, Committed, Receipt, Submission};
 pub use clients::traffic::channel::Route;
 pub use clients::traffic::counters::{Counters, Counts};
 pub use clients::traffic::exchange::{ExchangeFlow, ExchangeFlows};
-pub use compat::config::{check_config, check_restrictions, worker_threads};
-pub use compat::requests::AdminHandler;
-#[doc(hidden)]
-pub use compat::upper_layers::UpperLayers;
 pub use leveret_cluster::GroupId;
 pub use leveret_host::machine::{ProcessMemory, machine_memory_bytes, process_memory};
 pub use leveret_queue::Settle;
@@ -92,28 +88,61 @@ pub use leveret_replication::blocking::run_blocking;
 pub use leveret_replication::session::Refused;
 pub use maintenance::Maintenance;
 pub use maintenance::storage::Storage;
+pub use membership::drain::StopClearance;
+pub use membership::formation::discovery::pods::pod_names;
+pub use membership::formation::discovery::registration::Registration;
+pub use membership::formation::discovery::{discovers_as_member, wait_as_first_pod};
+pub use membership::formation::grow::finish_conversion;
+pub use membership::formation::listener::wait_before_first_start;
 pub use membership::upgrade::{NEEDS_REVIEW, Upgrade, UpgradeError, set_build};
 pub use metadata::MetadataLog;
-pub use metadata::restrictions::{PasswordError, Rules};
+pub use metadata::restrictions::{PasswordError, Rules, check_restrictions};
 pub use queues::Queues;
+pub use queues::amended::count_headers;
 pub use queues::attributes::Attributes;
 pub use queues::dedup::DuplicateChecks;
 pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};
 pub use queues::reports::QueueReports;
+pub use queues::reports::activity::ActivityReports;
+pub use queues::reports::contents::{QueueCensus, QueueCounts};
+pub use queues::reports::selected::ChangedViews;
 pub use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::subscription::Subscription;
 pub use queues::transaction::Transaction;
 pub use queues::vhost_bytes::VhostBytes;
+pub use replicas::group_majorities::risk::name_queues;
+pub use replicas::rpc::{AdminRequest, NodeQuery};
 pub use session::in_flight::InFlightBudget;
+pub use session::originals::fit_properties;
 pub use session::peers::OwnerStatus;
 pub use session::publisher::Publisher;
-pub use startup::config_check::DefinitionsTrial;
-pub use startup::member::Member;
+pub use session::renewal::RenewalError;
+pub use session::stream_access::MetadataView;
+pub use startup::config_check::{DefinitionsTrial, check_config};
+pub use startup::listed::open_listed;
+pub use startup::markers::{apply_join_file, may_be_member};
+pub use startup::member::{Member, open_member};
+pub use startup::start_standalone;
 pub use startup::unused::is_unused_store;
 pub use tools::backup::Backup;
+pub use tools::backup::stream_import::{StreamImport, StreamImportError};
+pub use tools::calls::Calls;
 pub use tools::definitions::{Definitions, ImportError, Imported};
-pub use tools::event_exchange::EventExchange;
+pub use tools::event_exchange::{EventExchange, LogSink};
 pub use wiring::node::Node;
-pub use wiring::node::admin_handler::external_commands;
+pub use wiring::node::admin_handler::{AdminHandler, external_commands};
+
+/// Publishers, readers, consumer groups and stored offsets of streams.
+pub mod streams {
+    pub use leveret_queue::{GroupRole, StreamStats, StreamTracking};
+
+    pub use crate::queues::streams::{StreamAdmin, StreamError};
+    pub use crate::session::channel::streams::OffsetSpec;
+    pub use crate::session::channel::streams::member::GroupMember;
+    pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
+    pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
+    pub use crate::session::channel::streams::suspended::SuspendedRequest;
+    pub use crate::session::stream_addresses::{StreamAddress, StreamLocator, StreamNodes};
+}

@@ -5,14 +5,13 @@
 //! use this module.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
@@ -176,7 +175,6 @@ impl BodyStore {
 
     /// Lets a group's machine count the overhead of new messages, once the data version allows it.
     /// Call it before each admission.
-    #[doc(hidden)]
     #[inline]
     pub fn allow_overhead(&self, effects: &mut leveret_queue::Effects) {
         effects.allow_overhead(|| self.counts_overhead());
@@ -184,14 +182,12 @@ impl BodyStore {
     }
 
     /// Whether new messages count with their overhead.
-    #[doc(hidden)]
     pub fn counts_overhead(&self) -> bool {
         let store = self.index.store();
         store.is_some_and(|store| DataFeature::StoredSizes.is_on(&store))
     }
 
     /// Sets the function behind [`Store::delivery_time_ms`]. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_delivery_times(&self, read: DeliveryTimes) {
         self.delivery_times.get_or_init(|| read);
     }
@@ -221,7 +217,6 @@ impl BodyStore {
     }
 
     /// See [`leveret_queue::Discards::count_at_most_once`].
-    #[doc(hidden)]
     pub fn count_at_most_once(&self, is_quorum: bool, reason: DeadReason, has_exchange: bool) {
         let mut discards = self.discards.lock();
         discards.count_at_most_once(is_quorum, reason, has_exchange);

@@ -66,7 +66,6 @@ impl MemoryBudget {
 
     /// The bytes by which all windows of one kind may together grow for distant peers: a 32nd of
     /// the watermark, and nothing while memory is critical.
-    #[doc(hidden)]
     pub fn window_growth_limit(&self) -> usize {
         if self.is_critical() {
             0

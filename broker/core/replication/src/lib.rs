@@ -11,8 +11,6 @@
 //! The broker itself uses the message types in `protocol/`, through `internal.rs`. The types in
 //! [`message`], and the traits and methods that name them, convert to those (`compat/`).
 //!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
-//!
 //! # A publish
 //!
 //! 1. A connection calls [`Session::submit_for_client`]. The session numbers the batch, keeps it,
@@ -72,14 +70,11 @@
 pub mod blocking;
 mod body_store;
 mod budget;
-mod compat;
 mod credit;
 pub mod damage;
 pub mod digests;
 pub mod dispatch_rules;
 pub mod index;
-#[doc(hidden)]
-pub mod internal;
 pub mod leader;
 mod live;
 pub mod lost;
@@ -99,8 +94,19 @@ pub mod transfer;
 
 pub use body_store::BodyStore;
 pub use budget::MemoryBudget;
-pub use compat::message;
+pub use leader::host::GroupHost;
+pub use leader::moves::{Bundle, GroupMoves, Outgoing, Round, Step, StepState};
 pub use pins::{Pins, SegmentPin};
+pub use proposals::entry::head as metadata_entry_head;
+pub use protocol::{
+    Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
+    RefusedPublishes, SettleMode, Settlement, ToLeader,
+};
 pub use reader::LocatorBuilder;
+pub use reader::blocks::{Block, BlockRequest};
 pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
-pub use reply::{QueueReply, Reply};
+pub use reply::{QueueReply, Reply, StreamReply};
+pub use session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
+pub use session::lease::LeasePeriod;
+pub use session::transport::Transport;
+pub use tenants::Tenants;

@@ -5,8 +5,7 @@ use std::ops::Range;
 
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
-use leveret_queue::internal::LastChunk;
-use leveret_queue::{Location, Message, QueueId, QueueState, Run, Seq};
+use leveret_queue::{LastChunk, Location, Message, QueueId, QueueState, Run, Seq};
 use leveret_storage::{Record, RecordKind};
 
 /// A message in one queue.

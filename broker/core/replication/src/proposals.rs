@@ -13,7 +13,6 @@
 //! node await their commit, further commands wait and then go as one batch. A lone command never
 //! waits.
 
-mod compat;
 pub(crate) mod entry;
 mod submit;
 
@@ -24,11 +23,9 @@ use bytes::Bytes;
 use leveret_bytes::ByteReader;
 use leveret_protocol::ReplyCode;
 use leveret_queue::SessionId;
-use leveret_topology::internal::Command;
-use leveret_topology::{Outcome, Refusal};
+use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;
 
-pub use self::compat::{NumberedCommand, no_op};
 use self::entry::BATCH_BYTES_MAX;
 pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, split_entry};
 use super::session::Leader;

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_host::Age;
-use leveret_queue::Effects;
-use leveret_queue::internal::RefusedReference;
+use leveret_queue::{Effects, RefusedReference};
 use parking_lot::Mutex;
 
 use crate::BodyStore;

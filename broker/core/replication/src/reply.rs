@@ -3,8 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use leveret_queue::internal::StreamAnswer;
-use leveret_queue::{ConsumerSlot, GetResult};
+use leveret_queue::{ConsumerSlot, GetResult, StreamAnswer};
 
 /// A leader's answer to a request about a queue.
 #[derive(Debug, Clone)]

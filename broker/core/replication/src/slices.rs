@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
-use leveret_host::Age;
-use leveret_host::internal::{SerialPart, SerialTimer};
+use leveret_host::{Age, SerialPart, SerialTimer};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::tenants::Tenants;

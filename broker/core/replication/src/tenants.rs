@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
-use leveret_queue::QueueId;
-use leveret_queue::internal::{Budgets, Tenant};
+use leveret_queue::{Budgets, QueueId, Tenant};
 use leveret_topology::{Name, Outcome, QueueInfo, Topology};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
@@ -101,7 +100,6 @@ impl Tenants {
 
 impl BodyStore {
     /// Creates a group's lock whose warnings name the queues of this store.
-    #[doc(hidden)]
     pub fn group_lock<T>(&self, group: leveret_cluster::GroupId, value: T) -> TimedMutex<T> {
         let mut lock = TimedMutex::new(group, value);
         lock.tenants = Some(Arc::clone(&self.tenants));

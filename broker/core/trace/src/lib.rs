@@ -6,8 +6,6 @@
 //! connection reads [`Tracing::epoch`] once per poll and rebuilds its [`Tap`] when the epoch has
 //! changed. Code that applies an entry reads one flag, [`Tracing::has_watches`].
 //!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
-//!
 //! # Invariants
 //! - While nothing is traced, tracing costs only those two atomic loads.
 //! - All stored state is bounded.
@@ -16,7 +14,6 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod event;
 pub mod firehose;
 pub mod ring;
@@ -217,7 +214,7 @@ impl Tracing {
     pub fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
         // The code that applies the entry reports it if it is malformed.
         for entry in batch::entries(payload).unwrap_or_default() {
-            if !leveret_queue::internal::CopyEntry::is(&entry) {
+            if !leveret_queue::CopyEntry::is(&entry) {
                 self.entry(group, Some(index), &entry, now_ms);
             }
         }
@@ -236,7 +233,7 @@ impl Tracing {
         if !table.iter().any(|(queue, _)| of(*queue)) {
             return;
         }
-        let mut last_chunk = leveret_queue::internal::LastChunk::default();
+        let mut last_chunk = leveret_queue::LastChunk::default();
         for op in reader.ops().map_while(Result::ok) {
             match op.op {
                 Op::Enqueue => {

@@ -1,6 +1,6 @@
 //! Records a hop in the headers of a message, in RabbitMQ's format.
 
-use leveret_amqp10_codec::internal::with_checked_original;
+use leveret_amqp10_codec::with_checked_original;
 use leveret_client::amqp::Delivery;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};

@@ -10,8 +10,6 @@
 //! - `link` reconnects one link; `exchange` and `queue` drive its connections.
 //! - `headers` records each hop in the message.
 //! - `status` lists and restarts the links of all nodes.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

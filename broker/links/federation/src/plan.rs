@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use leveret_shovel::federation::UPSTREAM;
 use leveret_stats::LinkReport;
-use leveret_topology::internal::{LINK_IS_PAUSED, LinkId};
-use leveret_topology::{ExchangeInfo, Name, QueueInfo, QueueType, Topology, VHost};
+use leveret_topology::{
+    ExchangeInfo, LINK_IS_PAUSED, LinkId, Name, QueueInfo, QueueType, Topology, VHost,
+};
 
 use crate::upstream::{INTERNAL_PURPOSE, Upstream, upstreams_of};
 

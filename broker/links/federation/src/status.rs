@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
 use leveret_stats::{LinkReport, LinkState};
 use serde::de::DeserializeOwned;

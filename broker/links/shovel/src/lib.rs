@@ -13,13 +13,10 @@
 //! Bounds: a message has at most [`leveret_client::amqp::MESSAGE_BYTES_MAX`] bytes, queued output
 //! stays below [`leveret_client::amqp::BACKLOG_BYTES`] plus one message, and unconfirmed messages
 //! stay below the prefetch count.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-mod compat;
 pub mod connect;
 mod declared;
 pub mod definition;
@@ -31,6 +28,3 @@ pub mod shovel;
 pub mod transfer;
 
 pub use leveret_client::link::{federation, shovel as validate};
-
-#[doc(hidden)]
-pub use compat::*;

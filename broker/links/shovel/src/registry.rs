@@ -95,7 +95,6 @@ impl Shovels {
     }
 
     /// Like [`Shovels::list`], with the parameter from which each shovel was started.
-    #[doc(hidden)]
     pub fn list_with_parameters(&self) -> Vec<(Key, Value, Status)> {
         let running = self.running.lock();
         let all = running.iter();

@@ -19,8 +19,6 @@
 //! nesting is bounded by [`field_table::TABLE_DEPTH_MAX`]. Deliberately absent:
 //! the order of methods on a channel and the assembly of a message from its
 //! frames, which belong to the connection.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -30,7 +28,6 @@ pub mod content;
 pub mod encode;
 pub mod field_table;
 pub mod frame;
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod method;
 pub mod properties;

@@ -6,19 +6,23 @@
 //! The available libraries build owned trees, which costs several allocations for each message, and
 //! have no nesting limit. `serde_amqp` 0.18 allocates the length that a string claims, and
 //! `ntex-amqp-codec` 3.0 needs Rust 1.95. A check that made either safe would be most of this crate.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
 pub mod descriptor;
 pub mod encode;
 mod frame;
-#[doc(hidden)]
-pub mod internal;
 pub mod message;
 pub mod name;
 mod value;
 
 pub use frame::{AMQP_HEADER, Frame, HEARTBEAT, SASL_HEADER, begin_frame, end_frame, put_frame};
+pub use message::foreign::{converted_headers, mark_converted, with_checked_original};
+pub use message::hidden::{hidden_keys, with_hidden_keys, without_hidden_keys};
+pub use message::verbatim::{
+    StreamFilter, UNKNOWN_FILTER_VALUE, restore_verbatim, store_opaque, store_verbatim,
+};
 pub use value::{Items, Malformed, Value};
+
+/// The header and annotation with the time of a delivery, in milliseconds since 1970.
+pub const SENT_TIME: &str = "x-opt-rabbitmq-sent-time";

@@ -6,8 +6,6 @@
 //!
 //! The crate is pure. Times are arguments, in microseconds of the node's steady clock.
 //!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
-//!
 //! # Invariants
 //! - Of a body, only the method, the ids and the class of an error are kept.
 //! - Every collection and every text has a bound.
@@ -30,22 +28,17 @@ mod text;
 mod troubles;
 mod view;
 
+pub use call::{CallReport, Outcome};
+pub use durations::{Buckets, Quantiles};
+pub use feed::{Cursor, Feed};
+pub use fuzzing::fuzz_message;
+pub use gaps::Gap;
+pub use observation::{Client, Destination, Observation};
+pub use reader::Message;
+pub use report::{Metrics, NodeReport, Sample, Stall, Summary, SummaryRow};
+pub use table::{Counts, Series};
+pub use troubles::{NodeTroubles, ServiceTrouble, TroublesAnswer};
+pub use view::View;
+
 /// One second, in microseconds.
 const SECOND: u64 = 1_000_000;
-
-/// Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
-/// release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::call::{CallReport, Outcome};
-    pub use crate::durations::{Buckets, Quantiles};
-    pub use crate::feed::{Cursor, Feed};
-    pub use crate::fuzzing::fuzz_message;
-    pub use crate::gaps::Gap;
-    pub use crate::observation::{Client, Destination, Observation};
-    pub use crate::reader::Message;
-    pub use crate::report::{Metrics, NodeReport, Sample, Stall, Summary, SummaryRow};
-    pub use crate::table::{Counts, Series};
-    pub use crate::troubles::{NodeTroubles, ServiceTrouble, TroublesAnswer};
-    pub use crate::view::View;
-}

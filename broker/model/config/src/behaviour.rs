@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 
 /// The variable that gives `leveret.compatibility` to the programs with RabbitMQ's names, for an
 /// image that is asked for its version before it has a configuration.
@@ -12,7 +12,6 @@ pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
 
 /// The compatibility mode, the rules of declares, the interceptors and the static shovels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Behaviour {
     /// `leveret.compatibility = rabbitmq-4` or `rabbitmq-4.3`.
     pub rabbitmq_4: bool,
@@ -30,7 +29,7 @@ pub struct Behaviour {
     pub static_shovels: BTreeMap<String, String>,
 }
 
-impl Configuration {
+impl Config {
     /// The configured mode. A node follows it once its upgrade is finalized.
     #[inline]
     pub fn compatibility(&self) -> &'static Compatibility {

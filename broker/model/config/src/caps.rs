@@ -1,6 +1,6 @@
 //! Valid values that a node does not use as they are written.
 
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::ignored::{Consequence, Ignored};
 
 /// The largest effective `max_message_size` of a standalone node.
@@ -16,7 +16,7 @@ pub const HTTP_BODY_BYTES_MAX: u64 = 1 << 30;
 /// The longest effective timeout of an authentication backend.
 pub const BACKEND_TIMEOUT_MS_MAX: u64 = 60_000;
 
-impl Configuration {
+impl Config {
     /// One line for each given value that is capped, replaced, or useless without another key.
     pub fn altered_values(&self, is_clustered: bool) -> Vec<String> {
         let given = self.given.iter().zip(&self.origins);

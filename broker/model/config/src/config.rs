@@ -1,5 +1,5 @@
 //! The groups of settings that programs can build by literal. They cannot gain a field, so a new
-//! setting goes into `Configuration`.
+//! setting goes into `Config`.
 //!
 //! Defaults are RabbitMQ 3.10's where the meaning is the same. Three are not: a node listens on loopback
 //! only unless configured otherwise, it logs to the console, and its partition handling is
@@ -8,17 +8,6 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-
-/// A setting that RabbitMQ knows and that has no meaning here.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IgnoredSetting {
-    /// The key as it was written.
-    pub key: String,
-    /// Where it was written, as `file:line` or `--set`.
-    pub origin: String,
-    /// Why it has no effect, one line.
-    pub why: &'static str,
-}
 
 /// An address to listen on.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use crate::{
 
 settings! {
     /// Every setting of a node, parsed and checked.
-    struct Configuration {
+    struct Config {
         /// The sockets and what is allowed before a connection is open.
         pub net: NetConfig,
         /// Certificates of the TLS listeners.
@@ -210,7 +210,7 @@ pub struct ListenerSettings {
     pub limits: TlsLimits,
 }
 
-impl Configuration {
+impl Config {
     /// The listeners of AMQP.
     pub fn amqp_listener(&self) -> ListenerSettings {
         ListenerSettings {

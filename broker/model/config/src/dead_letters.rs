@@ -2,7 +2,6 @@
 
 /// How many dead letters and due messages a node moves at once. Further ones wait in their queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeadLetterSettings {
     /// The messages that one queue has in flight.
     pub queue_messages: u64,

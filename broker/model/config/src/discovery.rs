@@ -2,7 +2,7 @@
 
 use crate::auth::ClientTls;
 use crate::config::PeerDiscovery;
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::macros::settings;
 use crate::named::Named;
 
@@ -72,7 +72,7 @@ settings! {
     }
 }
 
-impl Configuration {
+impl Config {
     /// Whether the node looks for its cluster without a list of initial members: in a registry, or
     /// among the pods of a StatefulSet whose size it does not know.
     pub fn discovers_peers(&self) -> bool {

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::ignored::Fallback;
 use crate::inter_node_tls::VERSIONS;
 use crate::{DefaultLimits, DefaultPolicy, DefaultUser, TlsFileOptions, TlsVersion};
 
-/// The target of the key table's setters. It dereferences to the [`Configuration`]. Its own fields
+/// The target of the key table's setters. It dereferences to the [`Config`]. Its own fields
 /// serve only the checks and [`Draft::complete`].
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Draft {
-    pub(crate) config: Configuration,
+    pub(crate) config: Config,
     /// The first free word of the key that is being set.
     pub(crate) name: String,
     /// The last free word of that key, which names an item of a list.
@@ -122,15 +122,15 @@ impl Draft {
 }
 
 impl Deref for Draft {
-    type Target = Configuration;
+    type Target = Config;
 
-    fn deref(&self) -> &Configuration {
+    fn deref(&self) -> &Config {
         &self.config
     }
 }
 
 impl DerefMut for Draft {
-    fn deref_mut(&mut self) -> &mut Configuration {
+    fn deref_mut(&mut self) -> &mut Config {
         &mut self.config
     }
 }

@@ -1,4 +1,4 @@
-//! Configuration errors, which are reported together.
+//! Config errors, which are reported together.
 
 use std::fmt;
 

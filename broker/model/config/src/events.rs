@@ -2,7 +2,6 @@
 
 /// Whether and where a node creates `amq.rabbitmq.event`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EventExchangeSettings {
     /// The node creates the exchange at its start.
     pub enabled: bool,

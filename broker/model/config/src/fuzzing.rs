@@ -2,7 +2,7 @@
 //! (`tests/fuzz`) and, on its corpus, by the tests.
 
 use crate::ConfigError;
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::files::Settings;
 use crate::reader::{Item, read};
 
@@ -26,7 +26,7 @@ pub fn config(data: &[u8]) {
         assert!(wrong.is_empty(), "{wrong:?}");
         assert_eq!(again.first().map(|line| &line.item), Some(&line.item));
     }
-    match Configuration::from_text(text, "fuzz.conf") {
+    match Config::from_text(text, "fuzz.conf") {
         Ok(config) => {
             assert!(errors.is_empty(), "{errors:?} passed over");
             assert!(config.ignored.len() <= lines.len());

@@ -1,9 +1,6 @@
 //! Settings that a node does not follow, and with which it still starts.
 
-use crate::config::IgnoredSetting;
-use crate::keys::{Effect, find, formation, may_restrict};
 use crate::reader::Key;
-use crate::values::is_key_password;
 
 /// What it means for the node that a setting is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,36 +140,5 @@ impl Ignored {
             "{}: `{}` has no effect. {}",
             self.origin, self.key, self.why
         )
-    }
-
-    pub(crate) fn to_released(&self) -> IgnoredSetting {
-        IgnoredSetting {
-            key: self.key.clone(),
-            origin: self.origin.clone(),
-            why: self.why,
-        }
-    }
-
-    /// The released form lacks the consequence, so the key table decides it. A key that has an
-    /// effect can be ignored only for its value.
-    pub(crate) fn from_released(setting: &IgnoredSetting) -> Ignored {
-        let IgnoredSetting { key, origin, why } = setting.clone();
-        let parsed = Key::from_shown(&key);
-        let invalid = Fallback::of(&parsed).map(Consequence::Invalid);
-        let consequence = match (find(&parsed), invalid) {
-            (Some((_, spec)), _) if spec.effect == Effect::NoEffect => spec.consequence,
-            _ if why == formation::UNUSED => Consequence::NoEffect,
-            (Some(_), _) if is_key_password(&parsed) => Consequence::NotUnderstood,
-            (Some(_), invalid) => invalid.unwrap_or(Consequence::NoEffect),
-            // A single word stands for the unreadable parameters of an Erlang application.
-            (None, Some(invalid)) if parsed.words().len() == 1 || may_restrict(&parsed) => invalid,
-            (None, _) => Consequence::NotUnderstood,
-        };
-        Ignored {
-            key,
-            origin,
-            why,
-            consequence,
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Keys that Leveret follows, and that have no effect because of the other settings.
 
 use crate::BackendKind;
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::draft::Draft;
 use crate::ignored::Consequence::{self, Harmless, NoEffect, Visible};
 use crate::ignored::Ignored;
@@ -15,7 +15,7 @@ type Reason = (&'static str, Consequence);
 
 const REPLACED: Reason = ("Another key replaces it.", NoEffect);
 
-impl Configuration {
+impl Config {
     /// The given settings that the other ones leave without effect.
     pub(crate) fn inactive(&self) -> Vec<Ignored> {
         let replaced = self.replaced_keys();

@@ -6,7 +6,6 @@ pub(crate) const VERSIONS: &str = "cluster.ssl_options.versions";
 
 /// What a node allows in TLS connections to and from its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InterNodeTls {
     /// The versions, the cipher suites and the length of a peer's chain.
     pub limits: TlsLimits,

@@ -6,11 +6,9 @@
 //!
 //! Programs get a [`Config`] from [`Loaded::for_server`] or [`Loaded::for_rabbitmq_server`], or from
 //! [`Config::load`], which reads only files in the syntax of `rabbitmq.conf`. The node itself works
-//! with `internal::Configuration`, to which a function that takes a [`Config`] converts it.
+//! with `internal::Config`, to which a function that takes a [`Config`] converts it.
 //!
 //! Deliberately absent: changing anything while the node runs.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
@@ -19,7 +17,6 @@ mod backends;
 mod behaviour;
 mod caps;
 mod checks;
-mod compat;
 mod config;
 mod configuration;
 mod dead_letters;
@@ -30,13 +27,10 @@ mod erlang;
 mod error;
 mod events;
 mod files;
-#[doc(hidden)]
 pub mod fuzzing;
 mod ignored;
 mod inactive;
 mod inter_node_tls;
-#[doc(hidden)]
-pub mod internal;
 pub mod keys;
 mod kind;
 mod load;
@@ -58,15 +52,34 @@ mod tls_limits;
 mod values;
 mod variables;
 
+pub use auth::{
+    AuthSettings, CacheSettings, ChainStep, ClientTls, HttpAuthSettings, LdapBind, LdapQueries,
+    LdapSettings, OAuthSettings, ProviderSettings, ResourceServerSettings, ScopeAlias, SsoClient,
+    SsoSettings,
+};
 pub use backends::{BackendKind, BackendPair, has_url_credentials};
 pub use behaviour::{Behaviour, COMPATIBILITY_VARIABLE};
-pub use compat::{Config, Loaded, Section};
+pub use caps::{
+    BACKEND_TIMEOUT_MS_MAX, CLUSTER_MESSAGE_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_CONNECTIONS_MAX,
+    MONITOR_INTERVAL_MS_MAX, STANDALONE_MESSAGE_BYTES_MAX,
+};
 pub use config::*;
+pub use configuration::{
+    ApiStatistics, Config, CorsSettings, DefaultPrefetch, Explicit, ExplicitAddress,
+    ListenerSettings,
+};
 pub use dead_letters::DeadLetterSettings;
+pub use discovery::{ConsulSettings, DiscoverySettings, EtcdSettings, RegistryKind};
 pub use erlang::Term;
 pub use error::{ConfigError, Problem};
 pub use events::EventExchangeSettings;
+pub use ignored::{Consequence, Fallback, Ignored};
 pub use inter_node_tls::InterNodeTls;
+pub use logging::{
+    Days, Journald, LOG_CATEGORIES, LevelFormat, LineFormat, LogOutput, LogSettings, Rotation,
+    Schedule, SyslogServer, SyslogTransport, TimeFormat,
+};
+pub use named::Named;
 pub use page::reference;
 pub use placement::PlacementSettings;
 pub use protocols::{
@@ -77,6 +90,8 @@ pub use restrictions::{
     PasswordRules, Restrictions,
 };
 pub use scrub::ScrubSettings;
+pub use service::Service;
 pub use sources::{Variables, setting_variables};
+pub use stream::StreamSettings;
 pub use tls_files::TlsFileOptions;
 pub use tls_limits::TlsLimits;

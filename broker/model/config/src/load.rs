@@ -1,12 +1,12 @@
-//! From settings to a [`Configuration`]: later ones replace earlier ones, every key is known, every
+//! From settings to a [`Config`]: later ones replace earlier ones, every key is known, every
 //! value has its form, and what belongs together is together.
 
 use std::collections::HashMap;
 use std::path::Path;
 
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
@@ -24,7 +24,7 @@ const BINARY_UNIT_FAMILIES: &[&str] = &[
     "cluster.", "journal.", "leveret.", "mqtt.", "stomp.", "stream.",
 ];
 
-impl Configuration {
+impl Config {
     /// Reads a configuration from `text`, as if it were the file `name`. Other files are not read:
     /// `include` and `$(<file)` are errors, and `$(NAME)` can only name a key.
     ///
@@ -52,16 +52,13 @@ impl Configuration {
     }
 }
 
-/// A path as [`Configuration::files`] shows it.
+/// A path as [`Config::files`] shows it.
 pub(crate) fn absolute(path: &Path) -> String {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     whole.display().to_string()
 }
 
-pub(crate) fn apply(
-    mut settings: Settings,
-    variables: Variables,
-) -> Result<Configuration, ConfigError> {
+pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Config, ConfigError> {
     let mut draft = Draft::default();
     let mut known = Vec::new();
     let mut unknown_count = 0;
@@ -191,7 +188,7 @@ pub(crate) fn apply(
         let problems = settings.problems;
         return Err(ConfigError { problems });
     }
-    Ok(Configuration {
+    Ok(Config {
         warnings: settings.warnings.iter().map(|line| escape(line)).collect(),
         origins: known.into_iter().map(|(.., set)| set.origin).collect(),
         ..draft.config

@@ -7,7 +7,6 @@ macro_rules! settings {
     })*) => {$(
         $(#[$about])*
         #[derive(Debug, Clone, PartialEq)]
-        #[non_exhaustive]
         pub struct $name {
             $($(#[$doc])* $vis $field: $kind,)*
         }

@@ -2,7 +2,6 @@
 
 /// Where replicas go, and when they move.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PlacementSettings {
     /// The node's failure domain; empty if it has none.
     pub zone: String,

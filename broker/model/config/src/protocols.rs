@@ -7,7 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::config::{ListenAddr, ListenHost, TcpOptions, TlsConfig};
-use crate::configuration::{Configuration, ListenerSettings};
+use crate::configuration::{Config, ListenerSettings};
 use crate::files::Settings;
 use crate::ignored::{Consequence, Fallback, Ignored};
 use crate::macros::settings;
@@ -18,7 +18,6 @@ use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
 
 /// What a client listener speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Protocol {
     /// AMQP 0-9-1 or 1.0, as the client's protocol header says.
     Amqp,
@@ -120,7 +119,6 @@ settings! {
         /// Maximum unacknowledged deliveries of a client.
         pub prefetch: u16 = 10,
         /// A colon in a user name does not separate a virtual host.
-        #[doc(hidden)]
         pub ignores_colons_in_username: bool,
         /// A client with a certificate logs in with it.
         pub ssl_cert_login: bool,
@@ -162,7 +160,6 @@ settings! {
         /// NACK requeues unless its frame says otherwise.
         pub nack_requeues: bool = true,
         /// A line feed follows each frame.
-        #[doc(hidden)]
         pub ends_frames_with_lf: bool = true,
         /// CONNECTED has no `server` header.
         pub hide_server_info: bool,
@@ -311,7 +308,7 @@ impl Protocols {
     }
 }
 
-impl Configuration {
+impl Config {
     /// Whether the interface of the protocol's listener without TLS is given.
     pub fn names_interface(&self, protocol: Service) -> bool {
         let [plain, _] = &protocol.settings(&self.protocols).endpoints;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Write;
 
 use crate::ListenAddr;
-use crate::configuration::{Configuration, ListenerSettings};
+use crate::configuration::{Config, ListenerSettings};
 use crate::draft::Draft;
 use crate::error::escape;
 use crate::files::OVERRIDE;
@@ -16,7 +16,7 @@ use crate::values::is_secret;
 
 const HIDDEN: &str = "********";
 
-impl Configuration {
+impl Config {
     /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
     /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
     /// settings that the caller passed as overrides.
@@ -88,7 +88,7 @@ fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     }
 }
 
-fn listeners(config: &Configuration, inter_node: Option<ListenAddr>) -> Vec<String> {
+fn listeners(config: &Config, inter_node: Option<ListenAddr>) -> Vec<String> {
     let (net, api, metrics) = (&config.net, &config.management, &config.prometheus);
     let mut all = vec![
         ("amqp", net.tcp_listeners.clone()),
@@ -116,7 +116,7 @@ fn listeners(config: &Configuration, inter_node: Option<ListenAddr>) -> Vec<Stri
 }
 
 /// The defaults that are in effect: their key is not given, and no other key has replaced them.
-fn defaults(config: &Configuration) -> Vec<String> {
+fn defaults(config: &Config) -> Vec<String> {
     let actual = Draft {
         config: config.clone(),
         ..Draft::default()

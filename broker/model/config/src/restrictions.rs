@@ -7,7 +7,6 @@ use crate::tls_limits::TlsLimits;
 
 /// The restrictions of a node. The default restricts nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Restrictions {
     /// Limits of the AMQP listeners with TLS.
     pub amqp_tls: TlsLimits,
@@ -35,7 +34,6 @@ pub struct Restrictions {
 
 /// Limits of the listeners of one HTTP service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HttpLimits {
     /// Limits of the TLS listener.
     pub tls: TlsLimits,
@@ -45,7 +43,6 @@ pub struct HttpLimits {
 
 /// What the HTTP API refuses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ApiRestrictions {
     /// Every login with a name and a password is refused.
     pub basic_auth_disabled: bool,
@@ -67,7 +64,6 @@ pub struct ApiRestrictions {
 
 /// The rules for new passwords.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PasswordRules {
     /// Minimum length in bytes.
     pub length_min: Option<u64>,
@@ -79,7 +75,6 @@ pub struct PasswordRules {
 
 /// Maximum numbers of objects. `None` is unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CountLimits {
     /// Virtual hosts in the cluster.
     pub vhosts: Option<u64>,
@@ -97,7 +92,6 @@ pub struct CountLimits {
 
 /// The limits that a new virtual host gets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DefaultLimits {
     /// A regular expression for the virtual host's name. `None` matches every name.
     pub vhost_pattern: Option<String>,
@@ -107,7 +101,6 @@ pub struct DefaultLimits {
 
 /// An operator policy that a new virtual host gets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DefaultPolicy {
     /// A regular expression for the virtual host's name. `None` matches every name.
     pub vhost_pattern: Option<String>,
@@ -121,7 +114,6 @@ pub struct DefaultPolicy {
 
 /// A user who gets permissions in a new virtual host, and is created if missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DefaultUser {
     /// A regular expression for the virtual host's name. `None` matches every name.
     pub vhost_pattern: Option<String>,

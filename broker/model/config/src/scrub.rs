@@ -2,7 +2,6 @@
 
 /// How often and how fast a node verifies its stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScrubSettings {
     /// Milliseconds from the end of one scrub to the start of the next. 0 turns periodic scrubs off.
     pub interval_ms: u64,

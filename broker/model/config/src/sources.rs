@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::error::{ConfigError, escape};
 use crate::files::{OVERRIDE, Setting, Settings, directory_of};
 use crate::ignored::{Consequence, Ignored};
@@ -38,7 +38,7 @@ pub fn setting_variables() -> impl Iterator<Item = &'static str> {
     ARGUMENT_VARIABLES.into_iter().chain(defaults)
 }
 
-impl Configuration {
+impl Config {
     /// Loads the configuration of `leveret server`: `path` with `conf.d` and `advanced.config`
     /// beside it, the environment, and `overrides`.
     ///
@@ -158,7 +158,7 @@ impl Configuration {
 #[derive(Default)]
 struct Sources {
     settings: Settings,
-    /// The value of [`Configuration::files`].
+    /// The value of [`Config::files`].
     files: Vec<PathBuf>,
     /// The files of Erlang terms, highest precedence first. They apply after all other files.
     term_files: Vec<PathBuf>,
@@ -215,7 +215,7 @@ impl Sources {
         self,
         variables: Variables,
         overrides: &[(String, String)],
-    ) -> Result<Configuration, ConfigError> {
+    ) -> Result<Config, ConfigError> {
         let Self {
             mut settings,
             files,

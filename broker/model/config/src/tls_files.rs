@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 /// What a TLS endpoint needs besides the paths of its certificate, key and CA file.
 #[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TlsFileOptions {
     /// The password of an encrypted key.
     pub password: Option<String>,

@@ -13,7 +13,6 @@ pub const MOVED: u64 = crate::FAILED;
 
 /// Why a message left a queue, or did not enter one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reason {
     /// A consumer acked it, or took it in automatic acknowledgement mode.
     #[default]

@@ -142,7 +142,6 @@ impl Totals {
 
 impl crate::Counters {
     /// A queue's counters in the order of their stored and peer encodings.
-    #[doc(hidden)]
     pub fn fields_mut(&mut self) -> [&mut u64; 10] {
         let crate::Counters {
             published,

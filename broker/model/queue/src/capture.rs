@@ -184,7 +184,6 @@ impl QueueCapture {
 
     /// The position in a backup from which the messages count with their overhead, if any do: a
     /// stream's offset, or the number of the messages before it.
-    #[doc(hidden)]
     pub fn overhead_position(&self) -> Option<u64> {
         let from = self.overhead_from?;
         if self.is_stream {

@@ -40,7 +40,6 @@ impl Discards {
 
     /// Counts an at-most-once dead letter. As in RabbitMQ, it counts as dropped if its dead-letter
     /// exchange does not exist.
-    #[doc(hidden)]
     pub fn count_at_most_once(&mut self, is_quorum: bool, reason: DeadReason, has_exchange: bool) {
         let strategy = if has_exchange { AT_MOST_ONCE } else { DISABLED };
         self.0[usize::from(is_quorum)][strategy][reason as usize - 1] += 1;

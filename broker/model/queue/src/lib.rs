@@ -9,8 +9,6 @@
 //! messages, delivery counts and TTLs. Only the leader has the ready order, consumers, prefetch,
 //! unacked messages and timers. Other crates handle routing, names and permissions (topology),
 //! frames and channels (broker), and the disk (storage).
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -21,21 +19,16 @@ pub mod amendment;
 pub mod capture;
 pub mod checkpoint;
 mod clock;
-mod compat;
 mod consumer;
 pub mod dedup;
 mod delay;
 mod discards;
 pub mod dispatch;
 pub mod entry;
-#[doc(hidden)]
 pub mod fuzzing;
 mod handover;
-#[doc(hidden)]
 pub mod history;
 mod holds;
-#[doc(hidden)]
-pub mod internal;
 mod limiter;
 mod link;
 pub mod listing;
@@ -60,30 +53,51 @@ mod tenant;
 mod ttl;
 pub mod varint;
 
+pub use activity::{DiscardRun, Totals, WaitTimes};
 pub use clock::{QueueClock, Rewind};
-pub use compat::SeqRange;
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
+pub use dedup::receipt::Receipt;
 pub use delay::{FAILED, Retry};
 pub use discards::Discards;
+pub use entry::chunk::{LastChunk, SavedChunk, read_chunks};
+pub use entry::copies::{find_copies, has_copies};
+pub use entry::tracking::{NamedPublish, Predecessor};
 pub use entry::{
     BatchBuilder, EntryBuf, EntryBuilder, EntryError, HandOn, Message, NewMessage, Part, SessionId,
 };
+pub use fuzzing::chunks::samples as chunk_samples;
+pub use handover::GroupNotes;
+pub use holds::{Hold, observe_holds};
 pub use limiter::{Limiter, PLACES_MAX, Turn};
 pub use link::{
     DELIVERIES_KEPT, Delivery, Link, Location, NoStore, Store, StoreError, Stored, Waiter,
 };
+pub use machine::bounds::BoundLog;
+pub use machine::handover::ConsumerNames;
 pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
     Settle, Shed,
 };
+pub use message_state::MessageState;
+pub use moves::{CopyEntry, MoveMark, select_queues};
+pub use overhead::{FIXED_OVERHEAD_BYTES, OverheadCount, observe_overhead};
 pub use queue::{
     Counters, Depth, Measurements, Obstacle, QueueView, Share, TargetFilter, UnderWay,
 };
+pub use replica::whole::WholeQueue;
 pub use replica::{Applied, PartOutcome, Replica};
 pub use runs::{Block, BlockFile, Run, RunSet};
 pub use settings::{DeadReason, Overflow, Settings};
+pub use settled::{SettleCause, SettledRange};
 pub use state::QueueState;
+pub use streams::groups::{GroupRole, MemberLink, Membership};
+pub use streams::query::{
+    COUNTED_OFFSETS_MAX, StreamAnswer, StreamQuery, StreamStats, StreamTracking,
+};
+pub use streams::tracking::{REFERENCE_BYTES_MAX, RefusedReference, tracking_in};
+pub use table::{Changed, Cursor};
 pub use tags::{SettleRange, Tags};
+pub use tenant::{Budgets, Tenant};
 pub use ttl::TtlHistory;
 
 /// A queue's identity: the metadata index of the command that created it. Never reused.

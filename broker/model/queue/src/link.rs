@@ -191,7 +191,6 @@ pub trait Store: Send + Sync {
     fn dispose(&self, _garbage: Box<dyn Send>) {}
 
     /// Runs long work, on another thread if the store has one.
-    #[doc(hidden)]
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
@@ -245,7 +244,6 @@ pub trait Store: Send + Sync {
     }
 
     /// The time, as a `now_ms`, until which a consumer's annotations hold a requeued message back.
-    #[doc(hidden)]
     fn delivery_time_ms(&self, _amendment: crate::amendment::Amendment<'_>) -> Option<u64> {
         None
     }

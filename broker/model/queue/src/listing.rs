@@ -16,7 +16,6 @@ const READ_BYTES: usize = 512 << 10;
 
 /// The state of a listed message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum State {
     /// It waits for a consumer, or for its due time in a delay queue.
     Ready,

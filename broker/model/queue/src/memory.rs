@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A use of memory that has its own line in the breakdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Area {
     /// Resident parts of the index of messages that are on disk.
     Index,

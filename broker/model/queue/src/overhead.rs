@@ -31,7 +31,6 @@ pub(crate) fn of_op(op: &[u8]) -> u32 {
 
 impl Message {
     /// The size of its body and its overhead.
-    #[doc(hidden)]
     #[inline]
     pub fn stored_size(&self) -> u64 {
         u64::from(self.body_len()) + u64::from(self.overhead())
@@ -41,7 +40,6 @@ impl Message {
 impl Effects {
     /// Lets the machine count the overhead of the messages that it admits, from the first call at
     /// which `has_feature` holds.
-    #[doc(hidden)]
     #[inline]
     pub fn allow_overhead(&mut self, has_feature: impl FnOnce() -> bool) {
         self.counts_overhead = self.counts_overhead || has_feature();

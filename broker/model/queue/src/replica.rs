@@ -139,14 +139,12 @@ impl Tracked for Mirrored {
 impl Replica {
     /// An estimate of the bytes of the journaled messages, counted once for each queue. It visits
     /// the queues that have changed since the last call.
-    #[doc(hidden)]
     pub fn backlog_bytes(&mut self) -> u64 {
         self.queues.backlog_bytes()
     }
 
     /// The stored size of a queue's messages. Those from before the count of their overhead have
     /// the size of their bodies, and the annotations of consumers are left out.
-    #[doc(hidden)]
     pub fn stored_bytes(&self, id: QueueId) -> Option<u64> {
         let count = self.notes(id).and_then(|notes| notes.overhead);
         let overhead = count.map_or(0, |count| count.bytes);

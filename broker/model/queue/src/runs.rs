@@ -119,7 +119,6 @@ impl std::fmt::Debug for RunSet {
 impl RunSet {
     /// The first run that ends after `seq`. Returns `None` if its block is not in the page cache,
     /// and loads that block in the background.
-    #[doc(hidden)]
     pub fn cached_run_after(&self, seq: Seq) -> Option<Run> {
         let Older { front, blocks } = self.older();
         let block = blocks.get(blocks.partition_point(|block| block.end() <= seq));

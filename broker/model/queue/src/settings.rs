@@ -136,7 +136,6 @@ impl Settings {
 
     /// The settings of a queue as a quorum queue of RabbitMQ 4.3. They differ from those of
     /// [`Settings::rabbitmq_4`] in the priorities, and in that only failed deliveries count.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_rabbitmq_43(self) -> Settings {
         let limit = self.delivery_limit.unwrap_or(u32::MAX);

@@ -11,10 +11,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
-use leveret_queue::internal::Tenant;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Obstacle, Overflow, QueueId, Seq,
-    Settings, UnackedRange, UnderWay,
+    Settings, Tenant, UnackedRange, UnderWay,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leveret_queue::dispatch::{Rate, Rules};
-use leveret_queue::internal::Tenant;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
-    Settle, Shed, UnackedRange,
+    Settle, Shed, Tenant, UnackedRange,
 };
 
 use crate::common::rng::Rng;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Limiter, Location, Machine,
-    NewMessage, Overflow, QueueId, Replica, Seq, SeqRange, SessionId, Settings, Settle, Standing,
-    Start, Waiter,
+    NewMessage, Overflow, QueueId, Replica, Seq, SessionId, Settings, Settle, SettleCause,
+    SettledRange, Standing, Start, Waiter,
 };
 
 use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
@@ -164,12 +164,13 @@ impl Group {
         (number, first, count): (u64, Seq, u32),
         how: Settle,
     ) -> u64 {
-        let item = SeqRange {
+        let item = SettledRange {
             number,
             first,
             count,
+            cause: SettleCause::implied_by(how),
         };
-        self.call(|m, now, s, e| m.settle_seqs(Q, slot, &[item], how, now, s, e))
+        self.call(|m, now, s, e| m.settle_ranges(Q, slot, &[item], how, now, s, e))
             .0
     }
 
@@ -534,13 +535,14 @@ fn reclaimed_messages_occupy_prefetch_slots() {
     group.claim(slot, &[2, 3, 4]);
     group.go();
     assert_eq!(seen(&link), [(1, true)]);
-    let item = SeqRange {
+    let item = SettledRange {
         number: 1,
         first: 2,
         count: 3,
+        cause: SettleCause::Plain,
     };
     let (_, effects) =
-        group.call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Ack, now, s, e));
+        group.call(|m, now, s, e| m.settle_ranges(Q, Some(slot), &[item], Settle::Ack, now, s, e));
     for waiter in effects.wakes {
         group.call(|m, now, s, e| m.resume(waiter, now, s, e));
     }
@@ -1013,13 +1015,14 @@ fn a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked() {
     });
     group.publish(1..5);
     let reject = |group: &mut Group, slot, seq| {
-        let item = SeqRange {
+        let item = SettledRange {
             number: 0,
             first: seq,
             count: 1,
+            cause: SettleCause::Failed,
         };
         let (_, effects) = group
-            .call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Drop, now, s, e));
+            .call(|m, now, s, e| m.settle_ranges(Q, Some(slot), &[item], Settle::Drop, now, s, e));
         effects
             .dead
             .iter()
@@ -1054,13 +1057,14 @@ fn repeated_dead_letter_is_marked_after_two_leader_changes() {
     });
     let link = FakeLink::new(1 << 20);
     let reject = |group: &mut Group, slot| {
-        let item = SeqRange {
+        let item = SettledRange {
             number: 0,
             first: 1,
             count: 1,
+            cause: SettleCause::Failed,
         };
         let (_, effects) = group
-            .call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Drop, now, s, e));
+            .call(|m, now, s, e| m.settle_ranges(Q, Some(slot), &[item], Settle::Drop, now, s, e));
         Vec::from_iter(effects.dead.iter().map(|dead| dead.again))
     };
     let slot = group.consume(spec(&link, 1));
@@ -1163,12 +1167,13 @@ fn next_leader_retries_a_refused_dead_letter() {
     let link = FakeLink::new(1 << 20);
     let slot = group.consume(spec(&link, 1));
     group.publish(1..4);
-    let item = SeqRange {
+    let item = SettledRange {
         number: 0,
         first: 1,
         count: 2,
+        cause: SettleCause::Failed,
     };
-    group.call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Drop, now, s, e));
+    group.call(|m, now, s, e| m.settle_ranges(Q, Some(slot), &[item], Settle::Drop, now, s, e));
     let full = vec![leveret_queue::Obstacle::Refused(7)];
     group.call(|m, now, s, e| m.dead_stuck((Q, 2), Default::default(), full, now, s, e));
     for _ in 0..2 {
@@ -1438,13 +1443,14 @@ fn next_message_of_a_key_waits_until_the_settle_is_committed() {
         group.publish(0..2);
         assert_eq!(link.take().len(), 1);
         group.call(|m, now, s, e| {
-            m.settle_seqs(
+            m.settle_ranges(
                 Q,
                 slot,
-                &[SeqRange {
+                &[SettledRange {
                     number: 1,
                     first: 1,
                     count: 1,
+                    cause: SettleCause::implied_by(how),
                 }],
                 how,
                 now,
@@ -1472,13 +1478,14 @@ fn purge_does_not_let_the_next_message_pass_an_uncommitted_ack() {
     let slot = group.machine.consume(Q, spec(&link, 1), 0);
     group.publish(0..2);
     group.call(|m, now, s, e| {
-        m.settle_seqs(
+        m.settle_ranges(
             Q,
             slot,
-            &[SeqRange {
+            &[SettledRange {
                 number: 1,
                 first: 1,
                 count: 1,
+                cause: SettleCause::Plain,
             }],
             Settle::Ack,
             now,

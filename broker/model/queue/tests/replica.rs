@@ -322,7 +322,7 @@ fn checkpoint_is_readable_while_a_large_queue_is_being_copied() {
     let source = numbered(1, 0..1);
     let reader = EntryReader::new(&source).expect("good");
     let op = reader.ops().next().expect("an op").expect("good");
-    let mut copy = leveret_queue::internal::CopyEntry::default();
+    let mut copy = leveret_queue::CopyEntry::default();
     copy.add(&[(Q, 1)], 0, &reader.message(&op));
     // The entry has the first message of a queue of 5 GiB.
     let copy = EntryBuf::shared(copy.finish(|_| 5 << 30));

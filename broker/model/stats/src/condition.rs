@@ -2,7 +2,6 @@
 
 /// The effects of alarms and slowness on one node, as the answering node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeCondition {
     /// The node's name.
     pub name: String,

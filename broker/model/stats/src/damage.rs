@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// The damage that one node has found, and what became of it. Counters start at 0 with the process.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DamageReport {
     /// The node's name.
     pub node: String,
@@ -56,7 +55,6 @@ impl DamageReport {
 /// Data that is lost because it had no good copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Loss {
     /// When the loss was recorded, in milliseconds since 1970.
     pub at_ms: u64,
@@ -89,7 +87,6 @@ impl fmt::Display for Loss {
 
 /// The result of one scrub.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ScrubReport {
     /// Bytes read.
     pub bytes: u64,

@@ -40,7 +40,6 @@ macro_rules! details {
         $(#[$meta])*
         #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
         #[serde(default)]
-        #[non_exhaustive]
         pub struct $name {
             $(
                 $(#[$doc])*
@@ -156,20 +155,17 @@ impl QueueDetails {
     }
 
     /// Records the stored size, and the overhead of one message that does not count yet.
-    #[doc(hidden)]
     pub fn set_sizes(&mut self, stored_bytes: u64, sample_overhead: Option<u32>) {
         self.stored_bytes = Some(stored_bytes);
         self.sample_overhead = sample_overhead;
     }
 
     /// The stored size of the queue's messages, if its leader reports it.
-    #[doc(hidden)]
     pub fn stored_bytes(&self) -> Option<u64> {
         self.stored_bytes
     }
 
     /// The overhead of the queue's oldest message, while new messages count without theirs.
-    #[doc(hidden)]
     pub fn sample_overhead(&self) -> Option<u32> {
         self.sample_overhead
     }

@@ -6,7 +6,6 @@ use serde::Serialize;
 
 /// A Raft group as the answering node sees it, whether it has a replica of the group or not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct GroupCondition {
     /// The group's id; 0 is the metadata group.
     pub group: u32,

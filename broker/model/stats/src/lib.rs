@@ -2,15 +2,12 @@
 //! reports and login attempts.
 //!
 //! This crate holds data types only. It lets the node fill reports without depending on HTTP.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod account;
 mod activity;
-mod compat;
 mod condition;
 mod connection;
 mod counters;
@@ -19,8 +16,6 @@ mod dedup;
 mod details;
 mod federation;
 mod groups;
-#[doc(hidden)]
-pub mod internal;
 mod login_throttle;
 mod logins;
 mod message_keys;
@@ -35,8 +30,11 @@ mod stuck;
 mod versions;
 
 pub use account::AccountReport;
-pub use compat::ConnectionReport;
+pub use activity::{
+    NodeTotals, PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity, WaitReport,
+};
 pub use condition::NodeCondition;
+pub use connection::{ConnectionProfile, ConnectionReport};
 pub use counters::{Churn, Departures, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
 pub use dedup::{DedupReport, DedupTotals};
@@ -61,5 +59,8 @@ pub use series::{
     SAMPLES_MAX, Series, Window,
 };
 pub use space::JournalSpace;
+pub use streams::{
+    StreamConsumerReport, StreamEndpoint, StreamPublisherReport, StreamTrackingReport,
+};
 pub use stuck::StuckReport;
 pub use versions::{NodeVersion, VersionReport};

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 /// The totals of a queue that has a `message-key`. They reveal no key.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KeyTotals {
     /// The keys in the index.
     pub keys: u64,

@@ -6,14 +6,12 @@ use crate::details::QueueDetails;
 
 impl QueueDetails {
     /// Records the ready messages of each priority that were never requeued.
-    #[doc(hidden)]
     pub fn set_ready_by_priority(&mut self, counts: Option<Vec<u64>>) {
         self.by_priority = counts;
     }
 
     /// The figures under RabbitMQ's names, if the queue has them. `ready` includes requeued
     /// messages.
-    #[doc(hidden)]
     pub fn priority_figures(&self, ready: u64) -> Vec<(&'static str, Value)> {
         let Some(counts) = &self.by_priority else {
             return Vec::new();

@@ -4,7 +4,6 @@ use serde::Serialize;
 
 /// The cluster version and the nodes' builds, as one node knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct VersionReport {
     /// The version whose features may be used.
     pub cluster_version: u16,
@@ -21,7 +20,6 @@ pub struct VersionReport {
 /// A node's build and versions. They are those of its last process if it is not running, and absent
 /// if the reporting node has not reached it since its own start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct NodeVersion {
     /// The node's name.
     pub name: String,

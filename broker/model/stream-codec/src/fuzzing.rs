@@ -1,6 +1,6 @@
 //! The checks and the samples that the fuzz target and the tests share.
 
-use crate::internal::*;
+use crate::*;
 
 /// The limit on an unpacked batch.
 const BATCH_BYTES_MAX: usize = 1 << 16;

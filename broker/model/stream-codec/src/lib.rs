@@ -5,8 +5,6 @@
 //!
 //! `rabbitmq-stream-protocol` is not used because it is a client's codec, which decodes each message
 //! into an owned tree. A broker has to keep the published bytes.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![allow(
     missing_docs,
@@ -23,10 +21,7 @@ mod entry;
 mod field;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
-#[doc(hidden)]
-pub mod internal;
 mod lz4;
 mod numbers;
 mod request;
@@ -35,3 +30,16 @@ mod server_frame;
 mod stored;
 #[cfg(test)]
 mod tests;
+
+pub use batch::{Batch, BatchError, Compression, Records};
+pub use chunk::{CHUNK_HEADER_BYTES, Chunk, ChunkWriter};
+pub use client_frame::ClientFrame;
+pub use copied::CopiedMessage;
+pub use entry::{Entry, Publish, Published, put_publish};
+pub use field::Malformed;
+pub use frame::{FrameTooLarge, HEARTBEAT, SIZE_BYTES, next_frame};
+pub use numbers::{Code, Key};
+pub use request::{CommandVersion, OffsetSpec, Pairs, Request};
+pub use response::{Broker, Response, ResponseBody, StreamMetadata};
+pub use server_frame::ServerFrame;
+pub use stored::{CHUNK_BYTES_MAX, NewChunk, StoredChunk};

@@ -1,7 +1,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::internal::*;
+use crate::*;
 
 #[test]
 fn subscribe_has_an_offset_field_only_for_an_offset_or_a_time() {

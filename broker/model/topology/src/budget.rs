@@ -139,7 +139,6 @@ impl Budget {
 impl Topology {
     /// The steps that are charged for checking the topic permission of one routing key. A regular
     /// expression reports no work, and one with variables is compiled for each check.
-    #[doc(hidden)]
     pub fn key_check_steps(&self, user: &str, exchange: &ExchangeInfo, key: &[u8]) -> usize {
         match exchange.kind {
             ExchangeType::Topic if self.restricts_keys(user, exchange) => 1024 + key.len(),

@@ -43,8 +43,7 @@ impl Default for DefaultContent {
 impl DefaultContent {
     /// Returns the commands that create this content. They may be repeated as long as no vhost
     /// exists. The caller supplies a random salt.
-    #[doc(hidden)]
-    pub fn default_commands(&self, salt: [u8; SALT_SIZE]) -> Vec<Command> {
+    pub fn commands(&self, salt: [u8; SALT_SIZE]) -> Vec<Command> {
         let (user, vhost) = (
             Name::from(self.user.as_str()),
             Name::from(self.vhost.as_str()),

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::FieldValue;
 use serde_json::{Map, Value};
 
@@ -85,7 +85,6 @@ pub enum TimeoutAction {
 
 /// A queue's settings for handing out messages, merged from its arguments and policies.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Dispatch {
     /// `message-key`. Without it, the other settings for keys are unset too.
     pub message_key: Option<MessageKey>,

@@ -33,7 +33,6 @@ pub fn is_history_queue(name: &str) -> bool {
 
 impl Topology {
     /// The history queue of an exchange, if it has one.
-    #[doc(hidden)]
     pub fn history_of(&self, vhost: &str, exchange: &str) -> Option<Arc<QueueInfo>> {
         let name = self.exchange(vhost, exchange)?.history_queue()?;
         self.queue(vhost, &name).cloned()

@@ -16,8 +16,6 @@
 //!
 //! Messages and consumers belong to the queue state machine. The caller counts open connections for
 //! the limit checks, and handles direct reply-to.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -26,7 +24,6 @@ mod access;
 mod budget;
 mod codec;
 mod command;
-mod compat;
 mod compatibility;
 mod dedup;
 mod defaults;
@@ -36,8 +33,6 @@ mod dispatch;
 mod durability;
 mod history;
 mod incoming;
-#[doc(hidden)]
-pub mod internal;
 pub mod json_input;
 mod like;
 mod limits;
@@ -53,7 +48,7 @@ mod policy;
 mod refusal;
 mod registry;
 mod routing;
-mod setting;
+pub mod setting;
 mod share;
 mod snapshot;
 mod sql;
@@ -66,40 +61,52 @@ mod term;
 mod testing;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod wording;
 
-pub use access::{AccessRequest, ExternalPermissions, with_external_permissions};
 pub use access::{
-    Actor, HashingAlgorithm, INTERNAL_USER, PasswordHash, Permission, SALT_SIZE, TopicPermissions,
-    User, UserLimits, UserPermissions,
+    AccessRequest, Actor, ExternalPermissions, HashingAlgorithm, INTERNAL_USER, PasswordHash,
+    Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
+    with_external_permissions,
 };
-pub use codec::parameters::SHOVEL_POSITION;
-pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, is_restore_policy};
+pub use budget::{Budget, Interruption};
+pub use codec::parameters::{SHOVEL_POSITION, ShovelId, is_reserved_parameter};
+pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, RestoreHold, is_restore_policy};
 pub use codec::{COMMAND_VERSION, DecodeError};
 pub use command::payloads::*;
-pub use compat::{Command, ImportPlan, ImportStep, plan_import};
+pub use command::{ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices};
+pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, OMITTED_FIELD, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
-    Sections, arguments_from_json, arguments_to_json, definitions_text, hide_exported,
-    hide_passwords, keep_passwords, loses_password, table_from_json,
+    DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
+    RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,
+    definitions_text, hide_exported, hide_passwords, keep_passwords, loses_password, plan_import,
+    table_from_json,
 };
-pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
+pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
+pub use history::is_history_queue;
+pub use like::LikePattern;
 pub use limits::{AllVhostLimits, VhostLimits};
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
     ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,
-    NodeState, Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind,
-    strip_cr_lf,
+    NodeState, Overflow, OwnerId, PluginType, QueueId, QueueInfo, QueueType, Resource,
+    ResourceKind, strip_cr_lf,
 };
 pub use ops::arguments::{check_consume_arguments, check_consumer_of, takes_queue_argument};
-pub use ops::exchanges::{EVENT_EXCHANGE, check_not_default};
+pub use ops::exchanges::{EVENT_EXCHANGE, LOG_EXCHANGE, check_not_default};
 pub use ops::queues::{check_exclusive_access, in_use, not_empty};
+pub use ops::unfinished::Unfinished;
 pub use outcome::{BindingChange, Outcome, QueueChange};
+pub use pattern::variables::{fill_pattern, shares_wildcard};
 pub use pattern::{Pattern, PatternError, check_pattern, compile_pattern};
+pub use paused_links::{LINK_IS_PAUSED, LinkId};
+pub use pins::PIN_EXCHANGE;
+pub use placement::moves::{
+    Destination as MoveDestination, GroupHistory, MOVE_QUEUES_MAX, MoveChange, MoveObstacle,
+    MovePlan, MoveTarget, Moves, OpenMove, ReplicaChoice, SHARING_QUEUES_MAX, Wish,
+};
 pub use placement::{
     ADMISSIONS_MAX, Given, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE,
     PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
@@ -107,15 +114,21 @@ pub use placement::{
 };
 pub use policy::{ApplyTo, Policy, QueueClass, parse_max_age, policy_keys};
 pub use refusal::{Refusal, RefusalCause};
-pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
-pub use routing::{MessageAttributes, NoAttributes, Publication};
+pub use routing::{
+    HopLimit, MessageAttributes, NoAttributes, Publication, RECEIVED_FROM, Routing, has_visited,
+};
 pub use share::Tenant;
 pub use snapshot::{FrozenTopology, SnapshotError};
+pub use sql::{Operator, Scalar};
 pub use state::{Topology, VHost};
 pub use stored::{
     RetainedLimits, SESSION_BYTES_MAX, SessionChange, StoredMessage, StoredSession, StoredState,
     Will,
 };
+pub use streams::{
+    DeclareSuperStream, PARTITION_ORDER, SuperStream, stream_arguments, stream_name,
+};
+pub use tasks::{ChangeTask, Task};
 
 /// The reason with which a connection is closed when another one claims its stored session.
 pub const SESSION_TAKEN_OVER: &str = "another connection has taken over the client id";

@@ -186,7 +186,6 @@ impl Topology {
     ///
     /// # Errors
     /// 406 at the limit.
-    #[doc(hidden)]
     pub fn check_ending_queues(&self, command: &Command) -> Result<(), Refusal> {
         let Some((vhost, queue)) = command.declared_queue() else {
             return Ok(());

@@ -82,7 +82,6 @@ impl LinkId {
 
 impl Topology {
     /// The paused links of all vhosts.
-    #[doc(hidden)]
     pub fn paused_links(&self) -> impl Iterator<Item = LinkId> {
         self.global_parameters
             .keys()

@@ -10,7 +10,6 @@ pub const PIN_EXCHANGE: &str = "leveret-migrate.pins";
 
 impl ExchangeInfo {
     /// Whether the bindings of an exchange are pins.
-    #[doc(hidden)]
     pub fn pins_queues(&self) -> bool {
         self.internal && self.name.as_str() == PIN_EXCHANGE
     }
@@ -18,7 +17,6 @@ impl ExchangeInfo {
 
 impl Topology {
     /// Whether a queue must stay although it is unused.
-    #[doc(hidden)]
     pub fn is_pinned(&self, queue: &QueueInfo) -> bool {
         let exchange = self.exchange(&queue.vhost, PIN_EXCHANGE);
         exchange.is_some_and(|exchange| exchange.pins_queues())

@@ -73,7 +73,6 @@ impl std::error::Error for Refusal {}
 
 /// A cause that a caller decides by, and that the reply code does not show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RefusalCause {
     /// The user lacks a permission on a queue, an exchange or a topic.
     MissingPermission,

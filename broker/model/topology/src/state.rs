@@ -342,7 +342,6 @@ impl VHost {
     }
 
     /// Whether the view of calls is on.
-    #[doc(hidden)]
     pub fn has_call_view(&self) -> bool {
         self.call_view
     }
@@ -410,7 +409,6 @@ impl Topology {
     ///
     /// # Panics
     /// If an invariant is violated.
-    #[doc(hidden)]
     pub fn check_invariants(&self) {
         let mut stored = crate::stored::StoredTotals::default();
         self.vhosts().for_each(|vhost| stored.add(vhost));

@@ -249,7 +249,6 @@ fn check_access<'a>(
 
 impl Topology {
     /// The streams that are bound to the exchange `name`, in the order of partitions.
-    #[doc(hidden)]
     pub fn partitions_of(&self, vhost: &str, name: &str) -> Result<Vec<Arc<QueueInfo>>, Refusal> {
         let bound = bound_streams(self, vhost, name)?;
         Ok(bound.into_iter().map(|(_, stream)| stream).collect())

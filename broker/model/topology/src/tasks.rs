@@ -39,7 +39,6 @@ pub struct ChangeTask {
 
 impl Topology {
     /// All tasks, in the order of their names.
-    #[doc(hidden)]
     pub fn tasks(&self) -> impl Iterator<Item = Task<'_>> {
         self.global_parameters.iter().filter_map(|(name, stored)| {
             Some(Task {
@@ -52,7 +51,6 @@ impl Topology {
     }
 
     /// The task with this name.
-    #[doc(hidden)]
     pub fn task(&self, name: &str) -> Option<Task<'_>> {
         self.tasks().find(|task| task.name == name)
     }

@@ -23,7 +23,7 @@ impl State {
             topology: Topology::new(),
             index: 0,
         };
-        for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
+        for command in DefaultContent::default().commands([1, 2, 3, 4]) {
             state.apply(command);
         }
         state

@@ -6,12 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::{
-    ChangeTask, Command, RestoreHold, is_reserved_parameter, plan_import,
-};
 use leveret_topology::{
-    Binding, ChangeBinding, DeclareExchange, DeclareQueue, Destination, ExchangeInfo, Exported,
-    Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
+    Binding, ChangeBinding, ChangeTask, Command, DeclareExchange, DeclareQueue, Destination,
+    ExchangeInfo, Exported, Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, RestoreHold,
+    Topology, is_reserved_parameter, plan_import,
 };
 use serde_json::Value;
 

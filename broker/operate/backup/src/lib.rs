@@ -10,8 +10,6 @@
 //! | `protocol` | the requests from the commands to the node |
 //! | `service` | answers those requests on a node |
 //! | `tool` | the two commands |
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -20,7 +18,6 @@ pub mod check;
 mod definitions;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod positions;
 mod protocol;

@@ -1,7 +1,6 @@
 //! The positions of shovels in streams, which a backup carries as commands.
 
-use leveret_topology::internal::{Command, ShovelId};
-use leveret_topology::{Topology, VHost};
+use leveret_topology::{Command, ShovelId, Topology, VHost};
 use rustc_hash::FxHashSet;
 use serde_json::Value;
 

@@ -10,8 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
 use leveret_node::GroupId;
 use leveret_queue::QueueId;
-use leveret_topology::ChangeBinding;
-use leveret_topology::internal::Command;
+use leveret_topology::{ChangeBinding, Command};
 use serde::{Deserialize, Serialize};
 
 /// The control commands that [`crate::handle`] answers. The second and fourth move data, and come

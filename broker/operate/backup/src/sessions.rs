@@ -3,9 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    Name, OwnerId, Refusal, RetainedLimits, SessionChange, StoredMessage, StoredSession, Topology,
+    Command, Name, OwnerId, Refusal, RetainedLimits, SessionChange, StoredMessage, StoredSession,
+    Topology,
 };
 
 /// The size at which a command takes no further retained message.

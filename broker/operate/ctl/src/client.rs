@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use leveret_config::internal::Configuration;
-use leveret_topology::internal::Compatibility;
+use leveret_config::Config;
+use leveret_topology::Compatibility;
 
 use leveret_topology::{HashingAlgorithm, PasswordHash};
 use serde_json::json;
@@ -232,7 +232,7 @@ pub(crate) fn configured_mode() -> &'static Compatibility {
         .and_then(|environment| {
             let variables = |name: &str| environment.variable(name).map(str::to_owned);
             let directory = environment.folder("etc/rabbitmq");
-            let config = Configuration::for_rabbitmq_server(&directory, &variables, &[]).ok()?;
+            let config = Config::for_rabbitmq_server(&directory, &variables, &[]).ok()?;
             config
                 .explicit
                 .compatibility

@@ -44,7 +44,7 @@ impl Environment {
         });
         let mut environment = Environment {
             process: process.collect(),
-            is_root: leveret_host::internal::is_root(),
+            is_root: leveret_host::is_root(),
             ..Environment::default()
         };
         let named = environment
@@ -135,40 +135,6 @@ impl Environment {
         first
             .or_else(|| self.path("PID_FILE"))
             .unwrap_or_else(|| self.data_base().join(format!("{}.pid", self.node_name())))
-    }
-
-    /// The configuration file, or else the `conf.d` directory, if either exists.
-    ///
-    /// # Errors
-    /// Fails if a named file is missing or uses the Erlang term format, or if
-    /// `RABBITMQ_CONFIG_FILES` is set.
-    #[deprecated(note = "use `leveret_config::Loaded::for_rabbitmq_server`")]
-    pub fn config_file(&self) -> Result<Option<PathBuf>, String> {
-        if let Some(files) = self.get("CONFIG_FILES") {
-            return Err(format!(
-                "RABBITMQ_CONFIG_FILES = {files}: of several files only conf.d beside the main one is read"
-            ));
-        }
-        let Some(named) = self.path("CONFIG_FILE") else {
-            let dir = self.folder("etc/rabbitmq");
-            let usual = [dir.join("rabbitmq.conf"), dir.join("conf.d")];
-            return Ok(usual.into_iter().find(|path| path.exists()));
-        };
-        // The name may omit the `.conf` extension.
-        let mut with_ending = named.clone().into_os_string();
-        with_ending.push(".conf");
-        let found = [PathBuf::from(with_ending), named.clone()];
-        match found.into_iter().find(|path| path.is_file()) {
-            Some(path) if path.extension().is_some_and(|e| e == "config") => Err(format!(
-                "{}: Erlang terms are not read, write it as rabbitmq.conf",
-                path.display()
-            )),
-            Some(path) => Ok(Some(path)),
-            None => Err(format!(
-                "RABBITMQ_CONFIG_FILE = {}: there is no such file",
-                named.display()
-            )),
-        }
     }
 
     fn port(&self, name: &str) -> Result<Option<u16>, String> {
@@ -281,7 +247,6 @@ impl Environment {
     }
 
     /// One line for each slip that gives a variable another meaning than its author expects.
-    #[doc(hidden)]
     pub fn warnings(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(path) = &self.path
@@ -354,7 +319,7 @@ fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String
     let failed = |why: String| format!("{}: {why}", path.display());
     let whole = std::path::absolute(path).map_err(|e| failed(e.to_string()))?;
     let mut shell = Command::new("/bin/sh");
-    if leveret_host::internal::is_root()
+    if leveret_host::is_root()
         && let Some((user, group)) = unprivileged_owner(&whole)
     {
         shell.uid(user).gid(group);
@@ -464,7 +429,7 @@ mod tests {
                 std::fs::set_permissions(entry, PermissionsExt::from_mode(0o755)).unwrap();
             }
             let changed = dir.path().join(changed);
-            if leveret_host::internal::is_root() {
+            if leveret_host::is_root() {
                 chown(&changed, Some(12345), Some(12345)).unwrap();
             }
             let owner = std::fs::metadata(changed).unwrap().uid();

@@ -17,8 +17,6 @@
 //!
 //! Not implemented, by design: `eval`, Erlang distribution and configuration encryption (`encode`,
 //! `decode`).
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 
@@ -37,17 +35,15 @@ mod eval;
 mod explain;
 mod files;
 pub mod format;
-#[doc(hidden)]
-pub mod internal;
-mod liveness;
+pub mod liveness;
 mod log_stream;
 pub mod long_output;
 pub mod message_tools;
 pub mod messages;
 pub mod offline;
 pub mod options;
-mod parts;
-mod plugin_listing;
+pub mod parts;
+pub mod plugin_listing;
 pub mod progress;
 pub mod protocol;
 pub mod remote;
@@ -69,5 +65,21 @@ mod wait;
 mod watch;
 
 pub use offline::salt;
+pub use stream_options::SuperStreamOptions;
+pub use suggest::arguments::Declared;
 pub use tools::Tool;
 pub use transport::{DATA_VARIABLE, local_cluster, short_socket_path};
+
+/// Whether `leveret NAME` runs the command `leveret ctl NAME`. The names of the plugin commands are
+/// too general for that.
+pub fn is_top_level_verb(name: &str) -> bool {
+    crate::verbs::find(name).is_some()
+        && crate::commands::describe(name).tools != [crate::Tool::Plugins]
+}
+
+/// The built-in plugins that are off until they are enabled, each with the key that enables it.
+pub fn switched_plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
+    crate::enabled_plugins::SWITCHED
+        .into_iter()
+        .chain(crate::switched::FURTHER)
+}

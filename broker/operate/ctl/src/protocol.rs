@@ -222,7 +222,6 @@ const PARTIAL_IMPORT: &str = " later ones are imported";
 
 /// A cause that a tool decides by, and that the exit code does not show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FailureCause {
     /// The node has checked a password and refused it.
     InvalidLogin,
@@ -236,7 +235,6 @@ pub enum FailureCause {
 pub const SOCKET_NAME: &str = "ctl.sock";
 
 /// The commands of release 0.2.0 that have `Property::SocketOnly`.
-#[doc(hidden)]
 pub const SOCKET_ONLY_COMMANDS: &[&str] = &[
     "stop",
     "shutdown",

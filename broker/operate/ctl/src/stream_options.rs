@@ -1,6 +1,6 @@
 //! Reads the switches of the stream commands. The client checks them, and the node uses them.
 
-use leveret_topology::internal::setting::{
+use leveret_topology::setting::{
     INITIAL_CLUSTER_SIZE, MAX_AGE, MAX_LENGTH_BYTES, QUEUE_LEADER_LOCATOR,
     STREAM_MAX_SEGMENT_SIZE_BYTES,
 };
@@ -33,7 +33,6 @@ pub(crate) fn one_kind_of_tracking(request: &Request) -> Result<(), Failure> {
 
 impl Request {
     /// The values of `--stream` and `--reference`, which are both required.
-    #[doc(hidden)]
     pub fn stream_and_reference(&self) -> Result<(&str, &str), Failure> {
         let both = self.option("stream").zip(self.option("reference"));
         both.ok_or_else(|| usage("Specify --stream and --reference."))

@@ -8,8 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::console::{Console, print};
-use crate::protocol::FOUNDERS_MISSING;
-use crate::protocol::{Answer, Failure, Reply, Request, exit};
+use crate::protocol::{Answer, FOUNDERS_MISSING, Failure, Reply, Request, exit};
 use crate::timeouts::STARTUP_POLL;
 use crate::transport::{Target, send};
 
@@ -63,7 +62,7 @@ pub fn run(
     let grace = BOOTSTRAP_GRACE.min(limit / 2);
     let mut waiting_since: Option<Instant> = None;
     loop {
-        if !leveret_host::internal::process_exists(pid) {
+        if !leveret_host::process_exists(pid) {
             return Err(exited());
         }
         let left = until.saturating_duration_since(Instant::now());

@@ -10,7 +10,6 @@ const PACKAGE_DATA_DIR: &str = "/var/lib/leveret";
 
 /// The program that starts the nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Launcher {
     /// An operator's shell, or an unknown program.
     #[default]
@@ -39,7 +38,6 @@ pub enum Launcher {
 
 /// Where the node that gathered the facts runs.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Deployment {
     /// The program that started the node.
     pub launcher: Launcher,

@@ -24,7 +24,6 @@ pub enum Severity {
 /// The type of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Kind {
     /// The node has not finished starting.
     NotStarted,
@@ -181,7 +180,6 @@ impl AnyKind {
 
 /// A command that ends a finding by destroying something. It is never the first advice.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct LastResort {
     /// What the command destroys.
     pub warning: String,
@@ -191,7 +189,6 @@ pub struct LastResort {
 
 /// One thing that is wrong. Names in the texts have their control characters escaped.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct Finding {
     /// The type of the finding. The JSON can have a more specific one.
     #[serde(skip)]
@@ -379,7 +376,6 @@ impl Finding {
 
 /// Everything that is wrong.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct Diagnosis {
     /// `ok`, or the severity of the worst finding.
     pub result: &'static str,

@@ -349,7 +349,6 @@ pub enum Dropped {
 
 /// The key of a queue that a failing message has blocked for the longest time.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct FailingKey {
     /// The key, unless the user may not see it.
     pub name: Option<String>,
@@ -365,7 +364,6 @@ pub struct FailingKey {
 
 /// Facts that were added after 0.2.0. [`Facts`] cannot gain fields without breaking its users.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct MoreFacts {
     /// Unusable certificate files and unverified links.
     pub tls: crate::TlsFacts,
@@ -412,7 +410,6 @@ impl MoreFacts {
     }
 
     /// The facts that programs cannot set.
-    #[doc(hidden)]
     pub fn later_mut(&mut self) -> &mut crate::later::LaterFacts {
         &mut self.later
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_calls::internal::ServiceTrouble;
+use leveret_calls::ServiceTrouble;
 use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,6 @@
 //! The crate is pure. The binary gathers the facts, and the CLI, the HTTP API and the web page show
 //! the result. A condition that needs time to be a problem, such as growth, is judged over a
 //! *window* that ends now.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -14,8 +12,6 @@ mod checks;
 mod deployment;
 mod diagnosis;
 pub mod facts;
-#[doc(hidden)]
-pub mod internal;
 mod later;
 #[cfg(test)]
 mod outages;
@@ -30,6 +26,9 @@ mod tls;
 pub use deployment::{Deployment, Launcher};
 pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
+pub use later::{
+    Discards, LaterFacts, StartObstacle, Symptoms, TighteningLimit, TopPublisher, UnknownArgument,
+};
 pub use tls::TlsFacts;
 
 /// Lists what is wrong, worst first, with each effect under its cause. The result reveals nothing outside `scope`.

@@ -2,7 +2,7 @@
 //!
 //! `tests/http/test_doctor_outages.py` brings the main ones about on real nodes.
 
-use leveret_calls::internal::{Client, ServiceTrouble};
+use leveret_calls::{Client, ServiceTrouble};
 
 use crate::Severity::{Notice, Serious};
 use crate::facts::*;

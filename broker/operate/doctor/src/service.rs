@@ -11,7 +11,6 @@ pub(crate) const LONG_MS: u64 = 5_000;
 /// How one node serves its clients.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Service {
     /// Why it refuses new clients.
     pub barriers: Vec<Barrier>,
@@ -38,7 +37,6 @@ pub struct Service {
 
 /// A state in which a node refuses new clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Barrier {
     /// An operator has suspended the listeners.
     Suspended,
@@ -56,7 +54,6 @@ pub enum Barrier {
 
 /// The step at which a client was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Step {
     /// The TLS or PROXY handshake.
     Handshake,
@@ -72,7 +69,6 @@ pub enum Step {
 
 /// Refusals in a row. The names are empty if the step comes before they are known.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Refusal {
     /// The refused step.
     pub step: Step,
@@ -109,7 +105,6 @@ impl Refusal {
 /// What a connection waits for and what it holds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Session {
     /// The connection's [identifier](crate::facts::Connection::pid).
     pub pid: String,
@@ -134,7 +129,6 @@ impl Session {
 
 /// What a limit counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Limited {
     /// The connections to a virtual host.
     VhostConnections,
@@ -180,7 +174,6 @@ pub enum Tier {
 
 /// A policy.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Policy {
     /// Its priority.
     pub priority: i64,

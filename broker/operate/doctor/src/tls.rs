@@ -8,7 +8,6 @@ use crate::text::{is_printable, quoted};
 
 /// The facts about TLS that [`crate::Facts`] has no field for.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct TlsFacts {
     /// A node's name, and what is wrong with one of its certificate or cookie files.
     pub file_problems: Vec<(String, String)>,

@@ -14,10 +14,6 @@ use tokio::time::{Instant, timeout_at};
 
 /// Timeout for all AMQP operations of one HTTP request together.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-#[doc(hidden)]
-#[deprecated(note = "renamed to `REQUEST_TIMEOUT`")]
-pub const PATIENCE: Duration = REQUEST_TIMEOUT;
-
 /// The number of the client's only channel.
 const CHANNEL: u16 = 1;
 

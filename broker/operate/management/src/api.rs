@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_net::internal::WorkTracker;
+use leveret_net::WorkTracker;
 use leveret_stats::INTERVAL_MS;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
@@ -47,7 +47,6 @@ pub struct Api {
     pub(crate) links: Arc<dyn Links>,
     pub(crate) calls: Arc<dyn Calls>,
     pub(crate) streams: Arc<dyn Streams>,
-    pub(crate) released: crate::compat::Released,
     /// The open connections and the running traces.
     pub(crate) clients: WorkTracker,
     /// The threads that block on a runtime.
@@ -73,7 +72,6 @@ impl std::fmt::Debug for Api {
 
 impl Api {
     /// Creates the state for a node that implements all subjects.
-    #[doc(hidden)]
     pub fn serving<N>(node: Arc<N>) -> Arc<Api>
     where
         N: Metadata + Settings + Security + Commands + LocalNode + Cluster + 'static,
@@ -93,7 +91,6 @@ impl Api {
             links: node.clone(),
             calls: node.clone(),
             streams: node,
-            released: Default::default(),
             clients: WorkTracker::default(),
             blocked: WorkTracker::default(),
             samples: Mutex::default(),
@@ -110,7 +107,6 @@ impl Api {
 
     /// Ends the traces, and gives the requests in flight up to `grace` to finish. After this, the
     /// runtimes that the API has used can shut down.
-    #[doc(hidden)]
     pub async fn stop(&self, grace: Duration) {
         /// Only a stalled disk delays a cancelled thread.
         const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);

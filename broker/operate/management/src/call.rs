@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_config::internal::ApiStatistics;
+use leveret_config::ApiStatistics;
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
 use leveret_topology::{Topology, VHost};
 use parking_lot::RwLockReadGuard;

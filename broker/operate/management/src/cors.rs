@@ -12,7 +12,7 @@ use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, ORIGIN};
 use axum::http::{HeaderValue, Method};
 use axum::response::Response;
-use leveret_config::internal::CorsSettings;
+use leveret_config::CorsSettings;
 use tower_http::cors::{AllowHeaders, AllowOrigin, Cors};
 use tower_service::Service;
 

@@ -16,8 +16,6 @@
 //! passwords, and only administrators see their hashes.
 //!
 //! Deliberately absent: BERT.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -27,12 +25,9 @@ mod api;
 mod audit;
 mod call;
 pub mod checks;
-mod compat;
 mod cors;
 mod external;
 mod handlers;
-#[doc(hidden)]
-pub mod internal;
 mod json;
 mod list;
 mod login;
@@ -61,17 +56,29 @@ mod waiting;
 
 pub use api::{Api, ApiSlot};
 pub use audit::audit_json;
-pub use compat::broker::Broker;
-#[doc(hidden)]
-pub use compat::*;
 pub use handlers::absent::removed_features;
+pub use handlers::ctl::VISIBLE_VHOSTS;
+pub use handlers::health::queue_at_risk;
 pub use handlers::memory::memory_categories;
 pub use handlers::queues::implied_arguments;
-pub use handlers::vhosts::shown_queue_type;
+pub use handlers::vhosts::{shown_queue_type, vhost_state};
+pub use operations::parameters::parameters_of;
+pub use operations::permissions::{PermissionKind, PermissionsHandle};
+pub use operations::policies::policies_of;
+pub use operations::replicas::{check_membership, grows_only_even};
+pub use operations::super_streams::Partitioning;
+pub use operations::users::UserHandle;
+pub use operations::vhosts::{VhostChange, VhostHandle};
+pub use operations::{Backend, OperationError, Operations, named_limits};
+pub use queue_figures::{Cursors, GroupChanges, QueueRow, SampledFigures};
 pub use rates::{Past, QueueSample, entries_behind};
+pub use recent_log::{LogLine, LogQuery, Severity};
 pub use server::Http;
 pub use shares::CONNECTIONS_MAX;
-pub use subjects::{MessageRequest, Reach};
+pub use subjects::{
+    Calls, Cluster, Commands, Connections, Links, LocalNode, MessageRequest, Messages, Metadata,
+    Queues, Reach, Security, Settings, Streams, Traffic,
+};
 pub use text::plain_time;
 pub use trace_request::TraceRequest as TraceQuestion;
 pub use traces::{THREADS as TRACE_THREADS, Traces};

@@ -199,7 +199,6 @@ pub struct Seen {
 
 /// A queue's length and counters at one sampling.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct QueueSample {
     /// Messages ready for delivery.
     pub ready: u64,
@@ -222,7 +221,6 @@ impl QueueSample {
 
 /// The cluster at an earlier sampling.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Past {
     /// The time of the sampling; `None` if the history does not reach back that far.
     pub at_ms: Option<u64>,

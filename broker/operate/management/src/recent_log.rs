@@ -1,7 +1,7 @@
 //! A node's recent log. The query and the lines are serialized between nodes, so their field names
 //! are part of the cluster protocol.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -2,10 +2,8 @@
 
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use leveret_config::ApiRestrictions;
-use leveret_config::internal::HTTP_BODY_BYTES_MAX;
-use leveret_topology::ImportOptions;
-use leveret_topology::internal::{Command, plan_import};
+use leveret_config::{ApiRestrictions, HTTP_BODY_BYTES_MAX};
+use leveret_topology::{Command, ImportOptions, plan_import};
 
 use crate::reply::{Failure, Result};
 use crate::server::BODY_BYTES_MAX;

@@ -18,16 +18,14 @@ use axum::routing::{any, get, post};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
-use leveret_config::ApiRestrictions;
-use leveret_config::internal::{ApiStatistics, CorsSettings};
-use leveret_net::internal::WorkTracker;
+use leveret_config::{ApiRestrictions, ApiStatistics, CorsSettings};
+use leveret_net::WorkTracker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use self::body::body_of;
 use self::scrape::scrape;
-#[doc(hidden)]
 pub use crate::api::Api;
 use crate::call::Call;
 use crate::cors::AllowedOrigin;
@@ -145,14 +143,12 @@ impl Http {
     }
 
     /// Lets the pages of other origins use the API.
-    #[doc(hidden)]
     pub fn with_cors(mut self, cors: &CorsSettings) -> Http {
         self.cors = Arc::new(cors.clone());
         self
     }
 
     /// Applies `management.disable_stats` and `management.enable_queue_totals`.
-    #[doc(hidden)]
     pub fn with_statistics(mut self, statistics: ApiStatistics) -> Http {
         self.statistics = statistics;
         self

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::login::Caller;
 
 /// Maximum open HTTP connections, for the API and for metrics separately.
-pub const CONNECTIONS_MAX: u64 = leveret_config::internal::HTTP_CONNECTIONS_MAX;
+pub const CONNECTIONS_MAX: u64 = leveret_config::HTTP_CONNECTIONS_MAX;
 
 /// The permits of a request. Dropping them ends its turn.
 pub(crate) type Permit = Vec<OwnedSemaphorePermit>;

@@ -1,6 +1,6 @@
 //! The interfaces through which the API reaches the broker, one for each subject.
 //!
-//! The binary's crate implements them for a node, and `compat` for a program's own broker. A method
+//! The binary's crate implements them for a node. A method
 //! may block unless it says otherwise, so the API calls it on a blocking thread.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,22 +8,19 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leveret_calls::internal::{Metrics, Summary};
+use leveret_calls::{Metrics, Summary};
 use leveret_config::Restrictions;
-use leveret_stats::internal::{
-    ConnectionStatus, NodeTotals, QueueActivity, StreamConsumerReport, StreamPublisherReport,
-    StreamTrackingReport, WaitReport,
-};
 use leveret_stats::{
-    AccountReport, ChannelReport, ChannelTotals, Channels, Counted, DamageReport, DedupReport,
-    DedupTotals, DetailedChannel, ExchangeReport, Exchanges, GroupCondition, Histogram,
-    JournalSpace, KeyTotals, LinkReport, LoginReport, Logins, MessageStats, NodeCondition,
-    NodeDetails, NodeReport, Place, QueueDetails, QueueReport, RetryReport, Samples, ShovelReport,
-    SoleConsumer, StuckReport, VersionReport, VhostReport, Window,
+    AccountReport, ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DamageReport,
+    DedupReport, DedupTotals, DetailedChannel, ExchangeReport, Exchanges, GroupCondition,
+    Histogram, JournalSpace, KeyTotals, LinkReport, LoginReport, Logins, MessageStats,
+    NodeCondition, NodeDetails, NodeReport, NodeTotals, Place, QueueActivity, QueueDetails,
+    QueueReport, RetryReport, Samples, ShovelReport, SoleConsumer, StreamConsumerReport,
+    StreamPublisherReport, StreamTrackingReport, StuckReport, VersionReport, VhostReport,
+    WaitReport, Window,
 };
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
 };
 use parking_lot::RwLockReadGuard;
 use rustc_hash::FxHashMap;
@@ -45,7 +42,6 @@ pub enum Reach {
 }
 
 /// A user's request to the message tools.
-#[non_exhaustive]
 pub struct MessageRequest<'a> {
     /// The user's name.
     pub user: &'a str,
@@ -74,11 +70,7 @@ pub trait Metadata: Send + Sync {
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;
     /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
     /// access to the virtual hosts that it names.
-    fn check_parameter(
-        &self,
-        command: &leveret_topology::Command,
-        user: &str,
-    ) -> Result<(), Refusal>;
+    fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal>;
     /// Fails with the configured rule that a new password breaks.
     fn check_password(&self, password: &str) -> Result<(), String>;
     /// The hash function of new passwords.
@@ -101,8 +93,6 @@ pub trait Settings: Send + Sync {
     fn consumer_timeout_ms(&self) -> u64;
     /// The configured restrictions. Does not block.
     fn restrictions(&self) -> &Restrictions;
-    /// The enabled plugins, by RabbitMQ's names. Only `compat` calls this, for programs.
-    fn enabled_plugins(&self) -> Vec<&'static str>;
     /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
     /// The directory of trace files.
@@ -269,7 +259,7 @@ pub trait Messages: Send + Sync {
 /// Client connections and their channels.
 pub trait Connections: Send + Sync {
     /// Open connections, with traffic samples for those that `samples` selects.
-    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionStatus>;
+    fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport>;
     /// Open channels, with their consumers and their message samples for `window`.
     fn channels(&self, reach: Reach, which: Channels, window: Option<Window>)
     -> Vec<ChannelReport>;

@@ -4,12 +4,9 @@
 //!
 //! It only translates between frames and a [`ClientSession`](leveret_node::session::ClientSession),
 //! and cannot tell a standalone node from a cluster member.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod channel;
-mod compat;
 pub mod connection;

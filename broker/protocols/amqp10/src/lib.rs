@@ -10,8 +10,6 @@
 //! `connection` handles input, and `wire` encodes output; both change `session` and `link`. Types,
 //! frames and messages are in [`leveret_amqp10_codec`], which also explains why no library is used. As in
 //! RabbitMQ, there are no transactions and no resumed links.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -22,7 +20,6 @@ mod connection;
 mod error;
 mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod link;
 mod management;

@@ -9,8 +9,7 @@ use leveret_node::session::{
     QueueSpec, SessionChannel,
 };
 use leveret_protocol::{FieldTable, ReplyCode};
-use leveret_topology::internal::setting;
-use leveret_topology::{Destination, Name, RefusalCause};
+use leveret_topology::{Destination, Name, RefusalCause, setting};
 use sha2::{Digest, Sha256};
 
 use crate::address::{NAME_BYTES_MAX, escape, unescape};

@@ -1,8 +1,7 @@
 //! Encodes the deliveries and confirms of the client's session.
 
-use leveret_amqp10_codec::internal::SENT_TIME;
 use leveret_amqp10_codec::message::{added, outbound};
-use leveret_amqp10_codec::{Value, encode, put_frame};
+use leveret_amqp10_codec::{SENT_TIME, Value, encode, put_frame};
 use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, amended_properties};
 use leveret_protocol::PropertiesRef;
 

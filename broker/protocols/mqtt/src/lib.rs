@@ -3,8 +3,6 @@
 //! `docs/reference/mqtt.md` has the mapping to exchanges and queues, and
 //! `docs/internals/stored-sessions.md` the reasons why QoS 2 holds when a node fails. Section
 //! numbers refer to MQTT 5.0.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -12,7 +10,6 @@
 mod connection;
 mod failure;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod message;
 mod note;

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use leveret_amqp10_codec::internal::SENT_TIME;
+use leveret_amqp10_codec::SENT_TIME;
 use leveret_amqp10_codec::message::ENCODED_TYPE;
 use leveret_amqp10_codec::name::unescape;
 use leveret_protocol::properties::{PropertiesEdit, Property};

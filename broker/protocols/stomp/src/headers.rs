@@ -6,7 +6,7 @@ use leveret_protocol::properties::{
     DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property,
 };
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
-use leveret_topology::internal::setting::{Setting, Tag};
+use leveret_topology::setting::{Setting, Tag};
 
 use crate::destination::reply_destination;
 use crate::error::{Result, invalid_header, shown};

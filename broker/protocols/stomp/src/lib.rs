@@ -3,8 +3,6 @@
 //! A [`Connection`] parses a frame, translates it into steps, and runs each step as one request to
 //! its [`ClientSession`](leveret_node::session::ClientSession). It stores, routes and authorizes
 //! nothing itself.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -14,7 +12,6 @@ mod destination;
 mod error;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod headers;
 mod writer;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use leveret_config::Protocols;
 use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, random_name};
-use leveret_topology::Name;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::{Compatibility, Name};
 
 use crate::error::{Result, fatal, shown};
 use crate::frame::{Version, parse, put_header};

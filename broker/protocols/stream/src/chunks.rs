@@ -4,10 +4,10 @@
 //! offsets and at each change of the time. A stored chunk with a batch is never joined with another,
 //! because a client may take the kind of a chunk's first entry for that of all.
 
-use leveret_amqp10_codec::internal::restore_verbatim;
-use leveret_node::internal::streams::StreamMessage;
+use leveret_amqp10_codec::restore_verbatim;
 use leveret_node::session::WriteProgress;
-use leveret_stream_codec::internal::{CHUNK_BYTES_MAX, ChunkWriter, StoredChunk};
+use leveret_node::streams::StreamMessage;
+use leveret_stream_codec::{CHUNK_BYTES_MAX, ChunkWriter, StoredChunk};
 
 use crate::writer::Writer;
 

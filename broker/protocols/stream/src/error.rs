@@ -2,7 +2,7 @@
 
 use leveret_node::session::Fault;
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{BatchError, Code};
+use leveret_stream_codec::{BatchError, Code};
 use leveret_topology::Refusal;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Error>;

@@ -3,8 +3,6 @@
 //! `connection` handles a client's frames with its session. `subscription` builds chunks, and
 //! `writer` turns the session's confirms into publishing ids. The crate does no I/O, and keeps no
 //! state beyond a connection. docs/internals/stream-connections.md has the design.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -13,8 +11,8 @@ mod chunks;
 mod connection;
 mod entries;
 mod error;
-#[doc(hidden)]
-pub mod internal;
 mod subscription;
 mod timer;
 mod writer;
+
+pub use connection::Connection;

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_amqp10_codec::internal::StreamFilter;
-use leveret_node::internal::ListedSubscription;
-use leveret_node::internal::streams::{
-    GroupMember, GroupRole, OffsetSpec, StreamMessage, StreamReader,
-};
+use leveret_amqp10_codec::StreamFilter;
+use leveret_node::ListedSubscription;
 use leveret_node::session::{ClientSession, SessionChannel};
+use leveret_node::streams::{GroupMember, GroupRole, OffsetSpec, StreamMessage, StreamReader};
 use leveret_topology::QueueInfo;
 
 use crate::chunks::Chunks;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use leveret_node::internal::ListedPublisher;
+use leveret_node::ListedPublisher;
 use leveret_node::session::{Content, Encoder, Outgoing, Output};
-use leveret_stream_codec::internal::{Code, ServerFrame};
+use leveret_stream_codec::{Code, ServerFrame};
 
 /// The size of a PublishError frame without its entries, and that of each entry.
 const OUTCOME_HEAD_BYTES: usize = 13;

@@ -2,15 +2,11 @@
 //!
 //! One task serves each connection, whatever its protocol. [`accept`] and [`dial`] are not generic,
 //! so the tasks are compiled here, with this crate's optimisation level.
-//!
-//! A module `internal` and hidden methods added to a type after 0.5.0 are internal, and may change.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod in_process;
-#[doc(hidden)]
-pub mod internal;
 mod optional_proxy;
 mod probe;
 mod protocols;
@@ -18,4 +14,4 @@ mod task;
 mod websocket;
 
 pub use in_process::dial;
-pub use protocols::{accept, serve_stream};
+pub use protocols::{accept, accept_service, serve_stream};

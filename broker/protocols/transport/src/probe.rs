@@ -7,8 +7,8 @@
 use std::io;
 use std::time::Duration;
 
-use leveret_host::internal::set_user_timeout;
 use leveret_host::net::TcpStream;
+use leveret_host::set_user_timeout;
 use leveret_net::Stream;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

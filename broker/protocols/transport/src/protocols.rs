@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::Protocol;
-use leveret_config::internal::Service;
+use leveret_config::{Protocol, Service};
 use leveret_host::net::TcpStream;
 use leveret_net::{Accepted, Listeners, Serving};
 use leveret_node::Node;
@@ -44,7 +43,7 @@ fn connect(
             ));
         }
         Service::Stream => {
-            return Box::new(leveret_stream::internal::Connection::new(sessions, peer));
+            return Box::new(leveret_stream::Connection::new(sessions, peer));
         }
         _ if is_amqp_10(header) => (
             Box::new(leveret_amqp10::Connection::new(sessions, peer)),

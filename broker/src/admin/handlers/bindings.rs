@@ -1,6 +1,6 @@
 //! Binds each command of the [table](leveret_ctl::commands) to its handler.
 
-use leveret_management::internal::PermissionKind::{Resource, Topic};
+use leveret_management::PermissionKind::{Resource, Topic};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Commands for the view of calls: `calls_on`, `calls_off` and `calls`.
 
-use leveret_calls::internal::{CallReport, Quantiles, Summary, SummaryRow};
+use leveret_calls::{CallReport, Quantiles, Summary, SummaryRow};
 use leveret_ctl::format::escaped;
 use leveret_ctl::protocol::{Output, Request};
 use leveret_node::Node;

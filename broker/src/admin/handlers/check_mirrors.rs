@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::Node;
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
-use leveret_node::internal::MirrorReport;
-use leveret_topology::internal::Moves;
+use leveret_node::{MirrorReport, Node};
+use leveret_topology::Moves;
 use serde_json::{Value, json};
 
 use super::checks::{queues_of, queues_where};

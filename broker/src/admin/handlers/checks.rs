@@ -6,11 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::{VISIBLE_VHOSTS, queue_at_risk};
-use leveret_management::{ListenerReport, checks, plain_time};
+use leveret_management::{ListenerReport, VISIBLE_VHOSTS, checks, plain_time, queue_at_risk};
 use leveret_node::admin::StopRisk;
-use leveret_node::internal::name_queues;
-use leveret_node::{GroupId, Node};
+use leveret_node::{GroupId, Node, name_queues};
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use leveret_ctl::long_output::write_joined_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::Node;
-use leveret_node::internal::AdminRequest;
+use leveret_node::{AdminRequest, Node};
 
 use super::connections::close_delay;
 use super::{Handled, Result, handle_local, replicas, reply_timeout};

@@ -10,8 +10,7 @@ use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::FieldTable;
-use leveret_stats::internal::ConnectionStatus;
-use leveret_stats::{Channels, ConsumerReport};
+use leveret_stats::{Channels, ConnectionReport, ConsumerReport};
 use leveret_topology::{OwnerId, QueueId, table_from_json};
 use serde_json::{Value, json};
 
@@ -27,12 +26,12 @@ pub fn list(_: &Node, request: &Request) -> Result {
         .strip_suffix("_connections");
     let (family, columns) = (family.map(str::to_owned), columns(request)?);
     Ok(Handled::streamed(move |node, out| {
-        let is_wanted = |connection: &ConnectionStatus| {
+        let is_wanted = |connection: &ConnectionReport| {
             family
                 .as_deref()
                 .is_none_or(|family| connection.profile.protocol_family() == family)
         };
-        let row = |connection: ConnectionStatus| {
+        let row = |connection: ConnectionReport| {
             columns
                 .iter()
                 .map(|column| connection_cell(node, &connection, column))
@@ -46,7 +45,7 @@ pub fn list(_: &Node, request: &Request) -> Result {
     }))
 }
 
-pub(super) fn connection_cell(node: &Node, connection: &ConnectionStatus, column: &str) -> Value {
+pub(super) fn connection_cell(node: &Node, connection: &ConnectionReport, column: &str) -> Value {
     let (details, properties) = (
         &connection.profile.details,
         &connection.profile.client_properties,

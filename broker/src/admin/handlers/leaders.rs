@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use leveret_cluster::METADATA_GROUP;
 use leveret_ctl::protocol::{Answer, Failure, Output, Request, exit};
-use leveret_node::Node;
-use leveret_node::internal::AdminRequest;
+use leveret_node::{AdminRequest, Node};
 use leveret_topology::Pattern;
 use serde_json::json;
 

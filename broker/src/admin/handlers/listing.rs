@@ -4,8 +4,7 @@ use leveret_ctl::columns::selected_columns;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 pub(super) use leveret_ctl::table_cell::arguments;
 use leveret_management::Reach;
-use leveret_node::Node;
-use leveret_node::internal::QueueCensus;
+use leveret_node::{Node, QueueCensus};
 use leveret_protocol::FieldTable;
 use leveret_stats::QueueDetails;
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
@@ -211,7 +210,7 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
             .requested_replicas(queue)
             .map_or(json!(""), |r| r.to_json()),
         "replica_move" => json!(
-            leveret_topology::internal::Moves::of(&node.topology())
+            leveret_topology::Moves::of(&node.topology())
                 .status(queue.id)
                 .unwrap_or_default()
         ),

@@ -55,14 +55,13 @@ use std::time::Duration;
 
 use leveret_ctl::offline::arg;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::OperationError;
+use leveret_management::OperationError;
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
 use leveret_node::panic_scope::read_only;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::json_input;
-use leveret_topology::{Refusal, Topology};
+use leveret_topology::{Refusal, Topology, json_input};
 use serde_json::{Map, Value};
 
 /// The result of a successful command.

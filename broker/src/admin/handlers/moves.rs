@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::{check_membership, grows_only_even};
-use leveret_node::Node;
-use leveret_node::internal::{PlannedMove, QueueMoves, name_queues};
-use leveret_topology::internal::{MoveDestination, Moves, ReplicaChoice};
-use leveret_topology::{Pattern, QueueId, QueueInfo};
+use leveret_management::{check_membership, grows_only_even};
+use leveret_node::{Node, PlannedMove, QueueMoves, name_queues};
+use leveret_topology::{MoveDestination, Moves, Pattern, QueueId, QueueInfo, ReplicaChoice};
 use serde_json::json;
 
 use super::operations::worded;

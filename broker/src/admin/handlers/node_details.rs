@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use leveret_config::Protocol;
-use leveret_host::internal::{Activity, threads};
+use leveret_host::{Activity, threads};
 use leveret_node::Node;
 use leveret_stats::NodeDetails;
 

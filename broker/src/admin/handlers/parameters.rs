@@ -1,7 +1,7 @@
 //! Runtime parameters, per virtual host and global.
 
 use leveret_ctl::protocol::{Failure, Request, exit};
-use leveret_management::internal::parameters_of;
+use leveret_management::parameters_of;
 use leveret_node::Node;
 use leveret_topology::{Command, Name, SetParameter, hide_passwords};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Permissions and topic permissions.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::{OperationError, PermissionKind, PermissionsHandle};
+use leveret_management::{OperationError, PermissionKind, PermissionsHandle};
 use leveret_node::Node;
 use serde_json::Value;
 

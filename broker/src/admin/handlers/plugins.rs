@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use leveret_config::internal::Service;
-use leveret_ctl::internal::plugin_listing::{self, Enabled};
+use leveret_config::Service;
+use leveret_ctl::plugin_listing::{self, Enabled};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
@@ -15,7 +15,8 @@ use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{RealDisk, small};
 use serde_json::json;
 
-use super::{Handled, Result, arg, backends::is_in_use, refused};
+use super::backends::is_in_use;
+use super::{Handled, Result, arg, refused};
 use crate::listeners::{http, optional, plugin_list};
 use leveret_ctl::enabled_plugins;
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
@@ -116,8 +117,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
 }
 
 fn is_switched(name: &str) -> bool {
-    leveret_ctl::internal::switched_plugins()
-        .any(|switched| enabled_plugins::implies(name, switched.0))
+    leveret_ctl::switched_plugins().any(|switched| enabled_plugins::implies(name, switched.0))
 }
 
 fn names_events(request: &Request) -> bool {

@@ -1,11 +1,10 @@
 //! Policies and operator policies.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::policies_of;
+use leveret_management::policies_of;
 use leveret_node::Node;
-use leveret_topology::internal::Command;
-use leveret_topology::internal::setting::{self, Setting};
-use leveret_topology::{ApplyTo, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
+use leveret_topology::setting::{self, Setting};
+use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
 use super::checks::{failed, passed};

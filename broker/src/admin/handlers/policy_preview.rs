@@ -1,10 +1,8 @@
 //! `--dry-run` of the commands that set or clear a policy.
 
 use leveret_ctl::protocol::{Output, Request};
-use leveret_node::Node;
-use leveret_node::internal::PolicyPreview;
-use leveret_topology::Name;
-use leveret_topology::internal::Command;
+use leveret_node::{Node, PolicyPreview};
+use leveret_topology::{Command, Name};
 use serde_json::json;
 
 use super::{Result, refused};

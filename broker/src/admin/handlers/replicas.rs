@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::{check_membership, grows_only_even};
-use leveret_node::Node;
+use leveret_management::{check_membership, grows_only_even};
 use leveret_node::admin::ReplicaRole;
-use leveret_node::internal::QueueMoves;
 use leveret_node::placement::{GrowSelection, ReplicaError};
+use leveret_node::{Node, QueueMoves};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::internal::{DryRun, StopClearance, name_queues};
-use leveret_node::{Node, Presence};
+use leveret_node::{DryRun, Node, Presence, StopClearance, name_queues};
 use serde_json::json;
 
 use super::{Result, failure, node as this_node, reply_timeout};

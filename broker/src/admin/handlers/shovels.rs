@@ -1,7 +1,7 @@
 //! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::OperationError;
+use leveret_management::OperationError;
 use leveret_node::Node;
 use serde_json::json;
 

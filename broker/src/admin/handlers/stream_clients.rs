@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use leveret_ctl::protocol::{Request, cell};
 use leveret_management::Reach;
 use leveret_node::Node;
-use leveret_stats::internal::{StreamConsumerReport, StreamEndpoint};
+use leveret_stats::{StreamConsumerReport, StreamEndpoint};
 use serde_json::{Value, json};
 
 use super::Result;

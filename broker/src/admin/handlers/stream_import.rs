@@ -4,17 +4,16 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_amqp10_codec::internal::{UNKNOWN_FILTER_VALUE, store_verbatim};
 use leveret_amqp10_codec::message::Sections;
-use leveret_cluster::internal::ClusterFeature;
+use leveret_amqp10_codec::{UNKNOWN_FILTER_VALUE, store_verbatim};
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
-use leveret_node::Node;
-use leveret_node::internal::StreamImport;
-use leveret_node::internal::streams::{StreamError, StreamTracking};
+use leveret_node::streams::{StreamError, StreamTracking};
+use leveret_node::{Node, StreamImport};
 use leveret_queue::NewMessage;
-use leveret_stats::internal::StreamTrackingReport;
-use leveret_stream_codec::internal::CopiedMessage;
+use leveret_stats::StreamTrackingReport;
+use leveret_stream_codec::CopiedMessage;
 use serde_json::{Value, json};
 
 use super::streams::find;

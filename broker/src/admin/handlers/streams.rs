@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_ctl::internal::SuperStreamOptions;
+use leveret_ctl::SuperStreamOptions;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::{OperationError, Partitioning};
+use leveret_management::{OperationError, Partitioning};
 use leveret_node::Node;
-use leveret_node::internal::streams::{StreamAdmin, StreamError};
-use leveret_topology::internal::SuperStream;
-use leveret_topology::{QueueId, QueueInfo, QueueType};
+use leveret_node::streams::{StreamAdmin, StreamError};
+use leveret_topology::{QueueId, QueueInfo, QueueType, SuperStream};
 use serde_json::{Value, json};
 
 use super::operations::find_vhost;

@@ -2,7 +2,7 @@
 
 use leveret_ctl::protocol::Output;
 use leveret_node::Node;
-use leveret_tls::internal::certificates_as_text;
+use leveret_tls::certificates_as_text;
 use serde_json::{Value, json};
 
 use super::Result;

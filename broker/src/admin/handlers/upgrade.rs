@@ -3,7 +3,7 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_stats::VersionReport;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 use serde_json::{Value, json};
 
 use super::listing::pick;

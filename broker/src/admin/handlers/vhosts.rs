@@ -1,7 +1,7 @@
 //! Virtual hosts and their limits.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::internal::VhostChange;
+use leveret_management::VhostChange;
 use leveret_node::Node;
 use leveret_topology::VHost;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub fn protect(node: &Node, request: &Request, on: bool) -> Result {
 }
 
 pub fn list(node: &Node, request: &Request) -> Result {
-    let state = leveret_management::internal::vhost_state(node.alarms().minority());
+    let state = leveret_management::vhost_state(node.alarms().minority());
     let nodes = node.admin().overview().nodes().into_iter();
     let running = nodes.filter(|member| member.running || member.name == node.name());
     let states = Vec::from_iter(running.map(|member| format!("{}: {state}", member.name)));

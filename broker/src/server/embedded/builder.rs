@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use leveret_config::PeerDiscovery;
-use leveret_config::internal::Configuration;
+use leveret_config::{Config, PeerDiscovery};
 
 use super::runner::{Data, Runner};
 use super::{Broker, BrokerError};
@@ -67,7 +66,7 @@ impl BrokerBuilder {
 
     /// Builds the configuration. A listener without a given port gets its port in `ports`, or else
     /// a free one.
-    pub(super) fn configure(&self, ports: &BTreeMap<String, u16>) -> Result<Configuration, String> {
+    pub(super) fn configure(&self, ports: &BTreeMap<String, u16>) -> Result<Config, String> {
         let own = parse(&self.settings)?;
         let cluster = &own.cluster;
         if !cluster.nodes.is_empty()
@@ -90,8 +89,8 @@ impl BrokerBuilder {
     }
 }
 
-fn parse(settings: &[(String, String)]) -> Result<Configuration, String> {
-    Configuration::for_server(None, &|_| None, settings).map_err(|error| {
+fn parse(settings: &[(String, String)]) -> Result<Config, String> {
+    Config::for_server(None, &|_| None, settings).map_err(|error| {
         let messages = error.problems.into_iter().map(|problem| problem.message);
         messages.collect::<Vec<_>>().join("; ")
     })

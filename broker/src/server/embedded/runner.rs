@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_node::data_dir::reset;
 use leveret_node::{Node, Presence};
 use leveret_storage::disk::{Disk, HostDisk};
@@ -66,7 +66,7 @@ impl Runner {
     /// Starts the node, and waits until it listens. `options` give the configuration of a restart.
     pub(super) fn start(
         options: BrokerBuilder,
-        config: Configuration,
+        config: Config,
         data: Data,
     ) -> Result<(Runner, Urls), String> {
         let (on_listening, listening) = mpsc::channel();
@@ -123,8 +123,8 @@ struct Embedded {
 }
 
 impl Embedded {
-    fn run(&self, options: &BrokerBuilder, config: Configuration) -> Result<(), String> {
-        leveret_tls::internal::leave_sighup_to_program();
+    fn run(&self, options: &BrokerBuilder, config: Config) -> Result<(), String> {
+        leveret_tls::leave_sighup_to_program();
         for warning in &config.warnings {
             tracing::warn!("{warning}");
         }
@@ -136,7 +136,7 @@ impl Embedded {
         Ok(())
     }
 
-    fn run_once(&self, mut config: Configuration, presence: Presence) -> Result<Exit, String> {
+    fn run_once(&self, mut config: Config, presence: Presence) -> Result<Exit, String> {
         config.node.data_dir = self.data.path().to_owned();
         reset::check_unlocked(&config.node.data_dir)?;
         let runtime = prepare(&config)?;

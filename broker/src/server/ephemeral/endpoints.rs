@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use leveret_config::internal::{Configuration, Service};
+use leveret_config::{Config, Service};
 use leveret_node::Node;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
@@ -19,10 +19,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// The settings that move each listener without a configured port to a free one, or to its port in
 /// `ports`. WebSockets listen only if they are enabled, because any web page could reach them.
-pub(crate) fn settings(
-    config: &Configuration,
-    ports: &BTreeMap<String, u16>,
-) -> Vec<(String, String)> {
+pub(crate) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(String, String)> {
     let has = |prefix: &str| config.given.iter().any(|(key, _)| key.starts_with(prefix));
     let port = |listener: &str| ports.get(listener).copied().unwrap_or(0);
     let protocols = &config.protocols;

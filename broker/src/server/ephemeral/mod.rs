@@ -15,8 +15,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leveret_config::PeerDiscovery;
-use leveret_config::internal::Configuration;
+use leveret_config::{Config, PeerDiscovery};
 use leveret_node::Node;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
@@ -83,10 +82,7 @@ impl Ephemeral {
     }
 
     /// The settings to apply on top of `configured`, which the user's own settings give.
-    pub(crate) fn settings(
-        &self,
-        configured: &Configuration,
-    ) -> Result<Vec<(String, String)>, String> {
+    pub(crate) fn settings(&self, configured: &Config) -> Result<Vec<(String, String)>, String> {
         let cluster = &configured.cluster;
         if !cluster.nodes.is_empty()
             || cluster.discovery != PeerDiscovery::ClassicConfig

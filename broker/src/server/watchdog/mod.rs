@@ -12,9 +12,10 @@ mod socket;
 mod systemd;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use tokio::runtime::Handle;
 
 use probe::WorkerProbe;
@@ -35,7 +36,7 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Starts to report on `workers`. No other process may be using the data directory.
-    pub(super) fn start(config: &Configuration, workers: &Handle) -> Result<Watchdog, String> {
+    pub(super) fn start(config: &Config, workers: &Handle) -> Result<Watchdog, String> {
         let is_started = Arc::new(AtomicBool::new(false));
         let probe = || WorkerProbe::new(workers.clone(), Arc::clone(&is_started));
         let systemd = Systemd::from_environment(probe())

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_ctl::internal::liveness::{ALIVE, HUNG, SOCKET_NAME};
+use leveret_ctl::liveness::{ALIVE, HUNG, SOCKET_NAME};
 use leveret_ctl::short_socket_path;
 use leveret_storage::disk::{Disk, HostDisk};
 
@@ -27,7 +27,7 @@ impl LivenessSocket {
     pub(super) fn open(data_dir: &Path, probe: WorkerProbe) -> io::Result<LivenessSocket> {
         HostDisk.create_dir_all(data_dir)?;
         // A full disk may have no room even for a socket, and the probes would then kill the node.
-        leveret_storage::internal::release_start_reserve(&HostDisk, data_dir);
+        leveret_storage::release_start_reserve(&HostDisk, data_dir);
         let path = data_dir.join(SOCKET_NAME);
         let listener = Arc::new(bind_private_socket(&path)?);
         let accepting = Arc::downgrade(&listener);

@@ -43,7 +43,7 @@ impl Systemd {
             return Ok(None);
         };
         let address = match name.as_bytes().strip_prefix(b"@") {
-            Some(name) => leveret_host::internal::abstract_socket_address(name)?,
+            Some(name) => leveret_host::abstract_socket_address(name)?,
             None => SocketAddr::from_pathname(&name)?,
         };
         let socket = UnixDatagram::unbound()?;

@@ -18,7 +18,6 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// so, no later leader had been elected at the time of the call.
     ///
     /// It writes nothing, and wakes no quiet group. Without a majority it fails after one lease.
-    #[doc(hidden)]
     pub async fn confirm_leadership(&self, term: Term) -> bool {
         // A leader that withholds its heartbeats must not renew the leases of its followers.
         let may_send = self.raft.runtime_config().is_heartbeat_enabled();

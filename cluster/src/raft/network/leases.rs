@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use openraft_rt_tokio::TokioInstant;
 
 use super::{GroupNetwork, Network};

@@ -3,7 +3,8 @@
 //! Each window has a minimum. The bytes beyond the minimums come from one budget of the node.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ const ROUND_TRIPS: u32 = 3;
 
 impl Network {
     /// Lets all windows together exceed their minimums by the bytes that `limit` currently returns.
-    #[doc(hidden)]
     pub fn limit_windows_by(&self, limit: Box<dyn Fn() -> usize + Send + Sync>) {
         self.0.window_budget.limit.get_or_init(|| limit);
     }

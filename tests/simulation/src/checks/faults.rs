@@ -1,6 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
-use leveret_cluster::internal::DataFeature;
+use leveret_cluster::DataFeature;
 use leveret_cluster::version::V7;
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};

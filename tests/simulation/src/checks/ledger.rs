@@ -12,8 +12,7 @@ use std::ops::{Range, RangeInclusive};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::account::Reason;
 use leveret_queue::history::{self, Event};
-use leveret_queue::internal::{Hold, observe_holds, observe_overhead};
-use leveret_queue::{Message, Seq};
+use leveret_queue::{Hold, Message, Seq, observe_holds, observe_overhead};
 
 use super::MessageId;
 use crate::kernel::{self, Process};

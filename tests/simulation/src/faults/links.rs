@@ -1,6 +1,6 @@
 //! Faults of the network.
 
-use leveret_cluster::internal::DataFeature;
+use leveret_cluster::DataFeature;
 use serde_json::Value;
 
 use super::Fault;

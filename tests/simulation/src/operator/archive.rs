@@ -6,15 +6,15 @@
 
 use std::cell::{Cell, RefCell};
 
+use leveret_client::StreamClient;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
-use leveret_client::internal::StreamClient;
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_protocol::Method;
 use leveret_protocol::method::{
     BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
 };
-use leveret_stream_codec::internal::{
+use leveret_stream_codec::{
     Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
 };
 use tokio::time::{Duration, timeout};

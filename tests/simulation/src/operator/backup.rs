@@ -1,7 +1,7 @@
 //! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
 //! restore`.
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;
 use tokio::sync::{mpsc, oneshot};

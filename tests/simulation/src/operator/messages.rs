@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_cluster::version::V6;
 use leveret_protocol::method::QueueDeclare;
 use serde_json::{Value, json};

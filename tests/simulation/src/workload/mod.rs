@@ -95,7 +95,7 @@ impl Workload {
         let (mut topology, mut topology_features) =
             draw::topology(random, &features, rules::Precedence::of(plan));
         if plan.get("leveret.compatibility") == Some("rabbitmq-4.3") {
-            let since = leveret_cluster::internal::ClusterFeature::RabbitMq43Queues.since();
+            let since = leveret_cluster::ClusterFeature::RabbitMq43Queues.since();
             draw::follow_rabbitmq_43(&mut topology, plan.starts_with(since));
         }
         let has_mqtt_settings = features.uses(Feature::MqttSettings, random, 3);

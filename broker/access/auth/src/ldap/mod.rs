@@ -12,8 +12,7 @@ mod wire;
 
 use std::sync::Arc;
 
-use leveret_config::Term;
-use leveret_config::internal::{LdapBind, LdapSettings};
+use leveret_config::{LdapBind, LdapSettings, Term};
 
 use crate::backend::{
     Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject, allow_if, refused,

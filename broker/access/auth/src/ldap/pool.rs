@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use leveret_client::tls::Connector;
 use leveret_client::uri::host_and_port;
-use leveret_config::internal::LdapSettings;
+use leveret_config::LdapSettings;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

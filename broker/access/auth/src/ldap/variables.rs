@@ -1,6 +1,6 @@
 //! Fills `${name}` in patterns. Each value is escaped for the place where it goes.
 
-use leveret_topology::internal::{fill_pattern, shares_wildcard};
+use leveret_topology::{fill_pattern, shares_wildcard};
 
 use super::Dn;
 use crate::backend::fill;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use leveret_config::internal::ResourceServerSettings;
+use leveret_config::ResourceServerSettings;
 use serde_json::Value;
 
 use super::inherited;

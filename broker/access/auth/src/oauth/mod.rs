@@ -10,7 +10,7 @@ pub(crate) mod sso;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use leveret_config::internal::{OAuthSettings, ProviderSettings, ResourceServerSettings};
+use leveret_config::{OAuthSettings, ProviderSettings, ResourceServerSettings};
 
 use crate::backend::{Attempt, Backend, Boxed, Denial, Grant, refused};
 use crate::guard::{self, Guard};

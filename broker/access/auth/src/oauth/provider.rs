@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
-use leveret_config::internal::ProviderSettings;
+use leveret_config::ProviderSettings;
 use leveret_tls::{FileError, Loaded, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::future::ready;
 
-use leveret_topology::Pattern;
-use leveret_topology::internal::{fill_pattern, shares_wildcard};
+use leveret_topology::{Pattern, fill_pattern, shares_wildcard};
 use percent_encoding::percent_decode_str;
 
 use super::jwt::Claims;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_client::http::Response;
-use leveret_config::internal::{AuthSettings, Configuration};
+use leveret_config::{AuthSettings, Config};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Map, Value, json};
@@ -219,7 +219,7 @@ pub struct SingleSignOn {
 
 impl SingleSignOn {
     pub(crate) fn new(
-        config: &Configuration,
+        config: &Config,
         guards: &mut Vec<Arc<Guard>>,
     ) -> Result<Option<Self>, String> {
         if !config.auth.sso.enabled {

@@ -103,7 +103,6 @@ impl Client {
 
     /// Like [`Client::open`], for the broker in this process. Its authentication backends get the
     /// virtual host with the login.
-    #[doc(hidden)]
     pub async fn open_local(stream: Box<dyn Wire>, login: &Login<'_>) -> Result<Client, Closed> {
         Client::open_with(stream, login, true).await
     }

@@ -99,7 +99,6 @@ impl Closed {
 
 /// A cause that a caller decides by, and that the reply code does not show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CloseCause {
     /// The queue does not exist. RabbitMQ uses the same code when a queue's node is down or
     /// unresponsive, but then its messages still exist.
@@ -214,7 +213,6 @@ pub fn short(text: &str) -> Result<ShortStr, Closed> {
 
 impl Client {
     /// Wraps a stream without running the handshake, for tests that script the peer.
-    #[doc(hidden)]
     pub fn over(stream: Box<dyn Wire>) -> Client {
         let now = Instant::now();
         Client {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::QueueId;
 use leveret_queue::account::{Account, Reason, Tally};

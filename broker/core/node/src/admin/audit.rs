@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Entry, Query, Trail};
-use leveret_bytes::internal::{ClusterFeature, DataFeature};
+use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_cluster::LogStore;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 use super::Peers;
 use crate::Base;
@@ -19,7 +19,7 @@ use crate::replicas::rpc::NodeQuery;
 /// The pause between two rounds of copies, during which entries collect.
 const COPY_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) fn open(name: &str, config: &Configuration, store: &Arc<LogStore>) -> Trail {
+pub(crate) fn open(name: &str, config: &Config, store: &Arc<LogStore>) -> Trail {
     let store = Arc::downgrade(store);
     let may_write = move || {
         store

@@ -9,7 +9,6 @@ use crate::membership::members::MembershipError;
 
 /// Why a procedure of [`Admin`](super::Admin) failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AdminError {
     /// A conflicting command is running. The text names it.
     #[error("{0}")]

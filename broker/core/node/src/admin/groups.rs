@@ -19,7 +19,6 @@ use crate::replicas::mode::ClusterParts;
 
 /// This node's view of a Raft group.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct GroupStatus {
     /// The group's id.
     pub number: GroupId,
@@ -39,7 +38,6 @@ pub struct GroupStatus {
 
 /// A member of a Raft group.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ReplicaStatus {
     /// The member's node.
     pub node: u64,

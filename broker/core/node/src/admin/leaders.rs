@@ -7,7 +7,6 @@ use super::Admin;
 
 impl Admin {
     /// Exempts a group that this node leads, or is about to lead, from automatic balancing.
-    #[doc(hidden)]
     pub fn keep_leadership(&self, group: GroupId) {
         if let Some(cluster) = self.mode.member() {
             cluster.leadership.chosen.add(group);
@@ -16,7 +15,6 @@ impl Admin {
 
     /// Starts to transfer a group that this node leads, and returns whether that was possible.
     /// Blocks: do not call on a runtime thread.
-    #[doc(hidden)]
     pub fn hand_over_leadership(&self, group: GroupId, to: u64) -> bool {
         self.mode.member().is_some_and(|cluster| {
             let transfer = cluster.leadership.transfer_to_chosen(group, to);

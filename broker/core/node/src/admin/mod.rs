@@ -37,9 +37,6 @@ use crate::membership::moves::QueueMover;
 use crate::replicas::mode::{MemberPart, Mode};
 use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
-#[doc(hidden)]
-pub use crate::compat::admin::{AdminHandler, ParameterValidator, handle_external};
-pub use crate::compat::requests::RequestKind;
 pub use crate::replicas::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
 pub use accounts::Accounts;
 pub use audit::ClusterAudit;

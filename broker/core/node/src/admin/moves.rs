@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_host::Age;
 use leveret_queue::QueueView;
-use leveret_replication::internal::Bundle;
-use leveret_topology::internal::{
-    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves, ReplicaChoice,
+use leveret_replication::Bundle;
+use leveret_topology::{
+    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves, QueueId, QueueInfo, ReplicaChoice,
+    Topology,
 };
-use leveret_topology::{QueueId, QueueInfo, Topology};
 
 use super::Admin;
 use crate::QueueReports;

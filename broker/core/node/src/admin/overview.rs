@@ -21,7 +21,6 @@ use crate::{Base, Presence, Queues};
 
 /// A node, as this one sees it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeStatus {
     /// The node's id; 0 for a standalone node.
     pub id: u64,

@@ -89,14 +89,12 @@ impl Peers {
     }
 
     /// Like [`Peers::ask_all`], without a B-tree for each type of answer.
-    #[doc(hidden)]
     pub fn query_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> LiteMap<u64, T> {
         self.rpc()
             .map_or_else(LiteMap::new, |rpc| rpc.query_all(query))
     }
 
     /// Sends a request and does not wait for its answer.
-    #[doc(hidden)]
     pub fn notify(&self, node: u64, request: AdminRequest<'_>) {
         if let Some(rpc) = self.rpc() {
             rpc.send(node, &PeerRequest::Admin(request), Box::new(drop));
@@ -104,13 +102,11 @@ impl Peers {
     }
 
     /// One peer's answer, or `None` if it gives none within `timeout`.
-    #[doc(hidden)]
     pub fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes> {
         self.rpc()?.ask(node, &PeerRequest::Admin(request), timeout)
     }
 
     /// Runs a CLI command on each reachable peer. Returns the outputs that arrive in time, in JSON.
-    #[doc(hidden)]
     pub fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)> {
         match (self.rpc(), serde_json::to_vec(command)) {
             (Some(rpc), Ok(json)) => {
@@ -121,7 +117,6 @@ impl Peers {
     }
 
     /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
-    #[doc(hidden)]
     pub fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64> {
         decode_wall_ms(&self.rpc()?.ask(node, &PeerRequest::Clock, timeout)?)
     }

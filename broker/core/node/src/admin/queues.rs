@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use leveret_topology::internal::Command;
-use leveret_topology::{DeleteQueue, QueueInfo, Refusal};
+use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
 use super::{Admin, AdminError, GroupCheck};
 use crate::clients::pending_reply::Answer;

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_topology::QueueId;
-use leveret_topology::internal::Moves;
+use leveret_topology::{Moves, QueueId};
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
 
@@ -34,7 +33,6 @@ pub struct MirrorReport {
 impl Admin {
     /// Compares the replicas of every group, and waits up to `timeout` until no group lacks one.
     /// Returns `None` if nothing is replicated.
-    #[doc(hidden)]
     pub fn check_mirrors(&self, timeout: Duration) -> Option<MirrorReport> {
         let cluster = self.mode.member()?;
         let begun = leveret_host::now();
@@ -95,7 +93,6 @@ impl Admin {
     }
 
     /// Asks the peers, and returns the nodes that cannot stop now, by name, with the reason.
-    #[doc(hidden)]
     pub fn needed_nodes(&self) -> BTreeMap<String, String> {
         let majorities = self.mode.member().map(|cluster| &cluster.majorities);
         majorities.map_or_else(BTreeMap::new, |majorities| majorities.survey_needed_nodes())
@@ -103,7 +100,6 @@ impl Admin {
 
     /// Waits up to `timeout` until a group has all its replicas, and those on reachable nodes are
     /// current and a majority. Returns whether that is so.
-    #[doc(hidden)]
     pub fn synchronise(&self, group: GroupId, timeout: Duration) -> bool {
         self.mode.member().is_none_or(|cluster| {
             let majorities = &cluster.majorities;
@@ -113,7 +109,6 @@ impl Admin {
     }
 
     /// Whether this node can stop, after waiting up to `timeout` for peers that are catching up.
-    #[doc(hidden)]
     pub fn await_stop_risk(&self, timeout: Duration) -> StopRisk {
         self.overview.stop_risk_within(timeout)
     }

@@ -16,7 +16,6 @@ impl Admin {
     ///
     /// # Errors
     /// Returns the reason why the stop must wait.
-    #[doc(hidden)]
     pub fn prepare_stop(&self) -> Result<StopClearance, AdminError> {
         let Some(drainer) = (self.drainer)() else {
             return Ok(StopClearance::NoMember);

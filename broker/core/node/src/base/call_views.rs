@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_calls::internal::View;
+use leveret_calls::View;
 use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -4,11 +4,12 @@
 //! one, the worker hands its other tasks to a spare thread. A slice takes and releases its own
 //! locks, so a change of the topology waits for one slice at most.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use leveret_host::sync::WaitMutex;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_topology::internal::{Budget, Interruption};
+use leveret_topology::{Budget, Interruption};
 use parking_lot::{Mutex, MutexGuard};
 
 /// The least time between two warnings about messages that are over budget.

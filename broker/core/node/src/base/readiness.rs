@@ -16,13 +16,11 @@ pub struct Readiness {
 
 impl Readiness {
     /// The cause of [`Readiness::not_ready_reason`], if the bootstrap has given that.
-    #[doc(hidden)]
     pub fn bootstrap_wait(&self) -> Option<Waiting> {
         self.bootstrap_wait.lock().clone()
     }
 
     /// The names of the members that run with another disk than the cluster knows.
-    #[doc(hidden)]
     pub fn wiped_peers(&self) -> Vec<String> {
         self.wiped_peers.lock().clone()
     }

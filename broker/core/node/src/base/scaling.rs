@@ -1,13 +1,13 @@
 //! What grows with the size of the host, and what must not.
 
 use leveret_cluster::GroupId;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 /// The most workers: as configured, or the cores less an eighth for the journal and the kernel.
 ///
 /// Only as many are active as the load needs, so a high number costs a light load nothing. On two
 /// cores, one worker moves more messages than two, and leaves a core to the journal writer.
-pub fn worker_threads(config: &Configuration) -> usize {
+pub fn worker_threads(config: &Config) -> usize {
     let default = || default_workers(leveret_host::machine::cores());
     config.node.worker_threads.unwrap_or_else(default).max(1)
 }
@@ -17,13 +17,13 @@ fn default_workers(cores: usize) -> usize {
 }
 
 /// The workers that run tasks at present. Call this on a worker.
-pub(crate) fn active_workers(config: &Configuration) -> usize {
-    leveret_host::internal::active_workers().unwrap_or_else(|| worker_threads(config))
+pub(crate) fn active_workers(config: &Config) -> usize {
+    leveret_host::active_workers().unwrap_or_else(|| worker_threads(config))
 }
 
 /// The number of local groups that get new queues. A fanout is stored once for each group, so the
 /// host has no say in it.
-pub(crate) fn local_groups(config: &Configuration) -> GroupId {
+pub(crate) fn local_groups(config: &Config) -> GroupId {
     const DEFAULT: GroupId = 4;
     match config.explicit.queue_groups {
         true => DEFAULT.max(config.cluster.queue_groups.into()),
@@ -33,7 +33,7 @@ pub(crate) fn local_groups(config: &Configuration) -> GroupId {
 
 /// Whether other threads relieve the journal's writer of checksums and long syncs. With few
 /// workers, they are the bottleneck and the writer is not.
-pub(crate) fn relieves_journal_writer(config: &Configuration) -> bool {
+pub(crate) fn relieves_journal_writer(config: &Config) -> bool {
     worker_threads(config) >= 4
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_host::internal::active_workers;
+use leveret_host::active_workers;
 use leveret_storage::{Histogram, HistogramCell};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use leveret_bytes::internal::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
+use leveret_bytes::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
 use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
-use leveret_topology::internal::{Budget, Compatibility, QuorumRules, Routing};
-use leveret_topology::{Refusal, Topology};
+use leveret_topology::{Budget, Compatibility, QuorumRules, Refusal, Routing, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 use tokio::sync::Notify;
@@ -32,14 +31,12 @@ use crate::{
 pub(crate) const DISK_FULL: &str = "no room on the disk";
 
 /// The maximum size of a message body in a cluster.
-pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 =
-    leveret_config::internal::CLUSTER_MESSAGE_BYTES_MAX;
+pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = leveret_config::CLUSTER_MESSAGE_BYTES_MAX;
 
 /// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
 /// and no peer, and each field guards its own state.
 pub struct Base {
-    pub(crate) config: Configuration,
-    pub(crate) released_config: crate::compat::config::ReleasedConfig,
+    pub(crate) config: Config,
     pub(crate) name: String,
     pub(crate) clock: Clock,
     pub(crate) queue_time: QueueTime,
@@ -91,7 +88,6 @@ impl HasDataVersion for Base {
 
 impl Base {
     /// The addresses on which other nodes can reach this one.
-    #[doc(hidden)]
     pub fn inter_node_addresses(&self) -> Vec<std::net::SocketAddr> {
         self.inter_node_addresses.lock().clone()
     }
@@ -178,7 +174,6 @@ impl Base {
     }
 
     /// Waits for a command that sets, clears, pauses or resumes a shovel.
-    #[doc(hidden)]
     pub async fn shovels_changed(&self) {
         self.topology.shovels_changed.notified().await;
     }

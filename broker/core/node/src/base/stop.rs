@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leveret_net::internal::WorkTracker;
+use leveret_net::WorkTracker;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -39,7 +39,6 @@ struct Next {
 
 impl Stop {
     /// Releases the threads that block on a stopped node's runtime, so that it can shut down.
-    #[doc(hidden)]
     pub async fn cancel_blocked_threads(&self) {
         self.blocked.cancel(CANCEL_TIMEOUT).await;
     }

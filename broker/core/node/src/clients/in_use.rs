@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
 
-use leveret_config::internal::Service;
+use leveret_config::Service;
 use leveret_topology::{Name, OwnerId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};

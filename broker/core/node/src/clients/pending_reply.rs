@@ -12,16 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::StreamAnswer;
-use leveret_queue::{ConsumerSlot, GetResult};
+use leveret_queue::{ConsumerSlot, GetResult, StreamAnswer};
 use leveret_storage::Location;
 use leveret_topology::{Outcome, Refusal};
 use parking_lot::Mutex;
 
 use crate::clients::outbox::Outbox;
 use crate::{Committed, InUse, Taken};
-use leveret_replication::internal::StreamReply;
-use leveret_replication::{QueueReply, Reply};
+use leveret_replication::{QueueReply, Reply, StreamReply};
 
 /// The outcome of a metadata command, and the location that must be durable before the client is
 /// answered.

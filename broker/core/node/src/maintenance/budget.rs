@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_host::machine::anonymous_bytes;
-use leveret_queue::internal::Cursor;
-use leveret_queue::{Shed, Store};
+use leveret_queue::{Cursor, Shed, Store};
 use litemap::LiteMap;
 
 use crate::base::resources::allocator;

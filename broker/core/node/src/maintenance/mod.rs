@@ -101,8 +101,7 @@ impl std::fmt::Debug for Maintenance {
 /// The poll interval of the maintenance thread.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The upper bound on the interval between alarm checks.
-const ALARM_INTERVAL_MAX: Duration =
-    Duration::from_millis(leveret_config::internal::MONITOR_INTERVAL_MS_MAX);
+const ALARM_INTERVAL_MAX: Duration = Duration::from_millis(leveret_config::MONITOR_INTERVAL_MS_MAX);
 
 impl Maintenance {
     /// Checks the alarms once, so that they hold for the first client, and starts the threads.

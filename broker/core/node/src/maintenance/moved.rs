@@ -1,6 +1,6 @@
 //! Gives the space of moved queues back promptly, because further moves may wait for it.
 
-use leveret_topology::internal::{MoveObstacle, Moves};
+use leveret_topology::{MoveObstacle, Moves};
 
 use crate::Base;
 

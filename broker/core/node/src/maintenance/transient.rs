@@ -9,9 +9,9 @@
 
 use std::error::Error;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_queue::Machine;
 use leveret_storage::checkpoint::{self, Covers};
 use litemap::LiteMap;
@@ -79,7 +79,7 @@ fn has_kept_messages(machine: &Machine) -> bool {
 
 /// Whether this start is a step into a cluster, and not an ordinary restart. A node is joinable
 /// while it has a cookie and its inter-node port.
-fn is_growing(config: &Configuration, was_joinable: bool) -> bool {
+fn is_growing(config: &Config, was_joinable: bool) -> bool {
     let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
     let is_replaced = matches!(replaced_file::read(&config.node.data_dir), Ok(Some(_)));
     config.cluster.cookie_file.is_some() && (!was_joinable || has_peers || is_replaced)
@@ -89,7 +89,7 @@ fn is_growing(config: &Configuration, was_joinable: bool) -> bool {
 /// Returns whether it has. The caller must then keep the non-durable objects, and write a
 /// checkpoint before the queues change.
 pub(crate) fn restore(
-    config: &Configuration,
+    config: &Config,
     store: &LogStore,
     is_clean: bool,
     machines: &mut LiteMap<GroupId, Machine>,

@@ -14,8 +14,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
-use leveret_topology::{OtherVoters, Refusal, SetMaintenance};
+use leveret_topology::{Command, OtherVoters, Refusal, SetMaintenance};
 
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
@@ -47,7 +46,6 @@ pub enum StopClearance {
 
 /// Why a node was not drained or revived.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DrainError {
     /// A group has no majority, or would have none without this node. The text says what to do.
     #[error("{0}")]

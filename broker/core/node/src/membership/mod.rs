@@ -10,6 +10,3 @@ pub mod members;
 pub(crate) mod moves;
 pub mod placement;
 pub(crate) mod upgrade;
-
-#[doc(hidden)]
-pub use crate::compat::members::membership::*;

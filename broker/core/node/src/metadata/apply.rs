@@ -4,15 +4,14 @@
 
 use leveret_cluster::version::Version;
 use leveret_queue::history;
-use leveret_replication::internal::Tenants;
-use leveret_topology::internal::{Command, RestoreHold};
+use leveret_replication::Tenants;
 use leveret_topology::{
-    DeleteVhost, Destination, Outcome, OwnerId, PutVhost, SESSION_TAKEN_OVER, Topology,
+    Command, DeleteVhost, Destination, Outcome, OwnerId, PutVhost, RestoreHold, SESSION_TAKEN_OVER,
+    Topology,
 };
 
 use crate::base::topology::settings;
-use crate::clients::outbox::ConsumerCheck;
-use crate::clients::outbox::Event;
+use crate::clients::outbox::{ConsumerCheck, Event};
 use crate::{Counts, FollowUp, MetadataLog};
 
 impl MetadataLog {

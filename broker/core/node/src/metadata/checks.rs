@@ -4,10 +4,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, NewQueue, setting};
-use leveret_topology::{Name, Pattern, Refusal, SetPolicy};
+use leveret_topology::{Command, Name, NewQueue, Pattern, Refusal, SetPolicy, setting};
 
 use crate::MetadataLog;
 
@@ -231,7 +230,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_owned();
-        let (node, _) = Node::start(config, 1 << 30).unwrap();
+        let (node, _) = crate::startup::start_test_node(
+            config,
+            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        )
+        .unwrap();
         let set = SetPolicy {
             vhost: "/".into(),
             name: "p".into(),

@@ -3,10 +3,9 @@
 //! That lock does not stop a publish or a consumer that has already looked its queue up. The check
 //! therefore also marks the queue under its group's lock, and the queue refuses them from then on.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueInfo, Refusal};
+use leveret_topology::{Command, QueueInfo, Refusal};
 
 use crate::queues::UnusedQueues;
 use crate::{FollowUp, MetadataLog};

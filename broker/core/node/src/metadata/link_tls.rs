@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_bytes::internal::{ClusterFeature, DataFeature};
+use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::tls::TlsOptions;
 use leveret_topology::{SetParameter, Topology, keep_passwords};
@@ -27,7 +27,6 @@ const URI_FIELDS: [&str; 3] = ["src-uri", "dest-uri", "uri"];
 
 /// A link that does not verify its server only because an earlier release stored it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct UnverifiedLink {
     /// The virtual host.
     pub vhost: String,

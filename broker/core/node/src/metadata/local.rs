@@ -10,15 +10,14 @@
 
 use std::sync::atomic::Ordering;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, Unfinished};
-use leveret_topology::{Outcome, Refusal};
+use leveret_topology::{Command, Outcome, Refusal, Unfinished};
 
-use super::internal;
+use super::internal_error;
 use super::slices::slice_objects;
 use crate::base::topology::log::payload;
 use crate::clients::pending_reply::Proposed;
@@ -47,7 +46,7 @@ impl MetadataLog {
     ) -> Result<(Outcome, Option<Location>), Refusal> {
         if !self.mode.is_standalone() {
             // A member's next start could not replay the record.
-            return Err(internal(
+            return Err(internal_error(
                 "this node changes its metadata only through its cluster",
             ));
         }
@@ -168,7 +167,7 @@ impl MetadataLog {
         self.set_version(&topology);
         drop(topology);
         let journal = self.base.store.journal();
-        journal.append_unit(unit, true).map_err(internal)?;
+        journal.append_unit(unit, true).map_err(internal_error)?;
         Ok(())
     }
 }

@@ -4,8 +4,7 @@
 //! out before it learns the outcome.
 
 use leveret_cluster::GroupId;
-use leveret_topology::internal::Command;
-use leveret_topology::{NodeState, PlacementChange, Topology};
+use leveret_topology::{Command, NodeState, PlacementChange, Topology};
 
 /// A group that a command continues without its forgotten majority.
 pub(super) struct LostGroup {

@@ -25,11 +25,10 @@ mod slices;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_topology::internal::Command;
-use leveret_topology::{CloseConnection, Outcome, OwnerId, Refusal};
+use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal};
 
 use crate::base::blocking_wait::{NoMajority, await_cluster};
-use crate::base::topology::log::internal;
+use crate::base::topology::log::internal_error;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::queues::ReadRepair;
 pub use crate::replicas::lease;
@@ -157,13 +156,13 @@ impl MetadataLog {
     /// # Errors
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
-    #[doc(hidden)]
     pub fn submit_and_wait(&self, command: &Command) -> Proposed {
         self.check_proposal(command, 0)?;
         let new_vhost = self.new_vhost(command);
         let proposed = self.submit_chain(&[command]).pop();
-        let (outcome, mut durable) = proposed
-            .ok_or_else(|| internal("the metadata log returned no result for the change"))??;
+        let (outcome, mut durable) = proposed.ok_or_else(|| {
+            internal_error("the metadata log returned no result for the change")
+        })??;
         if let Some(vhost) = new_vhost {
             durable = durable.max(self.submit_vhost_defaults(vhost)?);
         }
@@ -174,7 +173,6 @@ impl MetadataLog {
     ///
     /// # Errors
     /// As [`Self::submit_and_wait`].
-    #[doc(hidden)]
     pub fn submit_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut pending: Vec<&Command> = commands
             .iter()

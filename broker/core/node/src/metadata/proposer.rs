@@ -7,11 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
-use leveret_topology::{Outcome, Refusal};
+use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;
 
-use super::internal;
+use super::internal_error;
 use crate::MetadataLog;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed};
 use crate::replicas::mode::ClusterParts;
@@ -96,7 +95,7 @@ impl MetadataLog {
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
         if self.is_in_minority(cluster) {
-            return vec![Err(internal("the cluster has no majority"))];
+            return vec![Err(internal_error("the cluster has no majority"))];
         }
         let (sender, receiver) = crossbeam_channel::unbounded();
         // Stop proposing once this call returns: a caller that is refused for lack of a majority
@@ -149,7 +148,7 @@ impl MetadataLog {
             if leveret_host::now() >= deadline || self.is_in_minority(cluster) {
                 let text =
                     "the cluster has no majority; the change may be made when it has one again";
-                return Err(internal(text));
+                return Err(internal_error(text));
             }
         }
     }
@@ -205,13 +204,15 @@ mod tests {
         let accepted = || Ok((Outcome::default(), None));
         let mut arrivals = [
             (0, accepted()),
-            (3, Err(internal("follows a refusal"))),
-            (2, Err(internal("invalid"))),
+            (3, Err(internal_error("follows a refusal"))),
+            (2, Err(internal_error("invalid"))),
             (1, accepted()),
         ]
         .into_iter();
-        let results = collect_in_order(4, || arrivals.next().ok_or_else(|| internal("timeout")));
+        let results = collect_in_order(4, || {
+            arrivals.next().ok_or_else(|| internal_error("timeout"))
+        });
         let refusals: Vec<_> = results.into_iter().map(Result::err).collect();
-        assert_eq!(refusals, [None, None, Some(internal("invalid"))]);
+        assert_eq!(refusals, [None, None, Some(internal_error("invalid"))]);
     }
 }

@@ -1,20 +1,17 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_queue::SessionId;
+use leveret_replication::Tenants;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
-use leveret_replication::internal::Tenants;
-use leveret_replication::proposals::{Applied, NumberedCommand};
-use leveret_topology::internal::{Moves, Unfinished};
-use leveret_topology::{Refusal, Topology};
+use leveret_replication::proposals::Applied;
+use leveret_topology::{Moves, Refusal, Topology, Unfinished};
 
 use super::lost_groups::LostGroup;
 use super::slices::slice_objects;
-use crate::FollowUp;
-use crate::MetadataLog;
 use crate::clients::outbox::ConsumerCheck;
-use crate::replicas::state_machines::CommittedCommand;
-pub use crate::replicas::state_machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
+use crate::replicas::state_machines::{MetadataHost, NumberedCommand};
+use crate::{FollowUp, MetadataLog};
 
 impl MetadataHost for MetadataLog {
     fn life(&self) -> Option<SessionId> {
@@ -29,12 +26,8 @@ impl MetadataHost for MetadataLog {
         Some(self.base.topology().freeze())
     }
 
-    fn take_command(&self, index: u64, numbered: &NumberedCommand) {
-        self.try_apply_command(index, &numbered.into());
-    }
-
-    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
-        self.try_apply_command(index, &numbered.into())
+    fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        self.off_worker_if_long(&numbered.command, || self.apply_committed(index, numbered))
     }
 
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
@@ -97,12 +90,7 @@ impl MetadataHost for MetadataLog {
 }
 
 impl MetadataLog {
-    /// Applies a committed command. Returns `false` if it was refused.
-    pub(crate) fn try_apply_command(&self, index: u64, numbered: &CommittedCommand) -> bool {
-        self.off_worker_if_long(&numbered.command, || self.apply_committed(index, numbered))
-    }
-
-    fn apply_committed(&self, index: u64, numbered: &CommittedCommand) -> bool {
+    fn apply_committed(&self, index: u64, numbered: &NumberedCommand) -> bool {
         let mut follow_up = FollowUp::default();
         let now_ms = self.base.now_ms();
         let mut metadata = self.base.topology.lock_metadata();

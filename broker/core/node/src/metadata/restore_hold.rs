@@ -5,8 +5,7 @@
 //! policy is metadata, the hold survives restarts and leader changes.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::RestoreHold;
-use leveret_topology::{Refusal, Topology, VHost};
+use leveret_topology::{Refusal, RestoreHold, Topology, VHost};
 
 /// Whether an unfinished restore holds this virtual host.
 pub fn is_held(vhost: &VHost) -> bool {

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use leveret_queue::Retry;
-use leveret_topology::internal::{Command, QuorumRules};
-use leveret_topology::{Outcome, QueueInfo, Topology};
+use leveret_topology::{Command, Outcome, QueueInfo, QuorumRules, Topology};
 
 use crate::MetadataLog;
 

@@ -1,7 +1,6 @@
 //! Applies a command that visits many queues in slices, between which clients get the topology.
 
-use leveret_topology::Outcome;
-use leveret_topology::internal::{Command, Moves, Unfinished};
+use leveret_topology::{Command, Moves, Outcome, Unfinished};
 use parking_lot::RwLockWriteGuard;
 
 use crate::{FollowUp, MetadataLog};

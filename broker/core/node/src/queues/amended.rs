@@ -6,8 +6,7 @@ use leveret_amqp10_codec::message::added;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
-use leveret_topology::QueueInfo;
-use leveret_topology::internal::QuorumRules;
+use leveret_topology::{QueueInfo, QuorumRules};
 
 /// A message's stored properties, with the failed deliveries and the annotations that consumers of
 /// its queue have added.

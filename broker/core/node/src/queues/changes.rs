@@ -1,7 +1,6 @@
 //! Finds the queues of a group that have changed, so that periodic work skips the idle ones.
 
-use leveret_queue::Machine;
-use leveret_queue::internal::{Changed, Cursor};
+use leveret_queue::{Changed, Cursor, Machine};
 
 use crate::base::random;
 use crate::queues::GroupHandle;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_amqp10_codec::message::added::note_death;
-use leveret_bytes::internal::ClusterFeature;
+use leveret_amqp10_codec::without_hidden_keys;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
@@ -40,7 +40,6 @@ impl Queues {
     /// Prepares a clean stop: routes the dead letters and due messages that have left their queues.
     /// The queues keep all further ones until the result is dropped. [`Queues::run_timers`] must
     /// run.
-    #[doc(hidden)]
     pub async fn finish_dead_letters(&self) -> Vec<Arc<()>> {
         let now_ms = self.base.now_ms();
         let pauses: Vec<_> = self

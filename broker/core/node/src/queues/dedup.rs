@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
-use leveret_queue::internal::Receipt;
-use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_queue::{EntryBuilder, NewMessage, QueueId, Receipt};
 use leveret_topology::{DedupBy, DedupRule, QueueInfo};
 use sha2::{Digest, Sha256};
 

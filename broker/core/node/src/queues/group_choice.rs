@@ -4,8 +4,7 @@ use std::hash::{BuildHasher, Hasher};
 
 use leveret_cluster::GroupId;
 use leveret_config::LeaderLocator;
-use leveret_topology::internal::setting;
-use leveret_topology::{Arguments, DeclareQueue, QueueType};
+use leveret_topology::{Arguments, DeclareQueue, QueueType, setting};
 use litemap::LiteMap;
 use rustc_hash::{FxBuildHasher, FxHasher};
 

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use leveret_topology::internal::is_history_queue;
-use leveret_topology::{OwnerId, QueueId, QueueInfo};
+use leveret_topology::{OwnerId, QueueId, QueueInfo, is_history_queue};
 use parking_lot::Mutex;
 
 use crate::clients::pending_reply::{Answer, PendingReply};

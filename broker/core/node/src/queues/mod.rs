@@ -222,7 +222,7 @@ impl Queues {
     /// the heartbeats between nodes.
     #[inline]
     pub fn message_bytes_max(&self) -> u64 {
-        const STANDALONE_MAX: u64 = leveret_config::internal::STANDALONE_MESSAGE_BYTES_MAX;
+        const STANDALONE_MAX: u64 = leveret_config::STANDALONE_MESSAGE_BYTES_MAX;
         let configured = self.base.config.limits.max_message_size;
         if self.is_replicated() {
             configured.min(CLUSTER_MESSAGE_BYTES_MAX)

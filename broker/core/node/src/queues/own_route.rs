@@ -7,8 +7,7 @@
 use std::sync::Arc;
 
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{Publication, QueueInfo};
+use leveret_topology::{Budget, Publication, QueueInfo, Routing};
 
 use crate::{Attributes, Base, DuplicateChecks};
 

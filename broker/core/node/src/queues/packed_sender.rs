@@ -12,7 +12,7 @@ use leveret_cluster::peers::Link;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::BARRIER_GROUP;
 use leveret_queue::Message;
-use leveret_replication::internal::FromLeader;
+use leveret_replication::FromLeader;
 use leveret_replication::message::packed::{Packer, Packing, encode_bodies};
 use litemap::LiteMap;
 use parking_lot::Mutex;

@@ -3,8 +3,7 @@
 use std::hash::BuildHasher;
 
 use leveret_cluster::GroupId;
-use leveret_topology::internal::{Command, PARTITION_ORDER};
-use leveret_topology::{DeclareQueue, Destination, Name};
+use leveret_topology::{Command, DeclareQueue, Destination, Name, PARTITION_ORDER};
 use litemap::LiteMap;
 use rustc_hash::FxBuildHasher;
 
@@ -14,7 +13,6 @@ use crate::base::scaling::local_groups;
 impl Queues {
     /// Chooses the group of the partition with the number `order`. Consecutive partitions get
     /// different leaders, whatever the leader locator says.
-    #[doc(hidden)]
     pub fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {
         let position = order.wrapping_add((FxBuildHasher.hash_one(super_stream) >> 48) as usize);
         let Some(cluster) = self.cluster() else {

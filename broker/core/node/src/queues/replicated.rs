@@ -6,15 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
-use leveret_topology::internal::Command;
-use leveret_topology::{Outcome, QueueId, QueueInfo, Refusal};
+use leveret_topology::{Command, Outcome, QueueId, QueueInfo, Refusal};
 
 use super::settle_slices;
 use crate::clients::outbox::Outbox;

@@ -3,8 +3,8 @@
 //! The keys of `CC` stay in that header. Those of `BCC` are stored as hidden keys, which no delivery
 //! has. Below cluster version 9 only a delay queue keeps them, in the header `BCC`.
 
-use leveret_amqp10_codec::internal::{hidden_keys, with_hidden_keys};
-use leveret_bytes::internal::ClusterFeature;
+use leveret_amqp10_codec::{hidden_keys, with_hidden_keys};
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 

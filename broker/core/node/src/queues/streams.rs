@@ -4,14 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::{ClusterFeature, DataFeature};
+use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_cluster::{GroupId, Notify};
-use leveret_queue::internal::{
-    COUNTED_OFFSETS_MAX, MemberLink, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery, StreamStats,
-    StreamTracking,
+use leveret_queue::{
+    COUNTED_OFFSETS_MAX, ConsumerSpec, MemberLink, REFERENCE_BYTES_MAX, Run, Seq, StreamAnswer,
+    StreamQuery, StreamStats, StreamTracking,
 };
-use leveret_queue::{ConsumerSpec, Run, Seq};
-use leveret_replication::internal::StreamReply;
+use leveret_replication::StreamReply;
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 

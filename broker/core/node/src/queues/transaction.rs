@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
@@ -17,11 +17,10 @@ use leveret_storage::AppendError;
 use leveret_topology::{Overflow, QueueInfo, Topology};
 use parking_lot::Mutex;
 
-use crate::Committed;
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
-use crate::{DuplicateChecks, EntrySink, Queues, enqueue_route};
+use crate::{Committed, DuplicateChecks, EntrySink, Queues, enqueue_route};
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]

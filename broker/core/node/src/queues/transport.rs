@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
@@ -12,13 +12,11 @@ use leveret_cluster::ticks::next_tick;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
-use leveret_replication::internal::{
-    Forwarding, FromLeader, LeaderHost, LeasePeriod, SessionTransport, ToLeader,
-};
 use leveret_replication::leader::Flow;
 use leveret_replication::message::packed::Packing;
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::Leader;
+use leveret_replication::{Forwarding, FromLeader, GroupHost, LeasePeriod, ToLeader, Transport};
 
 use crate::queues::packed_sender::PackedSenders;
 use crate::replicas::groups::member_ids::global_term;
@@ -65,9 +63,7 @@ impl ClusterTransport {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {
             if let Some(mirrored) = ends.groups.mirrored(group) {
-                mirrored
-                    .group
-                    .handle_message(from, to, msg, ends.base.now_ms());
+                mirrored.group.receive(from, to, msg, ends.base.now_ms());
             }
             return;
         }
@@ -101,7 +97,7 @@ impl ClusterTransport {
             if to == ends.groups.session_id()
                 && let Some(mirrored) = ends.groups.mirrored(group)
             {
-                mirrored.session.handle_message(from, reply);
+                mirrored.session.receive(from, reply);
             }
             return;
         }
@@ -136,7 +132,7 @@ fn has_other_voters(raft: &NodeGroup) -> bool {
 
 impl GroupTransport for ClusterTransport {}
 
-impl SessionTransport for ClusterTransport {
+impl Transport for ClusterTransport {
     fn has_credit_pools(&self) -> bool {
         // Unlike the cluster's version, the data version needs no lock.
         self.ends()
@@ -199,7 +195,7 @@ impl Carrier for ClusterTransport {
     }
 }
 
-impl LeaderHost for ClusterTransport {
+impl GroupHost for ClusterTransport {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
         let Some(ends) = self.ends() else { return };
         let Some(mirrored) = ends.groups.mirrored(group) else {

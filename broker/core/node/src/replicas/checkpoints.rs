@@ -29,7 +29,6 @@ fn concurrency(objects: usize, groups: usize, cores: usize) -> usize {
 
 /// Why a round of checkpoints has failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CheckpointError {
     /// A group could not purge its log or write its checkpoint.
     #[error("group {0}: {1}")]

@@ -206,7 +206,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED.
-    #[doc(hidden)]
     pub fn bound_arguments(
         &mut self,
         spec: &BindingSpec,
@@ -234,7 +233,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// The user has the permissions for neither name, or an external backend has yet to decide.
-    #[doc(hidden)]
     pub fn name_dynamic_queue(&mut self, prefix: &str, needed: &[Permission]) -> Result<(), Fault> {
         /// The length of the random end of a generated name. A repeated request keeps it.
         const RANDOM_BYTES: usize = 22;

@@ -51,7 +51,6 @@ impl ClientSession {
     /// # Errors
     /// A fault with [`Fault::waits`] set if the answer has not arrived: the handler must return,
     /// and runs again from its start. 541 INTERNAL_ERROR if no answer will come.
-    #[doc(hidden)]
     pub fn ask(
         &mut self,
         question: Question,
@@ -84,7 +83,6 @@ impl ClientSession {
     /// # Errors
     /// As [`ClientSession::ask`].
     #[inline]
-    #[doc(hidden)]
     pub fn await_metadata(&mut self) -> Result<(), Fault> {
         if self.parts.metadata.metadata_is_current(self.now_ms) {
             return Ok(());
@@ -115,7 +113,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// As [`ClientSession::ask`].
-    #[doc(hidden)]
     pub fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
         let lagging = self.parts.metadata.unpropagated_command(index);
         if lagging.is_some() || self.asked.was_asked(Question::Everywhere) {
@@ -131,7 +128,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// As [`ClientSession::ask`].
-    #[doc(hidden)]
     pub fn in_use_elsewhere(&mut self, user: &str, vhost: &str) -> Result<InUse, Fault> {
         let answer = self.ask(Question::InUse, |parts, reply| {
             parts.peers.in_use_elsewhere_for(user, vhost, reply)

@@ -1,7 +1,7 @@
 //! Records the methods that discard a queue's messages in the audit trail.
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use super::{ClientSession, Fault};

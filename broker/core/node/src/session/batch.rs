@@ -54,7 +54,6 @@ impl ClientSession {
     /// Adds a routed message to the batch. `mark` is the channel and tag of a publish in confirm
     /// mode.
     #[inline]
-    #[doc(hidden)]
     pub fn enqueue(
         &mut self,
         queues: &[Arc<QueueInfo>],
@@ -246,14 +245,12 @@ impl ClientSession {
 
     /// Lets the confirms of one replicated group overtake those of another. The protocol must
     /// publish each message to one queue, and accept the ranges of tags in any order.
-    #[doc(hidden)]
     pub fn confirm_by_group(&mut self) {
         self.part_bytes = self.parts.queues.is_replicated().then(Vec::new);
     }
 
     /// Continues a large message, and sends the confirms that are ready. Call this in each poll.
     #[inline]
-    #[doc(hidden)]
     pub fn advance<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &mut Channels<C>,
@@ -278,7 +275,6 @@ impl ClientSession {
 
     /// Encodes the confirms of all publishes that have become durable or committed, and returns how
     /// many were acked. `generation_of` returns the generation of an open channel.
-    #[doc(hidden)]
     pub fn encode_confirms(
         &mut self,
         generation_of: impl Fn(u16) -> u32,
@@ -420,7 +416,6 @@ impl ClientSession {
     /// `reply` waits for. Returns `true` if that record is durable already: the caller then sends
     /// what is ready and calls this again.
     #[inline]
-    #[doc(hidden)]
     pub fn await_journal(&mut self, reply: Option<Location>) -> bool {
         let at = match (self.confirms.waits_for(), reply) {
             (Some(a), Some(b)) => a.min(b),

@@ -57,7 +57,7 @@ impl BulkWindow {
     /// However large the messages are, each active worker may have one batch while the next is read.
     fn is_full(&mut self, now_ms: u64) -> bool {
         self.in_flight.retain(|_, (_, end_ms)| now_ms < *end_ms);
-        let workers = leveret_host::internal::active_workers().unwrap_or(self.workers);
+        let workers = leveret_host::active_workers().unwrap_or(self.workers);
         let window = self.bytes.max(workers * BYTES_MIN);
         let (mut bytes, mut batches) = (0, 0);
         self.in_flight.values().any(|(publisher, _)| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_calls::internal::{Client, Destination, Message, Observation};
+use leveret_calls::{Client, Destination, Message, Observation};
 use leveret_queue::NewMessage;
 use leveret_topology::QueueInfo;
 

@@ -92,7 +92,6 @@ impl ClientSession {
 
     /// Gives a new AMQP 0-9-1 channel the `default_consumer_prefetch`. The broker's own clients
     /// choose their prefetch themselves.
-    #[doc(hidden)]
     pub fn set_default_prefetch(&mut self, channel: &mut SessionChannel) {
         let prefetch = self.base.config.default_prefetch;
         let is_own = self
@@ -108,7 +107,6 @@ impl ClientSession {
     }
 
     /// Returns the generation for the next channel that is opened.
-    #[doc(hidden)]
     pub fn next_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         self.generation
@@ -126,7 +124,6 @@ impl ClientSession {
     }
 
     /// Answers an operator's query for the session's channels.
-    #[doc(hidden)]
     pub fn report<C: BorrowMut<SessionChannel>>(
         &self,
         channels: &Channels<C>,
@@ -149,7 +146,6 @@ impl ClientSession {
 
     /// Returns the channels whose oldest delivery has exceeded its queue's timeout. This keeps a
     /// released interface; the driver has its own check.
-    #[doc(hidden)]
     pub fn timed_out_channels<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,

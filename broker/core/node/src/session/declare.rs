@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
 use leveret_storage::Location;
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
-    Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Refusal, Resource, in_use,
-    not_empty,
+    Actor, Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
+    DeleteQueue, Destination, Key, Name, Outcome, Permission, QueueInfo, QueueType, Refusal,
+    Resource, in_use, not_empty,
 };
 
 use super::audit::Discard;

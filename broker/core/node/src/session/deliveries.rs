@@ -16,7 +16,6 @@ impl ClientSession {
     /// Encodes deliveries until `out` is full; the rest follow after its write. The output therefore
     /// stays in the CPU cache and in its allocation, however long the backlog is. Returns `false` if
     /// deliveries must wait, and only urgent events were taken.
-    #[doc(hidden)]
     pub fn deliver<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &mut Channels<C>,
@@ -134,21 +133,18 @@ impl ClientSession {
 
     /// Whether any delivery taken from the outbox is not encoded yet.
     #[inline]
-    #[doc(hidden)]
     pub fn has_deliveries(&self) -> bool {
         !self.deliveries.is_empty()
     }
 
     /// Whether any event taken from the outbox is still unhandled.
     #[inline]
-    #[doc(hidden)]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// Moves the unhandled events to `events`. With `urgent`, moves only those that may overtake
     /// earlier deliveries and replies.
-    #[doc(hidden)]
     pub fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
         if urgent {
             events.extend(self.events.extract_if(.., |event| event.is_urgent()));
@@ -158,7 +154,6 @@ impl ClientSession {
     }
 
     /// Takes all deliveries and events from the outbox.
-    #[doc(hidden)]
     pub fn take_outbox(&mut self) {
         if self.deliveries.is_empty() && self.events.is_empty() {
             self.outbox.take(&mut self.deliveries, &mut self.events);
@@ -171,14 +166,12 @@ impl ClientSession {
     }
 
     /// Takes from the outbox the events that must not wait for the output to drain.
-    #[doc(hidden)]
     pub fn take_urgent(&mut self) {
         self.outbox.take_urgent(&mut self.events);
     }
 
     /// Drops the cancel notification of a consumer that the client has cancelled itself. It would
     /// otherwise hit the next consumer that gets the same handle.
-    #[doc(hidden)]
     pub fn forget_cancelled(&mut self, of: u64) {
         let is_stale =
             |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
@@ -199,7 +192,6 @@ impl ClientSession {
     }
 
     /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.
-    #[doc(hidden)]
     pub fn return_credit(&mut self, bytes: usize) {
         if !self.outbox.return_credit(bytes) {
             return;
@@ -211,13 +203,11 @@ impl ClientSession {
 
     /// The memory that the buffer of deliveries takes.
     #[inline]
-    #[doc(hidden)]
     pub fn buffer_bytes(&self) -> usize {
         self.deliveries.capacity() * size_of::<Delivery>()
     }
 
     /// Frees the buffers that are empty and, during a memory alarm, the route cache.
-    #[doc(hidden)]
     pub fn free_buffers(&mut self) {
         if self.alarms().memory() {
             self.routes = Default::default();

@@ -69,7 +69,6 @@ impl ClientSession {
     }
 
     /// Tells the backends what a client names before its login.
-    #[doc(hidden)]
     pub fn announce_login(&mut self, vhost: &str, client_id: Option<&str>) {
         if let Some(external) = &mut self.external {
             external.vhost = Some(vhost.to_owned());
@@ -235,7 +234,6 @@ impl ClientSession {
 
     /// Whether each poll must call [`ClientSession::poll_rechecks`].
     #[inline]
-    #[doc(hidden)]
     pub fn has_rechecks(&self) -> bool {
         self.external.is_some() && self.is_open()
     }
@@ -245,7 +243,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// The user has lost the virtual host, and the protocol must close the connection.
-    #[doc(hidden)]
     pub fn poll_rechecks<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,

@@ -14,7 +14,6 @@ const FOREIGN_USER_ID: &str = "user_id property set to";
 
 /// A cause that a protocol decides by, and that the reply code does not show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FaultCause {
     /// The topology has refused the request.
     Refused(RefusalCause),

@@ -16,7 +16,6 @@ const NAMES_MAX: usize = 10;
 impl ClientSession {
     /// The client's target queues that reject publishes and are at their limits. If this node leads
     /// no such queue, the result has the other targets that reject at a limit.
-    #[doc(hidden)]
     #[cold]
     pub fn full_queue_names(&self) -> Vec<String> {
         let rejecting = self.routes.queues().filter(|queue| {

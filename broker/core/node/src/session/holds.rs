@@ -29,7 +29,6 @@ pub(super) struct Waits {
 
 /// A snapshot of one session.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Holds {
     /// The longest wait for the node: its milliseconds without progress, and what it waits for.
     pub wait: Option<(u64, &'static str)>,

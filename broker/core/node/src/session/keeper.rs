@@ -9,12 +9,11 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_config::internal::Service;
+use leveret_config::Service;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
-use leveret_topology::internal::Command;
-use leveret_topology::{Name, SessionChange, Will};
+use leveret_topology::{Command, Name, SessionChange, Will};
 
 use super::Sessions;
 use super::channel::stored_key;

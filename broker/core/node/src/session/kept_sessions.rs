@@ -8,9 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
-use leveret_topology::internal::Command;
-use leveret_topology::{Name, OwnerId, QueueInfo, Refusal, SessionChange, StoredSession};
+use leveret_bytes::ClusterFeature;
+use leveret_topology::{Command, Name, OwnerId, QueueInfo, Refusal, SessionChange, StoredSession};
 use parking_lot::Mutex;
 
 use super::Sessions;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
 
 use super::{ClientSession, Fault};

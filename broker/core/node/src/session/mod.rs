@@ -76,7 +76,7 @@ use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_topology::{Name, OwnerId};
 use leveret_trace::Tap;
 
@@ -105,7 +105,6 @@ pub use login::{Credentials, Negotiated, OpenError, Peer};
 pub use output::Output;
 pub use parts::Sessions;
 pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
-#[doc(hidden)]
 pub use routes::RouteCache;
 pub use stored::Claim;
 pub use subscriptions::SubscriptionChanges;
@@ -247,9 +246,8 @@ pub struct ClientSession {
 
 impl ClientSession {
     /// The node's configuration.
-    #[doc(hidden)]
     #[inline]
-    pub fn configuration(&self) -> &Configuration {
+    pub fn configuration(&self) -> &Config {
         &self.base.config
     }
 
@@ -275,7 +273,6 @@ impl ClientSession {
         }
     }
 
-    #[doc(hidden)]
     pub fn with_principal(
         parts: &Arc<Sessions>,
         outbox: Arc<Outbox>,
@@ -350,7 +347,6 @@ impl ClientSession {
     }
 
     /// Starts a poll: reads the node's clock and picks up changes to tracing.
-    #[doc(hidden)]
     pub fn begin_poll(&mut self) {
         self.now_ms = self.base.now_ms();
         self.uptime_s = self.base.uptime_s_at(self.now_ms);
@@ -365,7 +361,6 @@ impl ClientSession {
     /// Rebuilds `tap` from the node's tracing settings. Also called when the handshake completes,
     /// because the connection has no name before that.
     #[cold]
-    #[doc(hidden)]
     pub fn refresh_tap(&mut self) {
         let tracing = self.base.tracing();
         self.tap_epoch = tracing.epoch();
@@ -376,7 +371,6 @@ impl ClientSession {
 
     /// Ends a poll: publishes the statistics of the channels and the connection.
     #[inline]
-    #[doc(hidden)]
     pub fn end_poll<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
         let counters = self.counters.as_deref().unwrap_or(self.base.counters());
         for number in self.counted.drain(..) {
@@ -389,7 +383,6 @@ impl ClientSession {
 
     /// Starts a poll that handles input.
     #[inline]
-    #[doc(hidden)]
     pub fn begin_read(&mut self) {
         self.begin_poll();
         if self.confirms.is_empty() && self.spread.is_none() {
@@ -416,21 +409,18 @@ impl ClientSession {
 
     /// Whether this read has published a request or a reply, and sent a confirm.
     #[inline]
-    #[doc(hidden)]
     pub fn has_confirmed_rpc(&self) -> bool {
         self.has_rpc && self.counts.messages_confirmed > 0
     }
 
     /// Whether any publish is not durable or committed yet.
     #[inline]
-    #[doc(hidden)]
     pub fn has_in_flight(&self) -> bool {
         !self.confirms.is_empty()
     }
 
     /// Whether the session has used its share of the node's bytes in flight, or its window.
     #[inline]
-    #[doc(hidden)]
     pub fn is_in_flight_full(&self) -> bool {
         self.confirms.is_full() || self.pacing.is_full(&self.confirms)
     }
@@ -506,7 +496,6 @@ impl ClientSession {
 
     /// Reserves memory for a large body that is arriving. Returns `None`, only if `may_wait`, while
     /// the reservations are used up; the outbox then wakes the protocol to try again.
-    #[doc(hidden)]
     pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
         let waiter = may_wait.then_some(&self.outbox);
         let (incoming, base) = (&self.parts.incoming, &self.base);

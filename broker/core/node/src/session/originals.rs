@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use leveret_amqp10_codec::internal::{converted_headers, mark_converted};
-use leveret_bytes::internal::ClusterFeature;
-use leveret_config::internal::Service;
+use leveret_amqp10_codec::{converted_headers, mark_converted};
+use leveret_bytes::ClusterFeature;
+use leveret_config::Service;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
@@ -20,7 +20,6 @@ pub(super) const UNMARKED_BYTES_MAX: usize = 2048;
 
 impl Base {
     /// Whether every node can store each kind of original that another broker may send.
-    #[doc(hidden)]
     pub fn stores_all_originals(&self) -> bool {
         ClusterFeature::ForeignOriginals.is_on(self)
     }
@@ -28,7 +27,6 @@ impl Base {
 
 impl ClientSession {
     /// Makes the deliveries of a session keep their originals.
-    #[doc(hidden)]
     pub fn deliver_originals(&mut self) {
         self.gets_originals = true;
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::pace::Timings;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;

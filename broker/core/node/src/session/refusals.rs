@@ -30,7 +30,6 @@ pub enum RefusedStep {
 
 /// What the refusals of a run have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct RefusedClient {
     /// The refused step.
     pub step: RefusedStep,
@@ -44,7 +43,6 @@ pub struct RefusedClient {
 
 /// Refusals in a row. A successful login, opening or publish ends the run of its step.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct RefusalRun {
     /// Their number.
     pub count: u64,

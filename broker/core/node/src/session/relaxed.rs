@@ -1,8 +1,7 @@
 //! `relaxed_checks_on_redeclaration`: a client that still declares a classic queue may use the
 //! quorum queue that has replaced it.
 
-use leveret_topology::internal::setting;
-use leveret_topology::{DeclareQueue, QueueType, Topology};
+use leveret_topology::{DeclareQueue, QueueType, Topology, setting};
 
 use super::ClientSession;
 

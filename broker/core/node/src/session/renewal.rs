@@ -152,7 +152,6 @@ impl ClientSession {
     ///
     /// # Errors
     /// See [`RenewalError`].
-    #[doc(hidden)]
     pub fn log_in_again(
         &mut self,
         credentials: &Credentials,

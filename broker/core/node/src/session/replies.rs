@@ -21,7 +21,6 @@ const REPLY_BYTES_MIN: usize = 4 << 10;
 impl ClientSession {
     /// Sends a reply to node `home`. The caller has recorded its confirm, which waits for that
     /// node's answer.
-    #[doc(hidden)]
     pub fn send_reply(
         &mut self,
         home: u64,

@@ -73,13 +73,11 @@ impl Returns {
 impl ClientSession {
     /// Makes each return wait for the confirms of its channel's earlier publishes, for a protocol
     /// whose returns have no sequence number. Otherwise the publish calls [`Encoder::unroutable`].
-    #[doc(hidden)]
     pub fn order_returns(&mut self) {
         self.orders_returns = true;
     }
 
     /// Sends the waiting returns of `channels`, which are closing and get no further confirms.
-    #[doc(hidden)]
     pub fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>, out: &mut dyn Encoder) {
         let (first, last) = channels.into_inner();
         while let Some(publish) = self.returns.first_in((first, 0)..=(last, u64::MAX)) {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_topology::internal::{Budget, Routing};
 use leveret_topology::{
-    Actor, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, check_exclusive_access,
+    Actor, Budget, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, Routing,
+    check_exclusive_access,
 };
 
 use crate::session::principal::Principal;

@@ -9,7 +9,6 @@ use super::Credentials;
 impl Credentials {
     /// Reads a SASL response. Returns `None` for a malformed one at which RabbitMQ closes the
     /// socket.
-    #[doc(hidden)]
     pub fn from_sasl(mechanism: Mechanism, response: &[u8]) -> Option<Credentials> {
         let secret = |user: &[u8], password: &[u8]| match std::str::from_utf8(user) {
             Ok(user) => Credentials::Secret(user.to_owned(), password.to_vec()),

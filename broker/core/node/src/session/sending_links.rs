@@ -9,14 +9,12 @@ use super::ClientSession;
 
 impl ClientSession {
     /// Counts a link among the node's publishers until the result is dropped.
-    #[doc(hidden)]
     pub fn count_sending_link(&self) -> Option<Arc<()>> {
         Some(Arc::clone(&self.info()?.traffic.sending_links))
     }
 
     /// Makes the deletion of a queue wake the connection, and set [`Self::take_lost_target`].
     /// Returns `None` if the queue is gone already.
-    #[doc(hidden)]
     pub fn watch_target(&self, name: &str) -> Option<Arc<QueueInfo>> {
         // The lock keeps a deletion from coming between the lookup and the entry.
         let topology = self.base.topology();
@@ -27,7 +25,6 @@ impl ClientSession {
     }
 
     /// Whether a watched queue was deleted since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn take_lost_target(&self) -> bool {
         let flag = self.info().map(|info| &info.traffic.has_lost_target);

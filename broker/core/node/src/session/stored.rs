@@ -5,11 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
+    Binding, Command, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
     SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
 };
 

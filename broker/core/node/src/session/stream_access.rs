@@ -1,8 +1,9 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
-use leveret_bytes::internal::ClusterFeature;
-use leveret_topology::internal::{Command, Compatibility, SuperStream};
-use leveret_topology::{Actor, Permission, QueueInfo, Refusal, Resource, Topology};
+use leveret_bytes::ClusterFeature;
+use leveret_topology::{
+    Actor, Command, Compatibility, Permission, QueueInfo, Refusal, Resource, SuperStream, Topology,
+};
 
 use super::{ClientSession, Fault, Location};
 
@@ -54,20 +55,17 @@ impl MetadataView<'_> {
 
 impl ClientSession {
     /// Checks that all nodes can store the protocol's messages and offsets.
-    #[doc(hidden)]
     pub fn require_stream_protocol(&self) -> Result<(), Fault> {
         let version = ClusterFeature::StreamProtocol.since();
         Ok(self.base.require_version(version, "the stream protocol")?)
     }
 
     /// The mode that the node follows.
-    #[doc(hidden)]
     pub fn compatibility(&self) -> &'static Compatibility {
         self.base.compatibility()
     }
 
     /// A request that reads the current metadata. `read` must be safe to repeat.
-    #[doc(hidden)]
     pub fn read_metadata<R>(
         &mut self,
         read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
@@ -87,7 +85,6 @@ impl ClientSession {
     }
 
     /// A request that declares one stream of a super stream, after [`SuperStream::check_create`].
-    #[doc(hidden)]
     pub fn declare_partition(&mut self, new: &SuperStream, order: usize) -> Result<Created, Fault> {
         self.await_metadata()?;
         let mut declare = new.streams[order].clone();
@@ -104,7 +101,6 @@ impl ClientSession {
     }
 
     /// A request that completes the super stream.
-    #[doc(hidden)]
     pub fn declare_super_stream(&mut self, new: &SuperStream) -> Result<Created, Fault> {
         self.await_metadata()?;
         if !self.has_proposed() {
@@ -118,14 +114,12 @@ impl ClientSession {
     }
 
     /// A number that changes with the node's metadata.
-    #[doc(hidden)]
     #[inline]
     pub fn metadata_version(&self) -> u64 {
         self.base.topology.version()
     }
 
     /// Makes the deletion of `stream` wake the connection.
-    #[doc(hidden)]
     pub fn watch_stream(&mut self, stream: &QueueInfo) {
         self.base
             .connections()
@@ -135,7 +129,6 @@ impl ClientSession {
     }
 
     /// Whether the node has applied the deletion of `stream`.
-    #[doc(hidden)]
     pub fn is_deleted(&self, stream: &QueueInfo) -> bool {
         self.base.topology().queue_by_id(stream.id).is_none()
     }

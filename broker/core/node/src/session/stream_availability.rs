@@ -8,14 +8,12 @@ use super::ClientSession;
 
 impl ClientSession {
     /// Whether the node is a cluster member. Only then can one stream be unavailable alone.
-    #[doc(hidden)]
     #[inline]
     pub fn is_replicated(&self) -> bool {
         self.parts.queues.is_replicated()
     }
 
     /// Whether the stream with this name exists, and lacks a majority or is stalled.
-    #[doc(hidden)]
     pub fn is_stream_unavailable(&self, name: &str) -> bool {
         let queues = &self.parts.queues;
         self.stream_named(name)
@@ -23,7 +21,6 @@ impl ClientSession {
     }
 
     /// The queue with this name, if the node is a cluster member.
-    #[doc(hidden)]
     pub fn stream_named(&self, name: &str) -> Option<std::sync::Arc<QueueInfo>> {
         if !self.is_replicated() {
             return None;
@@ -35,7 +32,6 @@ impl ClientSession {
     }
 
     /// Whether a stream is unavailable, or an alarm of its replicas would block the connection.
-    #[doc(hidden)]
     pub fn refuses_publishes(&self, stream: &QueueInfo) -> bool {
         let group = self.parts.queues.present_group(stream);
         self.parts.queues.is_group_unavailable(group)
@@ -43,20 +39,17 @@ impl ClientSession {
     }
 
     /// The group that holds a stream now.
-    #[doc(hidden)]
     pub fn group_of_stream(&self, stream: &QueueInfo) -> GroupId {
         self.parts.queues.present_group(stream)
     }
 
     /// Identifies the batch that has waited longest for its commit.
-    #[doc(hidden)]
     pub fn oldest_unconfirmed(&self) -> Option<(GroupId, u64)> {
         self.confirms.oldest_part()
     }
 
     /// Rejects the unconfirmed publishes to unavailable groups, and to the `stalled` one, which
     /// thereby becomes unavailable. Returns whether there were any. They may still be stored.
-    #[doc(hidden)]
     pub fn give_up_publishes(&mut self, stalled: Option<GroupId>) -> bool {
         let (queues, mut has_any) = (&self.parts.queues, false);
         self.confirms.give_up(|part| {

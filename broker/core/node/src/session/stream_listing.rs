@@ -11,7 +11,6 @@ use crate::clients::connections::streams::{ListedPublisher, ListedSubscription};
 
 impl ClientSession {
     /// Lists a publisher until the result is dropped. `reference` is empty if it has no name.
-    #[doc(hidden)]
     pub fn list_stream_publisher(
         &self,
         id: u8,
@@ -28,7 +27,6 @@ impl ClientSession {
 
     /// Lists a subscription until the result is dropped. The caller bounds the size of
     /// `properties`.
-    #[doc(hidden)]
     pub fn list_stream_subscription(
         &self,
         id: u8,
@@ -44,7 +42,6 @@ impl ClientSession {
     }
 
     /// Counts a response code other than OK for the metrics.
-    #[doc(hidden)]
     pub fn count_stream_error(&self, code: u16) {
         let errors = &self.base.connections().streams.errors;
         if let Some(counter) = errors.get(usize::from(code)) {

@@ -6,9 +6,8 @@
 use std::collections::VecDeque;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    Actor, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
+    Actor, Command, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
     check_exclusive_access,
 };
 

@@ -11,11 +11,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_auth::{Login, Protocol, Task};
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
-use leveret_topology::internal::Command;
-use leveret_topology::{Actor, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will};
+use leveret_topology::{
+    Actor, Command, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

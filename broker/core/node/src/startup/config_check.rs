@@ -1,25 +1,25 @@
 //! The checks of a configuration that a node makes while it starts, without starting one.
 
 use leveret_cluster::name::NodeName;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 use std::path::Path;
 
-use leveret_config::internal::Configuration;
-use leveret_topology::internal::{Command, ImportPlan, plan_import};
-use leveret_topology::{ImportOptions, Topology, definitions_text};
+use leveret_config::Config;
+use leveret_topology::{
+    Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
+};
 
 use crate::Rules;
 use crate::base::cluster_config::founders;
 use crate::base::cluster_config::listener::load_inter_node_tls;
-use crate::tools::definitions::ParameterValidator;
-use crate::tools::definitions::files as definition_files;
+use crate::tools::definitions::{ParameterValidator, files as definition_files};
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
 /// inter-node certificates. Changes nothing.
 ///
 /// # Errors
 /// Returns the reason why a node would not start, or could not connect to its peers.
-pub fn check_config(config: &Configuration) -> Result<(), String> {
+pub fn check_config(config: &Config) -> Result<(), String> {
     crate::metadata::restrictions::check_restrictions(config)?;
     if let Some(path) = &config.definitions.path {
         check_definitions(path)?;
@@ -55,7 +55,6 @@ fn check_definitions(path: &Path) -> Result<(), String> {
 
 /// An import of the configured definitions into metadata that exist only in memory.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct DefinitionsTrial {
     /// The reasons why a node would not start.
     pub errors: Vec<String>,
@@ -69,11 +68,7 @@ pub struct DefinitionsTrial {
 
 impl DefinitionsTrial {
     /// Imports the definitions as a starting node does, but continues after a refused object.
-    #[doc(hidden)]
-    pub fn from_configuration(
-        config: &Configuration,
-        validate: ParameterValidator,
-    ) -> DefinitionsTrial {
+    pub fn run(config: &Config, validate: ParameterValidator) -> DefinitionsTrial {
         let mut trial = DefinitionsTrial::default();
         if let Some(path) = &config.definitions.path
             && let Err(error) = trial.import(config, path, validate)
@@ -84,14 +79,13 @@ impl DefinitionsTrial {
     }
 
     /// The mode that fits the tried files, if RabbitMQ 4 exported one of them.
-    #[doc(hidden)]
     pub fn source_mode(&self) -> Option<&'static Compatibility> {
         self.source
     }
 
     fn import(
         &mut self,
-        config: &Configuration,
+        config: &Config,
         path: &Path,
         validate: ParameterValidator,
     ) -> Result<(), String> {
@@ -123,7 +117,7 @@ impl DefinitionsTrial {
             for step in steps {
                 let (command, object) = (&step.command, &step.object);
                 let is_federation = matches!(command, Command::SetParameter(set) if set.component.starts_with("federation-"));
-                match validate(&command.released()).map(|()| apply(command)) {
+                match validate(command).map(|()| apply(command)) {
                     Ok(Ok(())) => {}
                     // The reason can quote a password.
                     Err(_) if is_federation => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
 use crate::Node;
@@ -13,7 +13,7 @@ use crate::startup::member::is_undecodable;
 ///
 /// # Errors
 /// Returns an error if the data can be neither opened nor erased.
-pub fn open_listed(config: &Configuration, memory_bytes: u64) -> Result<Option<Node>, String> {
+pub fn open_listed(config: &Config, memory_bytes: u64) -> Result<Option<Node>, String> {
     let dir = &config.node.data_dir;
     let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
     let is_listed = has_peers && config.cluster.cookie_file.is_some();

@@ -1,7 +1,7 @@
 //! The questions that a start puts to the marker files before it opens the store.
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 use crate::base::data_dir::{DataDirError, join_file, replaced_file};
 
@@ -10,7 +10,7 @@ use crate::base::data_dir::{DataDirError, join_file, replaced_file};
 ///
 /// # Errors
 /// Returns an error if a file cannot be read or removed.
-pub fn apply_join_file(config: &Configuration) -> Result<Vec<NodeAddress>, DataDirError> {
+pub fn apply_join_file(config: &Config) -> Result<Vec<NodeAddress>, DataDirError> {
     join_file::follow(config)
 }
 
@@ -19,6 +19,6 @@ pub fn apply_join_file(config: &Configuration) -> Result<Vec<NodeAddress>, DataD
 ///
 /// # Errors
 /// Returns an error if the data directory cannot be read.
-pub fn may_be_member(config: &Configuration) -> Result<bool, DataDirError> {
+pub fn may_be_member(config: &Config) -> Result<bool, DataDirError> {
     replaced_file::may_have_lost_disk(config)
 }

@@ -15,10 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::{OpenError, Recovered};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_topology::CloseConnection;
-use leveret_topology::internal::Command;
+use leveret_topology::{CloseConnection, Command};
 
 use crate::{Node, StartError, StartReport};
 
@@ -27,7 +26,7 @@ use crate::{Node, StartError, StartReport};
 /// # Errors
 /// The store cannot be opened or is inconsistent, or the definitions cannot be imported.
 pub fn start_standalone(
-    config: Configuration,
+    config: Config,
     memory_bytes: u64,
     disk: Arc<dyn Disk>,
     validator: crate::tools::definitions::ParameterValidator,
@@ -45,17 +44,26 @@ pub fn start_standalone(
     Ok((node, report))
 }
 
+/// Starts a standalone node on `disk`, with 1 GiB of memory.
+#[cfg(test)]
+pub(crate) fn start_test_node(
+    config: Config,
+    disk: Arc<dyn Disk>,
+) -> Result<(Node, StartReport), StartError> {
+    start_standalone(config, 1 << 30, disk, leveret_client::link::check_import)
+}
+
 impl Node {
     /// Opens the store of a cluster member. The caller starts the replicated groups.
     pub(crate) fn open_member_store(
-        config: Configuration,
+        config: Config,
         memory_bytes: u64,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
         Self::open_on(config, memory_bytes, Arc::new(RealDisk), true)
     }
 
     pub(crate) fn open_on(
-        config: Configuration,
+        config: Config,
         memory_bytes: u64,
         disk: Arc<dyn Disk>,
         clustered: bool,

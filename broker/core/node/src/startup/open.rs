@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use leveret_cluster::version::NEWEST;
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
-use leveret_queue::internal::BoundLog;
-use leveret_queue::{Effects, Machine};
-use leveret_replication::BodyStore;
-use leveret_replication::internal::Tenants;
+use leveret_queue::{BoundLog, Effects, Machine};
+use leveret_replication::{BodyStore, Tenants};
 use leveret_storage::disk::Disk;
 use tokio::sync::Notify;
 
@@ -17,6 +15,7 @@ use crate::base::alarms::Blocker;
 use crate::base::clock::Clock;
 use crate::base::event_backlog::Events;
 use crate::base::long_work::LongWork;
+use crate::base::scaling;
 use crate::base::topology::log::{Metadata, Replayed};
 use crate::base::topology::{SharedTopology, settings};
 use crate::maintenance::transient;
@@ -24,7 +23,7 @@ use crate::queues::local::QueueGroup;
 use crate::recovery::journal_replay::Recovery;
 use crate::recovery::local_damage::ledger::has_losses;
 use crate::replicas::mode::Mode;
-use crate::{Alarms, Base, StartError, StartReport, Stop, base::scaling, default_name};
+use crate::{Alarms, Base, StartError, StartReport, Stop, default_name};
 
 /// The recovered content of a data directory.
 pub(super) struct Opened {
@@ -38,7 +37,7 @@ pub(super) struct Opened {
 }
 
 pub(super) fn open(
-    config: Configuration,
+    config: Config,
     memory_bytes: u64,
     disk: &Arc<dyn Disk>,
     clustered: bool,
@@ -177,7 +176,6 @@ pub(super) fn open(
     let mode = Mode::new(&store);
     let peers = Arc::<Mode>::downgrade(&mode);
     let base = Arc::new(Base {
-        released_config: Default::default(),
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
         inter_node_addresses: Default::default(),
         audit: crate::admin::audit::open(&name, &config, &store),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_calls::internal::{
+use leveret_calls::{
     Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, TroublesAnswer,
 };
 use leveret_topology::{Name, NodeInfo};

@@ -33,10 +33,4 @@ impl TracePoll {
             page: node.tracing().page(after),
         }
     }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `execute`")]
-    pub fn here(&self, node: &Node) -> NodeEvents {
-        self.execute(node)
-    }
 }

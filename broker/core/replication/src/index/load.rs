@@ -20,7 +20,6 @@ use crate::leader::replica_bytes;
 
 /// Why the state of a queue group cannot be restored.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoadError {
     /// An index file is missing, damaged or unreadable.
     #[error("{0}. Run `leveret check`")]

@@ -22,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, LogStore};
 use leveret_queue::checkpoint::{BlockAddress, Format, Load};
 use leveret_queue::{Block, BlockFile, EntryError, QueueState};

@@ -8,8 +8,7 @@
 //! of its last run of departures, so uncommitted ones before that run can count twice.
 
 use leveret_queue::account::{Account, Reason, Tally};
-use leveret_queue::internal::Totals;
-use leveret_queue::{Machine, QueueId, QueueRef, Replica};
+use leveret_queue::{Machine, QueueId, QueueRef, Replica, Totals};
 use rustc_hash::FxHashMap;
 
 use super::ReplicatedGroup;
@@ -105,7 +104,6 @@ impl PastAccounts {
 
 impl ReplicatedGroup {
     /// The work of the group's queues, over all the times that this node has led it.
-    #[doc(hidden)]
     pub fn totals(&self) -> Totals {
         let state = self.state.lock();
         let mut totals = state.accounts.totals.clone();

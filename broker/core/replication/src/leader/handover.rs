@@ -7,7 +7,7 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_host::Age;
 use leveret_queue::{ConsumerSlot, QueueId};
 use rustc_hash::FxHashMap;
@@ -23,7 +23,6 @@ const SLICE_QUEUES: usize = 512;
 
 impl BodyStore {
     /// Whether the node's logs and checkpoints may have the notes of queues.
-    #[doc(hidden)]
     pub fn keeps_notes(&self) -> bool {
         self.index()
             .store()
@@ -64,7 +63,6 @@ impl LeaderState {
 
 impl ReplicatedGroup {
     /// Makes a frozen leader of `term` start a new era, because no other node has taken over.
-    #[doc(hidden)]
     pub fn cancel_handover(&self, term: u64) {
         let is_frozen = |leading: &LeaderState| leading.is_frozen && leading.epoch.term == term;
         if self.state.lock().leading.as_deref().is_some_and(is_frozen) {
@@ -74,7 +72,6 @@ impl ReplicatedGroup {
 
     /// Freezes the group's leader, which may be replaced once the result is drained. Returns `None`
     /// if this node does not lead.
-    #[doc(hidden)]
     pub fn begin_handover(&self) -> Option<DeliveryPause> {
         if !self.store.keeps_notes() {
             return DeliveryPause::begin(self);
@@ -153,7 +150,6 @@ impl ReplicatedGroup {
 
     /// Makes a [`DeadLetterPause`] wait for a dead letter of this group until the result is dropped,
     /// even if its source is deleted meanwhile.
-    #[doc(hidden)]
     pub fn count_unrouted_letter(&self) -> Arc<()> {
         Arc::clone(&self.unrouted_letters)
     }

@@ -11,7 +11,7 @@ use crate::protocol::{FromLeader, SessionId};
 use crate::session::Leader;
 
 /// The services that a group needs from its node.
-pub trait LeaderHost: Send + Sync {
+pub trait GroupHost: Send + Sync {
     /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
     /// stops leading.
     fn propose(&self, group: GroupId, term: u64, payload: Bytes);

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use leveret_queue::internal::{MemberLink, Membership};
-use leveret_queue::{ConsumerSlot, Delivery, Limiter, Link, QueueId, Standing, Waiter};
+use leveret_queue::{
+    ConsumerSlot, Delivery, Limiter, Link, MemberLink, Membership, QueueId, Standing, Waiter,
+};
 use parking_lot::Mutex;
 
 use super::LeaderEpoch;

@@ -55,7 +55,6 @@ mod views;
 mod window;
 
 pub use self::change::PendingChange;
-pub use crate::compat::leader::GroupHost;
 pub use handover::{DeadLetterPause, DeliveryPause};
 pub use lookup::{Lookup, LookupState};
 pub use pending_delete::DeleteStep;
@@ -74,7 +73,7 @@ use parking_lot::Mutex;
 use self::accounts::PastAccounts;
 use self::actions::{Action, SharedActions};
 pub(crate) use self::checkpoint::replica_bytes;
-use self::host::LeaderHost;
+use self::host::GroupHost;
 use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
 use self::state::LeaderState;
@@ -152,7 +151,7 @@ pub struct ReplicatedGroup {
     pumping: Mutex<()>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
-    host: Arc<dyn LeaderHost>,
+    host: Arc<dyn GroupHost>,
     next_timer_ms: AtomicU64,
     term: AtomicU64,
     era: AtomicU64,
@@ -185,13 +184,12 @@ impl std::fmt::Debug for ReplicatedGroup {
 
 impl ReplicatedGroup {
     /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
-    #[doc(hidden)]
-    pub fn with_host(
+    pub fn new(
         id: GroupId,
         node: u64,
         replica: Replica,
         store: Arc<BodyStore>,
-        host: Arc<dyn LeaderHost>,
+        host: Arc<dyn GroupHost>,
     ) -> ReplicatedGroup {
         store.reader.set_replicated();
         ReplicatedGroup {

@@ -212,7 +212,6 @@ impl ReplicatedGroup {
     }
 
     /// Like [`Self::prepare_delete`], but a pinned queue is not deleted for being unused.
-    #[doc(hidden)]
     pub fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
         let is_removed = guard.removed.contains(id);

@@ -107,9 +107,8 @@ impl ReplicatedGroup {
     }
 
     /// Answers the reads that waited for
-    /// [`LeaderHost::confirm_leadership`](super::host::LeaderHost::confirm_leadership), and begins
+    /// [`GroupHost::confirm_leadership`](super::host::GroupHost::confirm_leadership), and begins
     /// the next round.
-    #[doc(hidden)]
     pub fn leadership_confirmed(&self, leader: Leader, now_ms: u64) {
         let mut guard = self.state.lock_for("deliver");
         let is_current = |leading: &&mut LeaderState| self.leader_of(leading.epoch) == leader;

@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU64;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_queue::{QueueId, Replica};
 use rustc_hash::FxHashSet;
 

@@ -28,8 +28,7 @@ fn settled_bytes(msg: &ToLeader) -> usize {
 
 impl ReplicatedGroup {
     /// Handles a message that a local or remote session addressed to `leader`.
-    #[doc(hidden)]
-    pub fn handle_message(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
+    pub fn receive(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
         let bytes = match &msg {
             ToLeader::Batch { content, .. } => content.encoded_len(),
             _ => 0,

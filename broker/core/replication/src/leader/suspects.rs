@@ -75,7 +75,6 @@ impl Suspects {
 impl ReplicatedGroup {
     /// Stops the deliveries to a suspect. Its consumers keep their messages until it reattaches, or
     /// until [`ReplicatedGroup::node_down`].
-    #[doc(hidden)]
     pub fn suspend_node(&self, node: u64, now_ms: u64) {
         let mut guard = self.state.lock_for("requeue");
         if let Some(leading) = guard.leading.as_deref_mut() {

@@ -59,7 +59,6 @@ impl ReplicatedGroup {
 
     /// The first run of a stream that ends after `seq`, in this node's replica. It never waits
     /// for the disk.
-    #[doc(hidden)]
     pub fn run_after(&self, stream: QueueId, seq: Seq) -> Option<Run> {
         let state = self.state.lock();
         state
@@ -71,7 +70,6 @@ impl ReplicatedGroup {
     }
 
     /// The number of a stream's newest message in this node's replica.
-    #[doc(hidden)]
     pub fn last_seq(&self, stream: QueueId) -> Option<Seq> {
         let state = self.state.lock();
         Some(state.replica.queue(stream)?.levels.first()?.last()?.end() - 1)

@@ -26,7 +26,6 @@ const BATCH: u8 = 2;
 
 /// A command in an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EncodedCommand<'a> {
     /// The command's number in its session.
     pub number: u64,

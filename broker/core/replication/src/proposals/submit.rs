@@ -1,19 +1,17 @@
 //! Submits metadata commands.
 
-use leveret_topology::internal::Command;
+use leveret_topology::Command;
 
 use super::{OnOutcome, Proposals, StillWanted};
 
 impl Proposals {
     /// Proposes a command. The callback runs on whichever thread learns the outcome.
-    #[doc(hidden)]
     pub fn submit(&self, command: &Command, on_done: OnOutcome) {
         self.submit_while(command, Box::new(|| true), on_done);
     }
 
     /// Like [`Proposals::submit`], but a new leader gets a no-op instead if `wanted` returns
     /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
-    #[doc(hidden)]
     pub fn submit_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
         self.enqueue(vec![(command.encode(), (wanted, on_done))]);
     }
@@ -23,7 +21,6 @@ impl Proposals {
     ///
     /// `callbacks` is called for each proposed command in turn, and returns the arguments of
     /// [`Proposals::submit_while`]. The outcomes may be reported by several threads, in any order.
-    #[doc(hidden)]
     pub fn submit_chain(
         &self,
         commands: &[&Command],
@@ -34,7 +31,6 @@ impl Proposals {
 
     /// Proposes a command to the current metadata leader only. For decisions that this node makes
     /// as a leader: if one still holds after a leader change, it is made again.
-    #[doc(hidden)]
     pub fn submit_once(&self, command: &Command, on_done: OnOutcome) {
         self.submit_while(command, Box::new(|| false), on_done);
     }

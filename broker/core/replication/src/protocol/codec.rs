@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_bytes::{ByteReader, Invalid};
-use leveret_queue::internal::SettledRange;
-use leveret_queue::{DeadReason, EntryBuf, Message, QueueId, Seq, Settle, Standing, Start};
+use leveret_queue::{
+    DeadReason, EntryBuf, Message, QueueId, Seq, Settle, SettledRange, Standing, Start,
+};
 
 use super::overloads::is_mover;
 use super::{Attach, ConsumerKey, InitialCredit, Item, Malformed, SettleMode, Settlement};

@@ -2,8 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use leveret_queue::internal::{Membership, StreamAnswer};
-use leveret_queue::{Message, Seq, Standing};
+use leveret_queue::{Membership, Message, Seq, Standing, StreamAnswer};
 
 use super::ConsumerKey;
 #[cfg(doc)]

@@ -7,8 +7,7 @@
 //! mode or the event therefore ignores it.
 
 use bytes::Bytes;
-use leveret_queue::internal::SettledRange;
-use leveret_queue::{QueueId, Settle};
+use leveret_queue::{QueueId, Settle, SettledRange};
 
 use super::{
     Annotations, BatchContent, ConsumerEvent, ConsumerKey, InitialCredit, RefusedPublishes,

@@ -9,9 +9,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use leveret_queue::entry::WeakMessage;
-use leveret_queue::internal::has_copies;
 use leveret_queue::memory::{Area, Charge};
-use leveret_queue::{EntryBuf, Message};
+use leveret_queue::{EntryBuf, Message, has_copies};
 use parking_lot::Mutex;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 

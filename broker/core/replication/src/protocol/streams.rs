@@ -1,6 +1,6 @@
 //! The encoding of the queries to a stream, their answers, and the members of consumer groups.
 
-use leveret_queue::internal::{
+use leveret_queue::{
     COUNTED_OFFSETS_MAX, GroupRole, Membership, REFERENCE_BYTES_MAX, StreamAnswer, StreamQuery,
     StreamStats, StreamTracking,
 };

@@ -8,8 +8,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use leveret_queue::internal::{SettleCause, SettledRange};
-use leveret_queue::{DeadReason, Message, Settle, Standing, Start};
+use leveret_queue::{DeadReason, Message, Settle, SettleCause, SettledRange, Standing, Start};
 
 use super::packed::{Packer, Packing, Unpacker};
 use super::*;
@@ -293,7 +292,7 @@ fn reports_of_lost_deliveries_decode_as_they_were_encoded() {
 
 #[test]
 fn stream_messages_decode_as_they_were_encoded() {
-    use leveret_queue::internal::{GroupRole, Membership, StreamAnswer, StreamQuery};
+    use leveret_queue::{GroupRole, Membership, StreamAnswer, StreamQuery};
     let (request, key, queue) = (2, 7, 9);
     let query = StreamQuery::StoreOffset("reader".into(), 5);
     for msg in [

@@ -1,8 +1,9 @@
 //! The messages that a session sends to its leader.
 
 use bytes::Bytes;
-use leveret_queue::internal::{Membership, SettledRange, StreamQuery};
-use leveret_queue::{DeadReason, QueueId, Seq, Settle, Standing, Start};
+use leveret_queue::{
+    DeadReason, Membership, QueueId, Seq, Settle, SettledRange, Standing, Start, StreamQuery,
+};
 
 use super::ConsumerKey;
 #[cfg(doc)]

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::read_chunks;
-use leveret_queue::{Location, Message, QueueId, Run, Seq};
+use leveret_queue::{Location, Message, QueueId, Run, Seq, read_chunks};
 use leveret_storage::{Journal, RecordHeader};
 
 use super::piece::{SHORT_RECORD_BYTES, Wanted};
@@ -85,14 +84,12 @@ impl BlockRequest {
 
 impl BodyStore {
     /// Reads a block from the page cache. Returns `None` if that needs [`BodyStore::load_block`].
-    #[doc(hidden)]
     pub fn cached_block(&self, request: &BlockRequest) -> Option<Block> {
         request.read(self.journal(), false)
     }
 
     /// Like [`BodyStore::cached_block`], but on a reader thread. The thread sets `is_claimed`. If
     /// that is already set, it reads nothing and does not call `done`.
-    #[doc(hidden)]
     pub fn load_cached_block(
         &self,
         request: BlockRequest,
@@ -109,7 +106,6 @@ impl BodyStore {
     }
 
     /// Reads a block on a reader thread. `done` gets `None` if the first message is unreadable.
-    #[doc(hidden)]
     pub fn load_block(
         &self,
         request: BlockRequest,
@@ -122,7 +118,6 @@ impl BodyStore {
 
     /// Makes a reader thread bring `bytes` of the journal into the page cache. They continue in the
     /// following segments.
-    #[doc(hidden)]
     pub fn prefetch(&self, from: Location, skipped_bytes: u64, bytes: u64) {
         let journal = Arc::clone(self.journal());
         self.reader.spawn_read(Box::new(move || {

@@ -3,8 +3,9 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leveret_queue::internal::{MemberLink, SettleCause};
-use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
+use leveret_queue::{
+    ConsumerSpec, MemberLink, QueueId, Seq, SettleCause, Standing, Start, Tags, Turn,
+};
 
 use super::CONSUMER_CREDIT_BYTES;
 use crate::protocol::{Attach, ConsumerEvent, ConsumerKey, InitialCredit, Item, ToLeader};

@@ -74,21 +74,18 @@ impl Verification {
 
 impl Session {
     /// Whether [`Session::unacked_seq`] is right about which messages the consumers hold.
-    #[doc(hidden)]
     #[inline]
     pub fn has_lease(&self, now_ms: u64) -> bool {
         !self.has_lease_expired(now_ms) && self.validity.is_verified()
     }
 
     /// Whether other consumers may have got the messages of this session's consumers by now.
-    #[doc(hidden)]
     #[inline]
     pub fn has_lease_expired(&self, now_ms: u64) -> bool {
         now_ms >= self.validity.until_ms.load(Ordering::Acquire)
     }
 
     /// Completes `reply` once the lease is valid.
-    #[doc(hidden)]
     pub fn await_lease(&self, reply: Arc<dyn Reply>) {
         let mut inner = self.inner.lock();
         inner.verification.waiting.push(reply);
@@ -97,7 +94,6 @@ impl Session {
     }
 
     /// Extends the lease, or sends a probe. The node calls this when a peer has answered a poll.
-    #[doc(hidden)]
     pub fn renew_lease(&self) {
         let mut inner = self.inner.lock();
         let is_wanted = |reply: &Arc<dyn Reply>| Arc::strong_count(reply) > 1;

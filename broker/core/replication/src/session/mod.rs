@@ -39,10 +39,9 @@ use std::time::Instant;
 
 use crate::{QueueReply, Reply};
 use leveret_cluster::{GroupId, Notify};
-use leveret_queue::internal::MemberLink;
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, QueueId, Seq,
-    SettleRange, Tags,
+    ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, MemberLink,
+    QueueId, Seq, SettleRange, Tags,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -51,9 +50,8 @@ pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
 use self::forwarding::{Forwarding, Split};
 use self::state::{Batch, SessionState};
-use self::transport::SessionTransport;
+use self::transport::Transport;
 use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
-pub use crate::compat::session::Transport;
 use crate::protocol::overloads::key_generation;
 pub use crate::protocol::overloads::{EARLY_ACKS, OUTCOME_UNKNOWN};
 
@@ -101,7 +99,7 @@ pub struct Session {
     /// The queues whose bulk publishers the leader has paused, each with the end of its pause.
     paused: Mutex<Vec<(QueueId, Instant)>>,
     forwarding: Arc<Forwarding>,
-    transport: Arc<dyn SessionTransport>,
+    transport: Arc<dyn Transport>,
 }
 
 impl std::fmt::Debug for Session {
@@ -112,12 +110,7 @@ impl std::fmt::Debug for Session {
 
 impl Session {
     /// Creates a session that has no leader yet.
-    #[doc(hidden)]
-    pub fn with_transport(
-        id: SessionId,
-        group: GroupId,
-        transport: Arc<dyn SessionTransport>,
-    ) -> Self {
+    pub fn new(id: SessionId, group: GroupId, transport: Arc<dyn Transport>) -> Self {
         Session {
             id,
             group,
@@ -404,7 +397,6 @@ impl Session {
 
     /// Tells the leader, and each later one, that a consumer has exceeded `timeout_ms`, or with
     /// `None` that its client has responded.
-    #[doc(hidden)]
     pub fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
         self.with_holder(slot.key(), |session, mut inner| {
             let key = slot.key();

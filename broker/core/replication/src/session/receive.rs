@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering;
 use crate::QueueReply;
 use crate::reply::Recipient;
 use leveret_cluster::Notify;
-use leveret_queue::internal::SettleCause;
-use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
+use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq, SettleCause};
 use parking_lot::MutexGuard;
 
 use super::consumer::{Consumer, State, Unacked};
@@ -44,8 +43,7 @@ impl Session {
     }
 
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
-    #[doc(hidden)]
-    pub fn handle_message(&self, from: Leader, msg: FromLeader) {
+    pub fn receive(&self, from: Leader, msg: FromLeader) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
             return;

@@ -10,7 +10,6 @@ use crate::reply::{Recipient, Reply};
 
 impl Session {
     /// `basic.get`. The passive consumer `holder` holds the message until it is settled.
-    #[doc(hidden)]
     pub fn fetch(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>) {
         self.request(reply, |request| ToLeader::Get {
             request,
@@ -20,7 +19,6 @@ impl Session {
     }
 
     /// Asks how many messages a consumer could get. Any reply but counts means none.
-    #[doc(hidden)]
     pub fn backlog(&self, queue: QueueId, slot: ConsumerSlot, reply: &Arc<impl Reply>) {
         self.request(reply, |request| ToLeader::Backlog {
             request,

@@ -7,10 +7,9 @@ use std::sync::Arc;
 use crate::reply::Recipient;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
-use leveret_queue::internal::{SettleCause, SettledRange};
 use leveret_queue::{
-    ConsumerSlot, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
-    UnackedRange, Waiter,
+    ConsumerSlot, EntryBuf, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleCause,
+    SettleRange, SettledRange, UnackedRange, Waiter,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 

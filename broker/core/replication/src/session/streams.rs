@@ -3,8 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_queue::internal::{MemberLink, StreamQuery};
-use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId, Seq, Start};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, MemberLink, QueueId, Seq, Start, StreamQuery};
 
 use super::Session;
 use crate::protocol::ToLeader;
@@ -12,7 +11,6 @@ use crate::reply::{Recipient, Reply, StreamReply};
 
 impl Session {
     /// Sends a request to a stream. It follows the session's earlier batches.
-    #[doc(hidden)]
     pub fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl StreamReply>) {
         let reply = Recipient::Stream(reply.clone());
         self.request(reply, |request| ToLeader::StreamQuery {
@@ -23,7 +21,6 @@ impl Session {
     }
 
     /// Like [`Session::attach`], for a member of a stream's consumer group.
-    #[doc(hidden)]
     pub fn attach_member(
         &self,
         queue: QueueId,
@@ -35,7 +32,6 @@ impl Session {
     }
 
     /// Tells the leader that a consumer has read these messages from this node's replica.
-    #[doc(hidden)]
     pub fn skip_replayed(&self, slot: ConsumerSlot, seqs: Range<Seq>) {
         let key = slot.key();
         self.with_holder(key, |session, mut inner| {
@@ -50,7 +46,6 @@ impl Session {
     }
 
     /// Tells the leader that a deactivating member of a consumer group has stopped reading.
-    #[doc(hidden)]
     pub fn end_deactivation(&self, slot: ConsumerSlot) {
         self.with_holder(slot.key(), |session, mut inner| {
             inner.send(ToLeader::Deactivated { key: slot.key() });

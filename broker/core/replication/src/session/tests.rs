@@ -3,8 +3,9 @@
 use std::sync::{OnceLock, Weak};
 
 use leveret_queue::entry::EntryReader;
-use leveret_queue::internal::NamedPublish;
-use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange, Waiter};
+use leveret_queue::{
+    EntryBuf, Message, NamedPublish, NewMessage, Settle, Start, UnackedRange, Waiter,
+};
 
 use super::credit::CREDIT_MIN_BYTES;
 use super::lease::LeasePeriod;
@@ -79,7 +80,7 @@ struct Sent {
     now_ms: AtomicU64,
 }
 
-impl SessionTransport for Sent {
+impl Transport for Sent {
     fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
         *self.period.lock()
     }
@@ -127,7 +128,7 @@ fn without_leader() -> (Session, Arc<Sent>) {
         node: 2,
         incarnation: 1,
     };
-    (Session::with_transport(me, 256, sent.clone()), sent)
+    (Session::new(me, 256, sent.clone()), sent)
 }
 
 fn with_leader() -> (Session, Arc<Sent>) {
@@ -176,7 +177,7 @@ fn consumes(session: &Session, sent: &Sent, limiter: Option<Arc<Limiter>>) -> Co
 fn consumes_as(session: &Session, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
     let reply = Slot::new();
     session.attach(QUEUE, spec, false, &reply);
-    session.handle_message(LEADER, attached(sent, None));
+    session.receive(LEADER, attached(sent, None));
     match reply.get() {
         Some(QueueReply::Attached(Some(slot))) => slot,
         other => panic!("{other:?}"),
@@ -211,7 +212,7 @@ fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), by
         message: message(bytes),
     };
     let items = vec![(slot.key(), item)];
-    session.handle_message(LEADER, FromLeader::Deliver { items });
+    session.receive(LEADER, FromLeader::Deliver { items });
 }
 
 fn ack(slot: ConsumerSlot, first: u64) -> SettleRange {
@@ -380,7 +381,7 @@ fn reply_to_a_request_from_before_a_reconnect_is_ignored() {
     session.fetch(QUEUE, None, &reply);
     let first = sent.asked();
     reconnect(&session);
-    let answer = |request| session.handle_message(LEADER, FromLeader::Empty { request });
+    let answer = |request| session.receive(LEADER, FromLeader::Empty { request });
     answer(first);
     assert!(!reply.is_answered());
     answer(sent.asked());
@@ -435,7 +436,7 @@ fn cancelled_consumer_is_released_after_settling_a_lost_message() {
     session.cancel(slot, &Slot::new());
     reconnect(&session);
     let numbers = vec![None];
-    session.handle_message(LEADER, FromLeader::Renumbered { key, numbers });
+    session.receive(LEADER, FromLeader::Renumbered { key, numbers });
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
     assert_eq!(
         sent.messages.lock().last(),
@@ -482,7 +483,7 @@ fn stream_consumer_reattaches_after_its_last_message() {
         claims.map(|claim| claim.attach.start).collect::<Vec<_>>()
     };
     assert!(claimed().is_empty(), "it is asked for again");
-    session.handle_message(LEADER, attached(&sent, Some(8)));
+    session.receive(LEADER, attached(&sent, Some(8)));
     assert_eq!(claimed(), [Some(Start::After(7))]);
     let Some(QueueReply::Attached(Some(slot))) = reply.get() else {
         panic!("it is not attached");
@@ -507,7 +508,7 @@ fn prefetch_window_is_reported_as_full_once_its_grants_are_used() {
     let [first, second] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
     let last = || sent.messages.lock().last().cloned();
     for slot in [first, second] {
-        session.handle_message(LEADER, FromLeader::SlotsWanted { key: slot.key() });
+        session.receive(LEADER, FromLeader::SlotsWanted { key: slot.key() });
         let (key, slots) = (first.key(), 1);
         assert_eq!(last(), Some(ToLeader::Grant { key, slots }));
     }
@@ -527,14 +528,14 @@ fn unusable_prefetch_slots_go_to_waiting_consumers() {
         let window = Arc::new(Limiter::new(1));
         let [gone, waits] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
         for slot in [gone, waits] {
-            session.handle_message(LEADER, FromLeader::SlotsWanted { key: slot.key() });
+            session.receive(LEADER, FromLeader::SlotsWanted { key: slot.key() });
         }
         assert!(sent.woken.lock().is_empty());
         let msg = match queue_is_gone {
             true => FromLeader::Cancelled { key: gone.key() },
             false => FromLeader::NotLeading,
         };
-        session.handle_message(LEADER, msg);
+        session.receive(LEADER, msg);
         let woken = sent
             .woken
             .lock()
@@ -564,7 +565,7 @@ fn acks_are_delayed_unless_the_prefetch_window_fills() {
                     last,
                     refused,
                 };
-                session.handle_message(LEADER, committed);
+                session.receive(LEADER, committed);
             }
             delivers(&session, slot, (number, number), 10);
             let batch = session.submit_for_client(None, &[ack(slot, number)], None, None, false);
@@ -584,7 +585,7 @@ struct Busy {
     sent: AtomicU64,
 }
 
-impl SessionTransport for Busy {
+impl Transport for Busy {
     fn send(&self, _: Leader, _: GroupId, _: SessionId, _: ToLeader) {
         let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
         let session = self.session.get().and_then(Weak::upgrade);
@@ -608,7 +609,7 @@ fn sending_thread_hands_over_after_its_limit() {
         node: 2,
         incarnation: 1,
     };
-    let session = Arc::new(Session::with_transport(me, 256, busy.clone()));
+    let session = Arc::new(Session::new(me, 256, busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
     set.expect("the only one");
@@ -647,7 +648,7 @@ fn lease_after_a_gap_needs_the_answer_to_a_probe_of_the_same_period() {
     let (session, sent) = with_leader();
     let answer = || {
         let request = sent.asked();
-        session.handle_message(LEADER, FromLeader::Empty { request });
+        session.receive(LEADER, FromLeader::Empty { request });
     };
     begin_period(&sent, 1000);
     consumes(&session, &sent, None);

@@ -12,7 +12,7 @@ use crate::protocol::{SessionId, ToLeader};
 /// Carries a session's messages to its leader. Messages arrive in call order, except that credit
 /// and early acks may change places with batches. After a loss, the session
 /// is soon told to reattach.
-pub trait SessionTransport: Send + Sync {
+pub trait Transport: Send + Sync {
     /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
     /// matters.
     fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
@@ -34,7 +34,7 @@ pub trait SessionTransport: Send + Sync {
     fn lease_period(&self, _node: u64) -> Option<LeasePeriod> {
         None
     }
-    /// The clock of [`SessionTransport::lease_period`].
+    /// The clock of [`Transport::lease_period`].
     fn now_ms(&self) -> u64 {
         0
     }

@@ -20,8 +20,7 @@ use leveret_protocol::method::{
     ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
 };
 use leveret_protocol::{FieldTable, Method, ReplyCode, ShortStr};
-use leveret_topology::internal::setting;
-use leveret_topology::{ExchangeInfo, ExchangePlugin};
+use leveret_topology::{ExchangeInfo, ExchangePlugin, setting};
 
 use super::bindings::{Bound, Route};
 use crate::link::{Link, find};

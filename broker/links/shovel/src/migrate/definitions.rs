@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_topology::internal::{PluginType, setting};
-use leveret_topology::{ExchangeType, takes_queue_argument};
+use leveret_topology::{ExchangeType, PluginType, setting, takes_queue_argument};
 use serde_json::{Map, Value};
 
 use super::http::{Http, quote};
@@ -85,7 +84,7 @@ impl Definitions {
         let mut kept = Vec::new();
         for exchange in items(&mut value, "exchanges") {
             let name = key(&exchange, "name");
-            if name.1 == leveret_topology::internal::PIN_EXCHANGE {
+            if name.1 == leveret_topology::PIN_EXCHANGE {
                 gone.insert(("exchange", name));
                 continue;
             }

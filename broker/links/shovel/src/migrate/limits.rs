@@ -1,6 +1,6 @@
 //! Checks that a queue at the destination can take a backlog without dropping messages.
 
-use leveret_topology::internal::setting::{self, Setting};
+use leveret_topology::setting::{self, Setting};
 use serde_json::Value;
 
 use super::count;

@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;

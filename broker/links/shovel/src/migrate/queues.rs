@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use leveret_topology::internal::setting;
+use leveret_topology::setting;
 use serde_json::Value;
 
 use super::http::{Http, in_vhost};

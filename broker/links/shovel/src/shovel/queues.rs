@@ -4,7 +4,7 @@ use leveret_client::amqp::uri::VHOST;
 use leveret_client::amqp::{Client, Closed, short};
 use leveret_protocol::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
-use leveret_topology::internal::setting;
+use leveret_topology::setting;
 
 use super::Shovel;
 use crate::connect::Connector;

@@ -13,7 +13,6 @@ impl<W: Watch> Transfer<'_, W> {
     ///
     /// # Errors
     /// See [`Failure`].
-    #[doc(hidden)]
     pub async fn wind_down(mut self) -> Result<(), Failure> {
         self.stop_taking();
         while self.awaits_confirms() || !self.destination.is_written() {

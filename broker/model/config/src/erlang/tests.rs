@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::translate::{elements, pair};
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::files::Settings;
 use crate::keys::{Effect, KeySpec, all, find};
 use crate::kind::Kind;
@@ -72,14 +72,14 @@ fn rows() -> impl Iterator<Item = Row> {
 }
 
 /// Loads `lines` and then what `add` adds. The result omits how the settings were written.
-fn load(lines: &[&str], add: impl FnOnce(&mut Settings)) -> Result<Configuration, String> {
+fn load(lines: &[&str], add: impl FnOnce(&mut Settings)) -> Result<Config, String> {
     let mut settings = Settings::text_only();
     let text = lines.join("\n").replace("; ", "\n");
     settings.add_text(&text, Path::new("rabbitmq.conf"), 0);
     add(&mut settings);
     settings.has_log_parameter = false;
     let config = crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())?;
-    Ok(Configuration {
+    Ok(Config {
         given: Vec::new(),
         origins: Vec::new(),
         ignored: Vec::new(),

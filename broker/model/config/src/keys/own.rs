@@ -1,6 +1,6 @@
 //! Keys that RabbitMQ does not have.
 
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 
 use super::KeySpec;
 use super::net::TIME_MS_MAX;

@@ -1,6 +1,6 @@
 //! Password rules, limits on the number of objects, and the defaults of new virtual hosts.
 
-use leveret_topology::internal::setting;
+use leveret_topology::setting;
 
 use super::KeySpec;
 use crate::draft::Draft;

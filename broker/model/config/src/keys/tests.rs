@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::configuration::Configuration;
+use crate::configuration::Config;
 use crate::reader::Key;
 
 /// Keys that only modify another key.
@@ -107,11 +107,11 @@ fn every_key_survives_the_conversion_to_the_released_type_and_back() {
             let text =
                 format!("leveret.compatibility = rabbitmq-4\nauth_backends.1 = oauth2\n{line}");
             // Some keys are refused without another one.
-            if let Ok(mut config) = Configuration::from_text(&text, "test") {
+            if let Ok(mut config) = Config::from_text(&text, "test") {
                 config.origins.clear();
                 config.warnings.clear();
                 assert!(
-                    Configuration::from_released(&config.to_released()) == config,
+                    Config::from_released(&config.to_released()) == config,
                     "{line}"
                 );
                 compared += 1;

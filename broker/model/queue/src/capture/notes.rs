@@ -10,7 +10,6 @@ impl QueueCapture {
     /// The keys of the messages that have left a queue, each with its scope and the queue time at
     /// which it expires. The keys of one scope are consecutive, and the oldest is first. A stream
     /// has none.
-    #[doc(hidden)]
     pub fn consumed_keys(&self) -> impl Iterator<Item = (Scope, Key, u64)> {
         let mut live: Vec<Range<Seq>> = Vec::new();
         let has_keys = !self.is_stream && self.keys.lasting().next().is_some();
@@ -32,7 +31,6 @@ impl QueueCapture {
     }
 
     /// The tokens of a queue's delivery rates, in pieces of at most 64 KiB. Most queues have none.
-    #[doc(hidden)]
     pub fn rates(&self) -> &[Vec<u8>] {
         &self.rates
     }

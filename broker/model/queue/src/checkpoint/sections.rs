@@ -22,7 +22,6 @@ const HEADER_BYTES: usize = 12;
 
 /// The decoded sections. A missing one leaves its field empty.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Sections {
     /// The deduplication keys.
     pub keys: SeenKeys,
@@ -74,7 +73,6 @@ pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
 
 impl GroupNotes {
     /// Appends notes to the output of [`append_amendments`].
-    #[doc(hidden)]
     pub fn append_section(&self, out: &mut Vec<u8>) {
         append(NOTES, out, |out| self.encode(out));
     }

@@ -61,7 +61,6 @@ pub struct KeyCheck {
 
 /// The state of one set of keys at its queue's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyStats {
     /// The queue.
     pub queue: QueueId,

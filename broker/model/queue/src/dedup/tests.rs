@@ -7,11 +7,10 @@ use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint::{self, Format};
 use crate::entry::EntryReader;
-use crate::internal::{Budgets, Tenant};
 use crate::{
-    BatchBuilder, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine, Message,
-    NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
-    StoreError, Stored,
+    BatchBuilder, Budgets, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
+    Message, NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId,
+    Settings, Store, StoreError, Stored, Tenant,
 };
 
 const NOW_MS: u64 = 1_000_000;

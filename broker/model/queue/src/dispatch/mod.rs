@@ -31,7 +31,6 @@ pub trait KeySource: std::fmt::Debug + Send + Sync {
 
 /// The rules for the keys of a queue.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct KeyRules {
     /// Where a message's key is.
     pub source: Arc<dyn KeySource>,
@@ -64,7 +63,6 @@ impl PartialEq for KeyRules {
 
 /// The rules by which a queue hands out its messages.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Rules {
     /// The rules for its keys.
     pub keys: Option<KeyRules>,

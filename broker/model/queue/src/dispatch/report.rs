@@ -14,7 +14,6 @@ const HOLDERS_MAX: usize = 8;
 
 /// The totals of a queue's keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeySummary {
     /// The keys that have messages, or have used their rate recently.
     pub keys: u64,
@@ -28,7 +27,6 @@ pub struct KeySummary {
 
 /// The state of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyView {
     /// Its first 255 bytes. It is empty for the messages without a key.
     pub key: Vec<u8>,
@@ -52,7 +50,6 @@ pub struct KeyView {
 
 /// The keys of a queue that an operator looks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyReport {
     /// The totals.
     pub summary: KeySummary,

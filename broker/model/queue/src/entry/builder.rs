@@ -351,7 +351,6 @@ impl EntryBuilder {
 
     /// Makes the queues count the overhead of these restored messages, and of all later ones.
     /// Admission ignores this below data version 9.
-    #[doc(hidden)]
     #[inline]
     pub fn count_overhead(&mut self) {
         self.buf[1] |= COUNTS_OVERHEAD;

@@ -15,7 +15,6 @@ const OP_BYTES_MIN: usize = MESSAGE_HEADER + 256;
 
 impl EntryBuilder {
     /// Calls `enqueue`, and marks the message that it adds.
-    #[doc(hidden)]
     pub fn enqueue_copy<R>(&mut self, enqueue: impl FnOnce(&mut EntryBuilder) -> R) -> R {
         let at = self.buf.len();
         let result = enqueue(self);

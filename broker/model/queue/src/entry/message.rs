@@ -8,10 +8,9 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 
 use super::chunk::view::Views;
-use super::{EntryBuilder, NewMessage};
 use super::{
-    FLAG_EXPIRATION, FLAG_PERSISTENT, KIND_ENQUEUE, KIND_RELOCATED, KIND_RELOCATED_CHUNK,
-    MESSAGE_HEADER, chunk, u16_at, u32_at, u64_at,
+    EntryBuilder, FLAG_EXPIRATION, FLAG_PERSISTENT, KIND_ENQUEUE, KIND_RELOCATED,
+    KIND_RELOCATED_CHUNK, MESSAGE_HEADER, NewMessage, chunk, u16_at, u32_at, u64_at,
 };
 
 /// Counts the bytes of entries in memory for the memory budget, and pools a few empty buffers.
@@ -253,7 +252,6 @@ impl Message {
     }
 
     /// The size of its exchange name, routing key and properties, plus a fixed amount.
-    #[doc(hidden)]
     #[inline]
     pub fn overhead(&self) -> u32 {
         match self.view() {

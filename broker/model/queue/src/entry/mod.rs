@@ -160,7 +160,7 @@ impl HandOn {
     }
 }
 
-/// Flag of a [`crate::internal::CopyEntry`].
+/// Flag of a [`crate::CopyEntry`].
 pub(crate) const COPIES: u8 = 64;
 /// Entry flag: a queue refused one of the messages.
 pub(crate) const HAS_REFUSED: u8 = 1;

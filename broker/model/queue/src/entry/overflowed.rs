@@ -14,7 +14,6 @@ use crate::QueueId;
 
 /// The content of an entry whose count of queues overflowed.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Overflowed {
     /// The dead letter.
     pub message: Message,

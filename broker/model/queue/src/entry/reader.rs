@@ -86,7 +86,6 @@ struct ChunkPart {
 
 impl<'a> OpRef<'a> {
     /// The index of its record, if it is of a chunk op.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn record(&self) -> Option<u16> {
         self.part.map(|part| part.index)
@@ -461,7 +460,6 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Like [`EntryReader::ops`], but a chunk op comes once. These are the ops that have numbers.
-    #[doc(hidden)]
     pub fn stored_ops(&self) -> Ops<'a> {
         Ops {
             splits_chunks: false,

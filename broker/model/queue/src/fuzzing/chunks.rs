@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::restore_verbatim;
-use leveret_stream_codec::internal::{Batch, Compression, Entry, NewChunk, Published};
+use leveret_amqp10_codec::restore_verbatim;
+use leveret_stream_codec::{Batch, Compression, Entry, NewChunk, Published};
 
 use crate::entry::chunk::{LastChunk, read_chunks};
 use crate::entry::{EntryReader, Op};

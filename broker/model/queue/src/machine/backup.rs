@@ -15,7 +15,6 @@ const POSITION_MAX: Seq = i64::MAX as Seq;
 impl Machine {
     /// Keeps a queue from giving new messages a number below `end`. After a restart, a standalone
     /// node would otherwise reuse the numbers of its lost transient messages.
-    #[doc(hidden)]
     pub fn skip_numbers(&mut self, id: QueueId, end: Seq) {
         if let Some(queue) = self
             .queues

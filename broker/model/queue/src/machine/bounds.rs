@@ -76,7 +76,6 @@ impl BoundLog {
 impl Machine {
     /// Disables the log, and replaces its entries with a small one that withdraws all bounds of the
     /// group. Before the end of a replay, that entry must be durable before anything is delivered.
-    #[doc(hidden)]
     pub fn withdraw_bounds(&mut self, effects: &mut Effects) {
         let log = &mut effects.bounds;
         log.is_enabled = false;

@@ -19,13 +19,11 @@ impl Tracked for Box<Queue> {
 impl Machine {
     /// The queues that may have changed since `cursor`, which it advances. `new_id` gives the
     /// machine a number that no other machine of its group has.
-    #[doc(hidden)]
     pub fn changed_queues(&mut self, cursor: &mut Cursor, new_id: impl FnOnce() -> u64) -> Changed {
         self.queues.changed(cursor, new_id)
     }
 
     /// Frees the capacity that deleted queues left behind.
-    #[doc(hidden)]
     pub fn shrink_tables(&mut self) {
         let count = self.queues.len();
         if self.queues.capacity() > 4 * count.max(16) {
@@ -36,7 +34,6 @@ impl Machine {
 
     /// An estimate of the bytes of the journaled messages, counted once for each queue. It visits
     /// the queues that have changed since the last call.
-    #[doc(hidden)]
     pub fn backlog_bytes(&mut self) -> u64 {
         self.queues.backlog_bytes()
     }

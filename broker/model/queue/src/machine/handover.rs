@@ -38,7 +38,6 @@ impl Effects {
 
     /// Lets the machine log notes from the first call at which `has_feature` holds. Returns whether
     /// it may.
-    #[doc(hidden)]
     #[inline]
     pub fn allow_notes(&mut self, has_feature: impl FnOnce() -> bool) -> bool {
         self.notes.are_allowed = self.notes.are_allowed || has_feature();
@@ -48,7 +47,6 @@ impl Effects {
 
 impl Replica {
     /// [`Machine::backup_pieces`] for the queue of a replica.
-    #[doc(hidden)]
     pub fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
         self.notes(id)
             .zip(self.queue(id))
@@ -59,13 +57,11 @@ impl Replica {
 
 impl Machine {
     /// Tells the simulation's observer that a leader stops serving its queues.
-    #[doc(hidden)]
     pub fn report_pause(&self) {
         holds::report(self.queues.keys().map(|id| (*id, Hold::Paused)));
     }
 
     /// The notes of a standalone node's durable queues, for a checkpoint of data version 8 or later.
-    #[doc(hidden)]
     pub fn notes(&self) -> GroupNotes {
         let kept = self
             .queues
@@ -78,13 +74,11 @@ impl Machine {
     }
 
     /// Starts from the notes of a checkpoint. Call it before the replay.
-    #[doc(hidden)]
     pub fn restore_notes(&mut self, sections: &mut Sections) {
         self.replay_notes = std::mem::take(&mut sections.notes);
     }
 
     /// Gives a queue's notes to the replica that has adopted its [export](Machine::export).
-    #[doc(hidden)]
     pub fn export_notes(&self, id: QueueId, replica: &mut Replica) {
         if let Some(queue) = self.queues.get(&id).filter(|queue| queue.has_notes()) {
             replica.adopt_notes(id, queue.notes(&|_, _| None, 0));
@@ -93,7 +87,6 @@ impl Machine {
 
     /// Stops a leader's deliveries, timers and dead letters for good, and returns the queues that
     /// need [`Machine::hand_over`]. The caller must pass no further request to the machine.
-    #[doc(hidden)]
     pub fn stop_serving(&mut self, now_ms: u64, effects: &mut Effects) -> Vec<QueueId> {
         debug_assert_eq!(self.check(), Ok(()), "group {} at a handover", self.group);
         if std::mem::replace(&mut self.lead, Lead::Armed) == Lead::Armed {
@@ -112,7 +105,6 @@ impl Machine {
     }
 
     /// Logs the exact notes of a queue that has stopped serving.
-    #[doc(hidden)]
     pub fn hand_over(
         &mut self,
         id: QueueId,
@@ -129,7 +121,6 @@ impl Machine {
 
     /// Logs that the notes of a planned handover are no longer exact. A new leader must commit
     /// this before [`Machine::go`].
-    #[doc(hidden)]
     pub fn take_over(&self, effects: &mut Effects) {
         for queue in self.queues.values().filter(|queue| queue.planned.is_some()) {
             effects.log_notes(queue.id, records::TAKEN_RECORD);
@@ -137,7 +128,6 @@ impl Machine {
     }
 
     /// Puts the reattached consumers into their earlier order. Call it just before [`Machine::go`].
-    #[doc(hidden)]
     pub fn resume_rounds(&mut self, names: ConsumerNames<'_>) {
         for (id, queue) in &mut self.queues {
             let Some(planned) = queue
@@ -157,7 +147,6 @@ impl Machine {
 
     /// Logs the counters of some active queues, unless it has just done so. Call it when an entry
     /// is due anyway. Returns whether it has logged any.
-    #[doc(hidden)]
     pub fn log_counters(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) -> bool {
         if effects.notes.active.is_empty()
             || now_ms < effects.notes.counted_ms + COUNTERS_INTERVAL_MS
@@ -179,7 +168,6 @@ impl Machine {
     }
 
     /// The notes that a backup keeps, in pieces of at most 64 KiB. Most queues have none.
-    #[doc(hidden)]
     pub fn backup_pieces(&self, id: QueueId) -> Vec<Vec<u8>> {
         self.queues.get(&id).map_or(Vec::new(), |queue| {
             let notes = queue.notes(&|_, _| None, 0);
@@ -191,7 +179,6 @@ impl Machine {
     ///
     /// # Errors
     /// The piece is malformed.
-    #[doc(hidden)]
     pub fn restore_piece(
         &mut self,
         id: QueueId,

@@ -8,7 +8,6 @@ impl Machine {
     /// have delivered and that no consumer has reclaimed, and the streams with a consumer group that
     /// lacks its active member. Returns them. They accept publishes,
     /// but deliver, expire and drop nothing. The caller must hold back gets and purges.
-    #[doc(hidden)]
     pub fn await_late_reattach(&mut self) -> Vec<QueueId> {
         let waiting = self.queues.values_mut().filter_map(|queue| {
             queue.awaits_reattach = match &queue.stream {
@@ -21,7 +20,6 @@ impl Machine {
     }
 
     /// Resumes the queues of [`Machine::await_late_reattach`].
-    #[doc(hidden)]
     pub fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
         for queue in self.queues.values_mut() {
             if std::mem::take(&mut queue.awaits_reattach) {
@@ -33,7 +31,6 @@ impl Machine {
 
     /// Whether a consumer is exclusive or holds messages, so that a new consumer would be refused
     /// or would get later messages first.
-    #[doc(hidden)]
     pub fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool {
         let queue = self
             .queues

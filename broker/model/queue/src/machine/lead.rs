@@ -286,7 +286,7 @@ impl Machine {
         }
     }
 
-    /// Reads what [`Machine::claim`] or [`Machine::settle_seqs`] would read for the messages in
+    /// Reads what [`Machine::claim`] or [`Machine::settle_ranges`] would read for the messages in
     /// `ranges`, without waiting for the disk. Each call does one slice, and removes the finished
     /// ranges.
     pub fn load(

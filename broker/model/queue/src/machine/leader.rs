@@ -62,7 +62,6 @@ impl Machine {
     }
 
     /// Undoes [`Machine::used_below`] for a queue that has moved in since the group was recreated.
-    #[doc(hidden)]
     pub fn trust_recorded_use(&mut self, id: QueueId) {
         if let Some(queue) = self.queues.get_mut(&id) {
             queue.had_consumer = queue.use_recorded;
@@ -126,7 +125,6 @@ impl Machine {
 
     /// Says that a consumer has exceeded `timeout_ms` and gets no messages, or with `None` that
     /// its client has responded. The requeue of the late deliveries must follow this call.
-    #[doc(hidden)]
     pub fn set_late(
         &mut self,
         id: QueueId,

@@ -369,13 +369,11 @@ impl Machine {
     }
 
     /// The work that the machine has done since it was built.
-    #[doc(hidden)]
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
     /// The number that a queue gives its next message.
-    #[doc(hidden)]
     pub fn next_seq(&self, id: QueueId) -> Option<Seq> {
         Some(self.queues.get(&id)?.next_seq)
     }
@@ -418,7 +416,6 @@ impl Machine {
 
     /// Declines the deletion of an unused queue. It appears in [`Effects::unused`] again: soon if
     /// it has lost its last consumer, and otherwise after another `x-expires`.
-    #[doc(hidden)]
     pub fn postpone_end(
         &mut self,
         id: QueueId,

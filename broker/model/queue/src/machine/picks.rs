@@ -107,7 +107,6 @@ impl Machine {
     }
 
     /// Like [`Machine::reserve`], with the overhead of each pick, so that the queue reads none.
-    #[doc(hidden)]
     pub fn reserve_unread(
         &mut self,
         (id, job): (QueueId, u64),

@@ -28,7 +28,6 @@ impl QueueRef<'_> {
     }
 
     /// The stored size of the messages of [`QueueRef::body_bytes`].
-    #[doc(hidden)]
     pub fn stored_bytes(&self) -> u64 {
         self.0.stored_bytes()
     }
@@ -67,20 +66,17 @@ impl QueueRef<'_> {
     }
 
     /// The waits of the queue's delivered messages; `None` if it has delivered none.
-    #[doc(hidden)]
     pub fn waits(&self) -> Option<&WaitTimes> {
         let waits = &self.0.usage.as_ref()?.waits;
         (*waits != WaitTimes::default()).then_some(waits)
     }
 
     /// The queue's latest run of expired and dropped messages.
-    #[doc(hidden)]
     pub fn discard_run(&self) -> Option<DiscardRun> {
         self.0.usage.as_ref()?.discards.as_deref().copied()
     }
 
     /// When the queue was last consumed from, polled or declared; `None` while it has consumers.
-    #[doc(hidden)]
     pub fn unused_since_ms(&self) -> Option<u64> {
         (self.0.consumers.attached == 0).then_some(self.0.last_used_ms)
     }

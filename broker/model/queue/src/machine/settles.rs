@@ -89,7 +89,6 @@ impl Machine {
 
     /// Settles messages by sequence number, whether they are ready or held by `slot`. Skips
     /// messages that are gone or held by another consumer. Returns the number settled.
-    #[doc(hidden)]
     #[allow(
         clippy::too_many_arguments,
         reason = "every operation takes the time, store and effects"

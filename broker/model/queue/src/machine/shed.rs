@@ -19,7 +19,6 @@ const RECORD_BYTES: usize = 128;
 
 /// How much [`Machine::shed`] frees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Shed {
     /// Unused capacity.
     Capacity,

@@ -12,13 +12,11 @@ use crate::{ConsumerSlot, EntryBuilder, QueueId, Run, Seq, Store};
 
 impl Machine {
     /// The number of a stream's newest message.
-    #[doc(hidden)]
     pub fn last_seq(&self, id: QueueId) -> Option<Seq> {
         self.queues.get(&id)?.ready.last_seq()
     }
 
     /// Runs a query. See [`StreamQuery::awaits_commit`] for when its answer may be sent.
-    #[doc(hidden)]
     pub fn query_stream(
         &mut self,
         id: QueueId,
@@ -38,7 +36,6 @@ impl Machine {
 
     /// Stores the offsets in an entry that a standalone node has no space for, and returns their
     /// number. They are logged as settles are, from the journal's reserve.
-    #[doc(hidden)]
     pub fn store_offsets_of(&mut self, refused: &mut EntryBuilder, effects: &mut Effects) -> u32 {
         let mut count = 0;
         for command in refused.take_commands() {
@@ -57,14 +54,12 @@ impl Machine {
     }
 
     /// Whether a stream's consumer group takes this member.
-    #[doc(hidden)]
     pub fn admits_member(&self, id: QueueId, member: &Membership) -> bool {
         let stream = self.queues.get(&id).and_then(|queue| queue.stream.as_ref());
         stream.is_none_or(|stream| stream.groups.admits(member))
     }
 
     /// Makes a passive consumer that has just attached a member of a consumer group.
-    #[doc(hidden)]
     pub fn join_group(&mut self, id: QueueId, slot: ConsumerSlot, link: Arc<dyn MemberLink>) {
         if let Some(stream) = self
             .queues
@@ -76,13 +71,11 @@ impl Machine {
     }
 
     /// The first run of a stream's readable messages that ends after `seq`.
-    #[doc(hidden)]
     pub fn readable_run(&self, id: QueueId, seq: Seq) -> Option<Run> {
         self.queues.get(&id)?.readable_run(seq)
     }
 
     /// Moves a consumer past the messages that it has read from its own node's journal.
-    #[doc(hidden)]
     pub fn skip_replayed(
         &mut self,
         id: QueueId,
@@ -98,7 +91,6 @@ impl Machine {
     }
 
     /// Records that a deactivating member of a consumer group has stopped reading.
-    #[doc(hidden)]
     pub fn end_deactivation(
         &mut self,
         id: QueueId,

@@ -8,7 +8,6 @@ use crate::{ConsumerSlot, Message, Seq, Settle};
 impl Message {
     /// The requeues of a delivered message that its delivery count omits. Only a queue with the
     /// rules of RabbitMQ 4.3 records them.
-    #[doc(hidden)]
     #[inline]
     pub fn uncounted_requeues(&self) -> u32 {
         self.amendment().map_or(0, |amendment| amendment.requeues)

@@ -77,7 +77,6 @@ impl Default for UnderWay {
 
 impl UnderWay {
     /// Adds a node's tenants and budgets to these limits, for its [`Store::under_way`].
-    #[doc(hidden)]
     pub fn with_budgets(self, budgets: Arc<dyn Budgets>) -> Arc<UnderWay> {
         let budgets = AssertUnwindSafe(Some(budgets));
         Arc::new(UnderWay { budgets, ..self })

@@ -39,7 +39,6 @@ impl Usage {
 
 /// The measurements of one queue that its [`QueueView`](crate::QueueView) lacks.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Measurements {
     /// The recent share of time in which the queue could deliver at once; 0 without consumers.
     pub consumer_capacity: f32,
@@ -73,7 +72,6 @@ pub struct Measurements {
 impl Measurements {
     /// The ready messages of each priority that were never requeued, in a queue with the rules of
     /// RabbitMQ 4.3.
-    #[doc(hidden)]
     pub fn ready_by_priority(&self) -> Option<Vec<u64>> {
         self.by_priority.clone()
     }

@@ -142,7 +142,6 @@ impl EntryBuilder {
     ///
     /// # Errors
     /// The piece is malformed.
-    #[doc(hidden)]
     pub fn install_piece(&mut self, queue: QueueId, piece: &[u8]) -> Result<(), EntryError> {
         // A malformed entry would stop every replica.
         let mut trial = Replica::new();

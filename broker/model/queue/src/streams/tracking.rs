@@ -137,14 +137,12 @@ pub(crate) struct FullTables {
 impl Effects {
     /// Lets a stream keep more than 10,000 references, from the first call at which `has_feature`
     /// holds.
-    #[doc(hidden)]
     #[inline]
     pub fn allow_many_references(&mut self, has_feature: impl FnOnce() -> bool) {
         self.full_tables.may_grow = self.full_tables.may_grow || has_feature();
     }
 
     /// Takes the first reference that a stream has refused, and the number of all.
-    #[doc(hidden)]
     #[inline]
     pub fn take_refused_references(&mut self) -> Option<(RefusedReference, u64)> {
         self.full_tables.refused.take()

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use leveret_queue::{
-    ConsumerSlot, Effects, EntryBuilder, FAILED, NewMessage, Overflow, QueueId, Retry, SeqRange,
-    Settings, Settle, Shed,
+    ConsumerSlot, Effects, EntryBuilder, FAILED, NewMessage, Overflow, QueueId, Retry, Settings,
+    Settle, SettledRange, Shed,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, holder, id_of, message};
@@ -228,13 +228,10 @@ impl Retrying {
         let slot = Some(self.slot);
         let got = self.node.call(|m, now, s, e| m.get(Q, slot, now, s, e)).0;
         let got = got.expect("ready");
-        let items = [SeqRange {
-            number: got.number | flags,
-            first: got.seq,
-            count: 1,
-        }];
+        let encoded = (got.number | flags, got.seq, 1);
+        let items = [SettledRange::decode(encoded, Settle::Requeue)];
         self.node
-            .call(|m, now, s, e| m.settle_seqs(Q, slot, &items, Settle::Requeue, now, s, e));
+            .call(|m, now, s, e| m.settle_ranges(Q, slot, &items, Settle::Requeue, now, s, e));
     }
 
     /// Runs the timers until the message is ready, and returns how long that took.

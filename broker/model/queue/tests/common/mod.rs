@@ -13,11 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use leveret_queue::dispatch::{KeyRules, KeySource, Rules};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
-use leveret_queue::internal::{Budgets, Tenant};
 use leveret_queue::{
-    ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location, Machine,
-    Message, NewMessage, Outcome, QueueId, QueueState, Run, Seq, Settings, Standing, Store,
-    StoreError, Stored, UnderWay, Waiter, checkpoint,
+    Budgets, ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location,
+    Machine, Message, NewMessage, Outcome, QueueId, QueueState, Run, Seq, Settings, Standing,
+    Store, StoreError, Stored, Tenant, UnderWay, Waiter, checkpoint,
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -602,7 +601,7 @@ impl Node {
     /// Admits, logs and applies.
     pub fn submit(&mut self, mut builder: EntryBuilder) -> (Outcome, Effects, Arc<EntryBuf>) {
         let mut effects = Effects::default();
-        leveret_queue::internal::BoundLog::of(&mut effects)
+        leveret_queue::BoundLog::of(&mut effects)
             .streams
             .durable_end = self.durable_end;
         let outcome = self

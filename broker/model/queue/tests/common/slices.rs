@@ -268,12 +268,13 @@ fn loaded_messages_are_settled_without_waiting_for_the_disk() {
         node.now += 1;
         node.call(|m, now, s, e| m.load(&mut ranges, now, s, e));
     }
-    let items = [(101, 1400), (1700, 1)].map(|(first, count)| leveret_queue::SeqRange {
+    let items = [(101, 1400), (1700, 1)].map(|(first, count)| leveret_queue::SettledRange {
         number: 0,
         first,
         count,
+        cause: leveret_queue::SettleCause::Plain,
     });
-    let settle = node.call(|m, now, s, e| m.settle_seqs(Q, None, &items, Settle::Ack, now, s, e));
+    let settle = node.call(|m, now, s, e| m.settle_ranges(Q, None, &items, Settle::Ack, now, s, e));
     assert_eq!(settle.0, 1401);
     let link = FakeLink::new(usize::MAX);
     attach(&mut node, spec(&link, 1));

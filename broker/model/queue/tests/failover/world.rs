@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leveret_queue::{
     BatchBuilder, ConsumerSlot, ConsumerSpec, Delivery, Effects, EntryBuilder, Location, Machine,
-    NewMessage, Part, QueueId, Seq, SeqRange, SessionId, Settings, Settle,
+    NewMessage, Part, QueueId, Seq, SessionId, Settings, Settle, SettleCause, SettledRange,
 };
 
 use self::session::{Consumer, Session};
@@ -161,10 +161,11 @@ impl World {
                 _ => consumer.held.extract_if(.., |_| rng.once_in(3)).collect(),
             };
             for stretch in taken.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 + 1 == b.1) {
-                let range = SeqRange {
+                let range = SettledRange {
                     number: stretch[0].1,
                     first: stretch[0].0,
                     count: stretch.len() as u32,
+                    cause: SettleCause::implied_by(how),
                 };
                 sent.settles.push((*key, consumer.queue, range, how));
                 if how != Settle::Requeue {
@@ -254,7 +255,7 @@ impl World {
                 for (key, queue, range, how) in &sent.settles {
                     let slot = leader.slots.get(key).copied();
                     let (machine, effects) = (&mut leader.machine, &mut leader.effects);
-                    machine.settle_seqs(*queue, slot, &[*range], *how, 0, store, effects);
+                    machine.settle_ranges(*queue, slot, &[*range], *how, 0, store, effects);
                 }
                 let bytes = sent.entry.clone();
                 let bytes = bytes.unwrap_or_else(|| EntryBuilder::default().finish(None).to_vec());

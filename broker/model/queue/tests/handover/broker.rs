@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{BoundLog, WholeQueue};
 use leveret_queue::{
-    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
-    NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange, checkpoint,
+    BatchBuilder, BoundLog, ConsumerSlot, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location,
+    Machine, NewMessage, QueueId, QueueState, Replica, Seq, Settings, Settle, UnackedRange,
+    WholeQueue, checkpoint,
 };
 
 use super::groups::Member;

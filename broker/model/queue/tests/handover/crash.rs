@@ -1,8 +1,7 @@
 //! After a crash, a standalone node flags every repeat and few other messages.
 
-use leveret_queue::Settle;
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::BoundLog;
+use leveret_queue::{BoundLog, Settle};
 
 use super::broker::{Broker, Kind, Q};
 use super::{random_broker, random_step, with_priorities};

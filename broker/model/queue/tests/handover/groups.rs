@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use leveret_queue::internal::GroupRole::{self, Active, Deactivating, Waiting};
-use leveret_queue::internal::{MemberLink, Membership, StreamAnswer, StreamQuery};
-use leveret_queue::{ConsumerSlot, ConsumerSpec, Delivery, Link, Machine, Waiter};
+use leveret_queue::GroupRole::{self, Active, Deactivating, Waiting};
+use leveret_queue::{
+    ConsumerSlot, ConsumerSpec, Delivery, Link, Machine, MemberLink, Membership, StreamAnswer,
+    StreamQuery, Waiter,
+};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};

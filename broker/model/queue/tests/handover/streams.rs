@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use leveret_queue::dispatch::Rules;
-use leveret_queue::internal::{
-    NamedPublish, Predecessor, StreamAnswer, StreamQuery, select_queues,
+use leveret_queue::{
+    BatchBuilder, EntryBuilder, Location, NamedPublish, Predecessor, SessionId, Settings, Start,
+    StreamAnswer, StreamQuery, select_queues,
 };
-use leveret_queue::{BatchBuilder, EntryBuilder, Location, SessionId, Settings, Start};
-use leveret_stream_codec::internal::{Batch, Compression, Entry, NewChunk, Published};
+use leveret_stream_codec::{Batch, Compression, Entry, NewChunk, Published};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};

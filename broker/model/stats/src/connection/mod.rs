@@ -1,5 +1,5 @@
 //! The report of a connection. Nodes send it to each other as JSON, so the field names of
-//! [`ConnectionStatus`] are part of the cluster protocol. A new field needs `#[serde(default)]`.
+//! [`ConnectionReport`] are part of the cluster protocol. A new field needs `#[serde(default)]`.
 
 pub(crate) mod codec;
 #[cfg(test)]
@@ -16,7 +16,7 @@ use crate::{ConnectionDetails, Counted, Flow, ProtocolName};
 
 /// A connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ConnectionStatus {
+pub struct ConnectionReport {
     /// The connection's id.
     pub id: OwnerId,
     /// The node that the client is connected to.

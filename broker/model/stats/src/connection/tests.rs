@@ -23,7 +23,7 @@ fn connection_has_the_bytes_of_release_0_4_0() {
         ("AMQP 0-9-1", ConnectionDetails::default(), AMQP),
         ("Web STOMP 1-2", details, STOMP),
     ] {
-        let status = ConnectionStatus {
+        let status = ConnectionReport {
             id: OwnerId(9),
             node: "n@h".into(),
             name: "a -> b".into(),
@@ -47,11 +47,11 @@ fn connection_has_the_bytes_of_release_0_4_0() {
             profile: ConnectionProfile::new(ProtocolName(protocol), details, properties()),
         };
         assert_eq!(serde_json::to_string(&status).unwrap(), released);
-        let decoded: ConnectionStatus = serde_json::from_str(released).unwrap();
+        let decoded: ConnectionReport = serde_json::from_str(released).unwrap();
         assert_eq!(decoded.profile, status.profile);
         let report = decoded.into_released();
         assert_eq!(serde_json::to_string(&report).unwrap(), released);
-        let converted = ConnectionStatus::from_released(report);
+        let converted = ConnectionReport::from_released(report);
         assert_eq!(serde_json::to_string(&converted).unwrap(), released);
     }
 }

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 
 use crate::command::{
@@ -57,7 +57,7 @@ impl Given {
 
 impl NewQueue {
     /// The declare with the choices among its arguments.
-    pub(crate) fn written(&self) -> Cow<'_, DeclareQueue> {
+    pub fn written(&self) -> Cow<'_, DeclareQueue> {
         let QueueChoices {
             given,
             rabbitmq_4,
@@ -137,7 +137,6 @@ fn without<const N: usize>(arguments: &Arguments, names: [&str; N]) -> Option<Ar
 
 impl Arguments {
     /// The arguments of a client's declare, without the reserved ones.
-    #[doc(hidden)]
     pub fn from_client(table: FieldTable) -> Arguments {
         let arguments = Arguments::from(table);
         without(&arguments, RESERVED).unwrap_or(arguments)

@@ -259,32 +259,27 @@ impl Command {
 
 impl Topology {
     /// The value of [`Command::SetRestoreMarker`].
-    #[doc(hidden)]
     pub fn restore_marker(&self) -> Option<&Value> {
         self.global_parameters.get(RESTORE_MARKER)
     }
 
     /// The value of [`Command::SetImportedHash`].
-    #[doc(hidden)]
     pub fn imported_hash(&self) -> Option<&str> {
         self.global_parameters.get(IMPORTED_HASH)?.as_str()
     }
 
     /// The value of [`Command::KeepClusterName`].
-    #[doc(hidden)]
     pub fn kept_cluster_name(&self) -> Option<&str> {
         self.global_parameters.get(CLUSTER_NAME)?.as_str()
     }
 
     /// The stored positions of all shovels.
-    #[doc(hidden)]
     pub fn positions_by_shovel(&self) -> impl Iterator<Item = (ShovelId, &Value)> {
         let positions = self.shovel_positions();
         positions.filter_map(|(name, position)| Some((ShovelId::read(name)?, position)))
     }
 
     /// The stored position of a shovel.
-    #[doc(hidden)]
     pub fn shovel_position(&self, shovel: &ShovelId) -> Option<&Value> {
         self.global_parameters.get(&shovel.parameter)
     }

@@ -4,10 +4,9 @@
 
 use serde_json::{from_value, json};
 
-use crate::internal::*;
 use crate::{
     DeclareExchange, DeclareQueue, Given, Outcome, PlacementChange, QueueId, Refusal,
-    SessionChange, Topology,
+    SessionChange, Topology, *,
 };
 
 include!("../../captures/replay.rs");

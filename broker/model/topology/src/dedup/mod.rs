@@ -33,7 +33,6 @@ pub enum DedupBy {
 
 /// One check for duplicates that a routed message must pass to enter a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct DedupRule {
     /// The queue.
     pub queue: QueueId,

@@ -12,33 +12,6 @@ use crate::state::{Topology, VHost};
 /// The cost of compiling a pattern, in matches of one name.
 const COMPILE_MATCHES: usize = 2000;
 
-/// The body of [`ImportStep::replaced_object`]. The result borrows from the command, so the released
-/// step cannot convert its command first, and expands this too.
-macro_rules! replaced_object {
-    ($Command:ident, $command:expr) => {
-        Some(match $command {
-            $Command::PutVhost(put) => ["vhost", &put.name, "", ""],
-            $Command::PutUser(put) => ["user", &put.name, "", ""],
-            $Command::SetUserLimits(set) => ["user limits", &set.user, "", ""],
-            $Command::SetPermissions(set) => ["permissions", &set.user, &set.vhost, ""],
-            $Command::SetTopicPermissions(set) => {
-                ["topic permissions", &set.user, &set.vhost, &set.exchange]
-            }
-            $Command::SetPolicy(set) if set.operator => {
-                ["operator policy", &set.name, &set.vhost, ""]
-            }
-            $Command::SetPolicy(set) => ["policy", &set.name, &set.vhost, ""],
-            $Command::SetParameter(set) if set.component == $crate::ops::VHOST_LIMITS => {
-                ["vhost limits", &set.vhost, "", ""]
-            }
-            $Command::SetParameter(set) => ["parameter", &set.name, &set.vhost, &set.component],
-            $Command::SetGlobalParameter(set) => ["global parameter", &set.name, "", ""],
-            _ => return None,
-        })
-    };
-}
-pub(crate) use replaced_object;
-
 impl ImportStep {
     /// Whether the step would be accepted and would change nothing.
     pub fn is_in_effect(&self, topology: &Topology) -> bool {
@@ -98,7 +71,25 @@ impl ImportStep {
     /// The kind and the names of the object whose value the step replaces. `None` for a queue,
     /// exchange or binding, which an import only adds.
     pub fn replaced_object(&self) -> Option<[&str; 4]> {
-        replaced_object!(Command, &self.command)
+        Some(match &self.command {
+            Command::PutVhost(put) => ["vhost", &put.name, "", ""],
+            Command::PutUser(put) => ["user", &put.name, "", ""],
+            Command::SetUserLimits(set) => ["user limits", &set.user, "", ""],
+            Command::SetPermissions(set) => ["permissions", &set.user, &set.vhost, ""],
+            Command::SetTopicPermissions(set) => {
+                ["topic permissions", &set.user, &set.vhost, &set.exchange]
+            }
+            Command::SetPolicy(set) if set.operator => {
+                ["operator policy", &set.name, &set.vhost, ""]
+            }
+            Command::SetPolicy(set) => ["policy", &set.name, &set.vhost, ""],
+            Command::SetParameter(set) if set.component == VHOST_LIMITS => {
+                ["vhost limits", &set.vhost, "", ""]
+            }
+            Command::SetParameter(set) => ["parameter", &set.name, &set.vhost, &set.component],
+            Command::SetGlobalParameter(set) => ["global parameter", &set.name, "", ""],
+            _ => return None,
+        })
     }
 
     /// Estimates the work that the step's patterns or the policies cause on each node, in matches of

@@ -52,7 +52,6 @@ struct Objects {
 impl Exported {
     /// Names the cluster in an export of all virtual hosts, as RabbitMQ 4 does. Call it before
     /// [`Exported::with_rabbitmq_version`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_cluster_name(mut self, name: &str) -> Exported {
         if self.names_vhost {

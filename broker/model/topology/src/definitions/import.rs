@@ -102,7 +102,6 @@ impl ImportStep {
 
 /// The commands that import a file, and the parts of the file that they leave out.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct ImportPlan {
     /// The commands, in order.
     pub steps: Vec<ImportStep>,

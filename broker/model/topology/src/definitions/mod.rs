@@ -9,7 +9,6 @@ mod item;
 mod json;
 mod secrets;
 
-pub(crate) use existing::replaced_object;
 pub use export::{Exported, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 pub use file::{Sections, definitions_text};
 pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_import};

@@ -16,13 +16,12 @@ pub use self::retry::DelayedRetry;
 pub(crate) use self::retry::validate_retry;
 use crate::codec::arguments::{delay_choices, pass_on_given};
 use crate::command::{DeclareExchange, DeclareQueue};
-use crate::history;
 use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, Resource};
 use crate::ops::exchanges::exchange_type;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::setting;
 use crate::state::Topology;
+use crate::{history, setting};
 
 /// The header with a message's delay in milliseconds.
 pub const DELAY_HEADER: &str = "x-delay";
@@ -106,7 +105,6 @@ impl ExchangeInfo {
 
 impl DeclareExchange {
     /// The name of the delay queue or history queue that a declare creates.
-    #[doc(hidden)]
     pub fn own_queue(&self) -> Option<Name> {
         self.delay_queue().or_else(|| self.history_queue())
     }

@@ -15,7 +15,6 @@ const EXPONENTIAL_MAX_MS: u64 = 3_600_000;
 
 /// A queue's delayed retry, after the merge of its arguments and policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DelayedRetry {
     /// A message waits after `basic.reject`, and after its channel closes.
     pub delays_failed: bool,

@@ -3,14 +3,13 @@
 //! RabbitMQ has them as plugins. [`ExchangeInfo::kind`] of such an exchange says how its bindings
 //! match, and [`ExchangeInfo::type_name`] what it was declared as.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::{ExchangeInfo, ExchangeType};
 
 /// An exchange type that does more than match bindings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ExchangePlugin {
     /// Routes a message when its `x-delay` has passed, as its `x-delayed-type` does.
     #[serde(rename = "x-delayed-message")]

@@ -1,6 +1,6 @@
 //! A queue's effective settings, merged from its arguments and policies.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 
 use super::{Key, Name, QueueInfo};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::FieldValue;
 
 use crate::access::{Actor, Permission};
@@ -55,7 +55,6 @@ impl Topology {
     }
 
     /// Whether a bind has a JMS selector that only cluster version 9 accepts.
-    #[doc(hidden)]
     pub fn has_long_selector(&self, bind: &ChangeBinding) -> bool {
         let source = self.expect_exchange(&bind.vhost, &bind.source);
         source.is_ok_and(|source| source.plugin_type() == Some(PluginType::JmsTopic))

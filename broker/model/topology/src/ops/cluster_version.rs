@@ -1,6 +1,6 @@
 //! The cluster version: the newest version whose features all nodes may use.
 
-use leveret_bytes::internal::HasClusterVersion;
+use leveret_bytes::HasClusterVersion;
 
 use crate::outcome::Outcome;
 use crate::state::Topology;

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::{ClusterFeature, HasClusterVersion};
+use leveret_bytes::{ClusterFeature, HasClusterVersion};
 use leveret_protocol::FieldValue;
 
 use crate::model::{Arguments, DeadLetterStrategy, ExchangeInfo, Marks, OwnerId, QueueInfo};

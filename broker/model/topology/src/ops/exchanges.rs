@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
-use crate::codec;
 use crate::command::{DeclareExchange, DeleteExchange};
-use crate::delay;
 use crate::model::{
     ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, PluginType, Resource,
 };
@@ -16,8 +14,8 @@ use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
-use crate::setting;
 use crate::state::{Topology, VHost};
+use crate::{codec, delay, setting};
 
 /// Properties of a message that `hash-property` may name.
 const HASH_PROPERTIES: &[&[u8]] = &[b"correlation_id", b"message_id", b"timestamp"];

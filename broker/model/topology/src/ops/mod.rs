@@ -21,7 +21,7 @@ mod vhosts;
 
 pub(crate) use parameters::VHOST_LIMITS;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 
 use crate::codec;
 use crate::command::Command;

@@ -1,6 +1,6 @@
 //! Keeps patterns that release 0.1.0 cannot compile out of the metadata until cluster version 2.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 
 use crate::command::Command;
 use crate::pattern::{Pattern, Syntax};

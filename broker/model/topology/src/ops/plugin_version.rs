@@ -1,6 +1,6 @@
 //! Keeps the exchange types and policy keys of cluster versions 5 to 8 out of older metadata.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use crate::command::Command;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 
 use crate::command::{DeletePolicy, SetPolicy};
 use crate::dispatch;
@@ -36,7 +36,6 @@ impl Topology {
     ///
     /// # Errors
     /// 406 at the limit.
-    #[doc(hidden)]
     pub fn check_policy_count(
         &self,
         set: &SetPolicy,
@@ -288,7 +287,6 @@ impl<'a> PolicyChange<'a> {
 
 impl VHost {
     /// The names of the queues and exchanges against which a policy with `pattern` is matched.
-    #[doc(hidden)]
     pub fn names_to_match(&self, pattern: &Pattern) -> Vec<&Name> {
         let requirements = pattern.requirements();
         let queues = self.queues.candidates(&requirements).into_iter();

@@ -195,7 +195,6 @@ impl Topology {
 
 impl VHost {
     /// The settings that a restored queue would get from its arguments and the vhost's policies.
-    #[doc(hidden)]
     pub fn declared_settings(&self, new: &NewQueue) -> EffectiveQueueSettings {
         let kind = self.declared_type(new);
         let given = new.choices.given.as_ref();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 
 use crate::model::QueueInfo;
 use crate::state::Topology;

@@ -1,6 +1,6 @@
 //! Vhosts.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use serde_json::{Map, Value};
 

@@ -15,7 +15,6 @@ use crate::state::Topology;
 /// it, so a late or repeated proposal does nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum PlacementChange {
     /// Records a node's configuration.
     Describe {

@@ -44,7 +44,6 @@ impl ReplicaClass {
 
 /// The replicas that a queue's arguments and policy ask for, as they were written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplicaRequest {
     /// A replica on every node.
     All,

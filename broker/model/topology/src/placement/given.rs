@@ -1,7 +1,7 @@
 //! Keeps what a declare fixes for good, such as the replica class and the priorities, when a
 //! restore declares the queue again and when a standalone node becomes a cluster.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaClass;

@@ -24,7 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::PlacementChange;
@@ -83,7 +83,6 @@ pub struct InitialMember {
 
 /// A queue group with its own members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PlacedGroup {
     /// The replicas that the group is to have.
     pub class: ReplicaClass,
@@ -138,7 +137,6 @@ impl PlacedGroup {
 /// The attributes of a node that placement uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodePlacement {
     /// The node's `cluster.zone`; empty if it has none.
     pub zone: Name,
@@ -202,7 +200,6 @@ impl GroupTable {
 
 impl Topology {
     /// The number of queues in any group.
-    #[doc(hidden)]
     pub fn queue_count(&self, group: u32) -> u64 {
         self.table.queues.get(&group).copied().unwrap_or(0)
     }

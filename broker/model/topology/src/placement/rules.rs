@@ -12,7 +12,6 @@ use super::{GroupTable, PlacedGroup};
 /// The changes to a group requested by `add_member`, `delete_member`, `grow` and `shrink`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MemberRules {
     /// The number of replicas beyond those of the class.
     pub extra: u8,

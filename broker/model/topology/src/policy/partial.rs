@@ -4,7 +4,7 @@
 //! RabbitMQ would choose, except for the keys that would make the queue drop messages. A policy that
 //! applied in full before it got such a key continues to, without that key ([`Policy::kept_for`]).
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -16,7 +16,7 @@ mod value;
 
 use std::sync::LazyLock;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value};
 

@@ -4,7 +4,7 @@
 //! Replicas of all releases must agree on the outcome of a command, so a change of a row's checks
 //! needs a cluster feature.
 
-use leveret_bytes::internal::ClusterFeature::{
+use leveret_bytes::ClusterFeature::{
     Deduplication, DelayedRetries, MessageKeys, RabbitMq4PolicyKeys,
 };
 

@@ -78,7 +78,6 @@ impl Topology {
 
 /// A change of one session, or of a virtual host's retained messages and wills.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum SessionChange {
     /// Gives the session to a connection, and displaces the one that has it.
     Claim {

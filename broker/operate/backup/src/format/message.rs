@@ -1,7 +1,7 @@
 //! The payload of a message record.
 
 use leveret_bytes::ByteReader;
-use leveret_queue::internal::{MessageState, SavedChunk};
+use leveret_queue::{MessageState, SavedChunk};
 
 const PLACE_BYTES: usize = 21;
 const REDELIVERED: u8 = 1;

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use leveret_protocol::{PropertiesError, PropertiesRef};
-use leveret_topology::internal::Command;
+use leveret_topology::Command;
 
 use super::{
     Kind, MAGIC, MessageRecord, Note, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION, VERSION_1,

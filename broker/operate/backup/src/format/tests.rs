@@ -1,5 +1,4 @@
-use leveret_topology::internal::Command;
-use leveret_topology::{ApplyTo, DeclareQueue, DeleteVhost, HOLD_POLICY, SetPolicy};
+use leveret_topology::{ApplyTo, Command, DeclareQueue, DeleteVhost, HOLD_POLICY, SetPolicy};
 use proptest::prelude::*;
 
 use super::*;

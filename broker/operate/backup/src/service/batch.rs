@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::without_hidden_keys;
+use leveret_amqp10_codec::without_hidden_keys;
 use leveret_bytes::ByteReader;
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
-use leveret_queue::internal::{MessageState, Receipt};
-use leveret_queue::{EntryBuilder, Message, NewMessage, QueueId};
+use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
 use leveret_topology::{QueueInfo, QueueType};
 
 use super::queue_rules::drops_dead_letters;

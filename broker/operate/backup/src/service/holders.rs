@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
-use leveret_node::internal::AdminRequest;
-use leveret_node::{GroupId, Node};
-use leveret_topology::internal::Moves;
+use leveret_node::{AdminRequest, GroupId, Node};
+use leveret_topology::Moves;
 
 use super::part::{Part, is_saved};
 use super::temporary;

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use leveret_node::{GroupId, Node};
-use leveret_topology::internal::{Command, NewQueue};
-use leveret_topology::{Given, Name};
+use leveret_topology::{Command, Given, Name, NewQueue};
 use parking_lot::Mutex;
 
 /// The most groups of a backup that a restore remembers.

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
-use leveret_node::internal::streams::StreamAdmin;
-use leveret_queue::EntryBuilder;
+use leveret_node::streams::StreamAdmin;
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::dedup::{KeyCheck, Scope};
-use leveret_queue::internal::tracking_in;
+use leveret_queue::{EntryBuilder, tracking_in};
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 
 use super::{refused, temporary};

@@ -7,12 +7,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_node::Node;
 use leveret_node::backup::check_not_held;
-use leveret_node::internal::QueueCensus;
-use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command, belongs_to_exchange};
-use leveret_topology::{ChangeBinding, Overflow, QueueId, QueueInfo, QueueType};
+use leveret_node::{Node, QueueCensus};
+use leveret_queue::Receipt;
+use leveret_topology::{
+    ChangeBinding, ChangeTask, Command, Overflow, QueueId, QueueInfo, QueueType,
+    belongs_to_exchange,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -1,9 +1,8 @@
 //! Keeps the restore of one queue from losing messages, and its copy from reaching live queues.
 
-use leveret_node::internal::QueueCounts;
-use leveret_topology::internal::NewQueue;
-use leveret_topology::internal::setting::{self, Setting, Tag};
-use leveret_topology::{EffectiveQueueSettings, QueueInfo, QueueType, VHost};
+use leveret_node::QueueCounts;
+use leveret_topology::setting::{self, Setting, Tag};
+use leveret_topology::{EffectiveQueueSettings, NewQueue, QueueInfo, QueueType, VHost};
 use serde::{Deserialize, Serialize};
 
 const DEAD_LETTER_ROUTE: [&str; 2] = [

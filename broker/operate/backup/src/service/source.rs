@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_queue::QueueId;
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueInfo, QueueType, VHost};
+use leveret_topology::{Command, QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
 use super::holders::Holder;

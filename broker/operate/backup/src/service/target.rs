@@ -8,14 +8,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::internal::ClusterFeature;
+use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::internal::{Command, NewQueue, RestoreHold, setting};
-use leveret_topology::{DeleteUser, Name, QueueInfo, QueueType, Topology, VHost};
+use leveret_topology::{
+    Command, DeleteUser, Name, NewQueue, QueueInfo, QueueType, RestoreHold, Topology, VHost,
+    setting,
+};
 use serde::{Deserialize, Serialize};
 
 use super::batch::{self, Append};
@@ -277,13 +279,11 @@ pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
 /// Adds the queue type behind the arguments that encode the declare's choices, where all releases
 /// log it.
 fn make_classic(declare: &mut NewQueue) {
-    let written = Command::DeclareQueue(declare.clone()).released();
-    if let leveret_topology::Command::DeclareQueue(mut written) = written {
-        written
-            .arguments
-            .insert(setting::QUEUE_TYPE.argument, "classic");
-        *declare = written.into();
-    }
+    let mut written = declare.written().into_owned();
+    written
+        .arguments
+        .insert(setting::QUEUE_TYPE.argument, "classic");
+    *declare = written.into();
 }
 
 fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, Failure> {

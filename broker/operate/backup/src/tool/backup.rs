@@ -165,7 +165,7 @@ fn check(input: impl Read, progress: &mut Progress) -> Result<String, FormatErro
             Record::Definition(command) => {
                 queues += u64::from(matches!(
                     *command,
-                    leveret_topology::internal::Command::DeclareQueue(_)
+                    leveret_topology::Command::DeclareQueue(_)
                 ));
             }
             Record::Queue(queue) => total = total.saturating_add(queue.messages),

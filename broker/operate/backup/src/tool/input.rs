@@ -7,8 +7,7 @@ use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read, Seek};
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueType, Topology};
+use leveret_topology::{Command, QueueType, Topology};
 
 use super::{Options, Progress};
 use crate::definitions::{describe, may_skip, retain_vhost, split};

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use leveret_cluster::version::NEWEST;
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::internal::Command;
-use leveret_topology::{Overflow, QueueType, Topology};
+use leveret_topology::{Command, Overflow, QueueType, Topology};
 
 use super::input::Contents;
 use crate::service::exceeds_limit;

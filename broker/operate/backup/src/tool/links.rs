@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::internal::{Command, LinkId};
+use leveret_topology::{Command, LinkId};
 
 use super::{Options, Progress};
 

@@ -4,9 +4,8 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION};
-use leveret_queue::internal::tracking_in;
-use leveret_topology::internal::{Command, NewQueue, setting};
-use leveret_topology::{ChangeBinding, Destination};
+use leveret_queue::tracking_in;
+use leveret_topology::{ChangeBinding, Command, Destination, NewQueue, setting};
 
 use super::input::{Contents, Input};
 use super::send::{Target, send_messages, with_retries};

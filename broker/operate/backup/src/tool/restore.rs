@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::internal::Command;
+use leveret_topology::Command;
 
 use super::input::{Contents, Input};
 use super::send::{BATCH_QUEUES, Target, name_of, send_messages, with_retries};

@@ -15,7 +15,6 @@ pub(super) const ANY: usize = usize::MAX;
 /// and a node that has started, is recorded in the audit trail, and runs on the node that `--node`
 /// names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Property {
     /// The command changes nothing. It is not audited, and a panic in it does not end the node.
     ReadOnly,

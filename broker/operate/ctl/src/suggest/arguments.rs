@@ -3,7 +3,7 @@
 //! A broker accepts any argument and ignores those that it does not know, so a typing error has no
 //! other sign than a missing effect.
 
-use leveret_topology::internal::setting::{self, Setting};
+use leveret_topology::setting::{self, Setting};
 
 use super::closest;
 

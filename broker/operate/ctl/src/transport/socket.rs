@@ -28,7 +28,7 @@ pub fn short_socket_path(path: &Path) -> std::io::Result<(PathBuf, Option<File>)
     if path.as_os_str().len() <= SOCKET_PATH_MAX {
         return Ok((path.to_path_buf(), None));
     }
-    let (short, handle) = leveret_host::internal::short_path_of(dir)?;
+    let (short, handle) = leveret_host::short_path_of(dir)?;
     Ok((short.join(name), handle))
 }
 

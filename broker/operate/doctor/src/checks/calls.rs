@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use leveret_calls::internal::ServiceTrouble;
+use leveret_calls::ServiceTrouble;
 
 use crate::causes::{self, Suspect};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};

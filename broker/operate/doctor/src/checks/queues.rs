@@ -1,6 +1,6 @@
 //! Findings about queues.
 
-use leveret_topology::internal::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
+use leveret_topology::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
 
 use super::{agents, policy};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};

@@ -44,15 +44,6 @@ fn hash(arguments: &Arguments) -> String {
     URL_SAFE_NO_PAD.encode(hash.to_be_bytes())
 }
 
-/// The hash that releases up to 0.3.0 gave out. Clients may have stored it.
-fn released_hash(arguments: &Arguments) -> String {
-    let sorted = arguments.clone().sorted();
-    let mut hasher = FxHasher::default();
-    hasher.write(arguments_to_json(&sorted).to_string().as_bytes());
-    let short = (hasher.finish() >> 32) as u32;
-    URL_SAFE_NO_PAD.encode(short.to_be_bytes())
-}
-
 fn value(vhost: &str, id: &BindingId) -> Value {
     let kind = match id.destination {
         Destination::Queue(_) => "queue",
@@ -222,7 +213,7 @@ fn find(call: &Call) -> Result<BindingId> {
         let has_arguments = match wanted_hash {
             None => id.arguments.is_empty(),
             Some(_) if id.arguments.is_empty() => false,
-            Some(given) => given == hash(&id.arguments) || given == released_hash(&id.arguments),
+            Some(given) => given == hash(&id.arguments),
         };
         has_arguments && id.routing_key.to_string_lossy() == key.as_str()
     };

@@ -1,6 +1,6 @@
 //! The view of calls.
 
-use leveret_calls::internal::Summary;
+use leveret_calls::Summary;
 use serde_json::json;
 
 use crate::call::Call;

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_stats::{Churn, LoginReport, MessageStats, NodeDetails, NodeReport, RETENTION_S};
-use leveret_topology::ExchangeType;
-use leveret_topology::internal::PluginType;
+use leveret_topology::{ExchangeType, PluginType};
 use serde_json::{Map, Value, json};
 
 use super::vhosts::{MessageSums, with_samples};

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
-use leveret_stats::internal::ConnectionStatus;
+use leveret_bytes::ClusterFeature;
 use leveret_stats::{
-    ChannelReport, Channels, ConnectionDetails, ConsumerReport, DetailedChannel, Samples, Window,
+    ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
+    Samples, Window,
 };
-use leveret_topology::QueueId;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::{Compatibility, QueueId};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -19,7 +18,7 @@ use crate::reply::{Failure, Reply, Result};
 use crate::subjects::Reach;
 use crate::text::timestamp;
 
-fn connection_value(c: &ConnectionStatus, window: Option<Window>) -> Value {
+fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     let (details, properties) = (&c.profile.details, &c.profile.client_properties);
     let mut out = json!({
         "name": c.name, "node": c.node, "user": c.user, "vhost": c.vhost,
@@ -51,7 +50,7 @@ fn connection_value(c: &ConnectionStatus, window: Option<Window>) -> Value {
 }
 
 /// A connection without its statistics.
-fn brief(c: &ConnectionStatus) -> Value {
+fn brief(c: &ConnectionReport) -> Value {
     json!({"name": c.name, "vhost": c.vhost, "user": c.user, "node": c.node})
 }
 
@@ -72,7 +71,7 @@ pub fn list(call: &Call) -> Result {
     list_where(call, |_| true)
 }
 
-pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) -> Result {
+pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionReport) -> bool) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
     let mut all = call.api.connections.list(Reach::Everywhere, None);
@@ -81,7 +80,7 @@ pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) 
         return call.list_rows(all, &["vhost", "name"], brief);
     }
     let view = call.view()?;
-    let compare = |a: &ConnectionStatus, b: &ConnectionStatus| {
+    let compare = |a: &ConnectionReport, b: &ConnectionReport| {
         (&a.vhost, &a.name, &a.node, a.id).cmp(&(&b.vhost, &b.name, &b.node, b.id))
     };
     let selection = view.select_ordered(all, &["vhost", "name"], compare, |c| {
@@ -102,11 +101,11 @@ pub(super) fn list_where(call: &Call, is_wanted: fn(&ConnectionStatus) -> bool) 
 }
 
 /// The connection in the path, if the user may access it.
-pub(super) fn find(call: &Call) -> Result<ConnectionStatus> {
+pub(super) fn find(call: &Call) -> Result<ConnectionReport> {
     find_over(call, None)
 }
 
-fn find_over(call: &Call, window: Option<Window>) -> Result<ConnectionStatus> {
+fn find_over(call: &Call, window: Option<Window>) -> Result<ConnectionReport> {
     let name = call.param("connection");
     let samples = window.map(|window| Samples {
         window,
@@ -151,7 +150,7 @@ pub fn close(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-fn of_user(call: &Call) -> Result<Vec<ConnectionStatus>> {
+fn of_user(call: &Call) -> Result<Vec<ConnectionReport>> {
     let user = call.param("username");
     own(call, user)?;
     let mut all = call.api.connections.list(Reach::Everywhere, None);

@@ -5,8 +5,7 @@ use std::time::Duration;
 use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
-use leveret_topology::internal::Compatibility;
-use leveret_topology::{Actor, Permission, Resource};
+use leveret_topology::{Actor, Compatibility, Permission, Resource};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};

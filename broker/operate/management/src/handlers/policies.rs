@@ -1,7 +1,6 @@
 //! Policies and operator policies.
 
-use leveret_topology::internal::Command;
-use leveret_topology::{ApplyTo, DeletePolicy, Name, Policy, SetPolicy, VHost};
+use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, VHost};
 use serde_json::{Value, json};
 
 use crate::call::Call;

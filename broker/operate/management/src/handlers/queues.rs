@@ -7,8 +7,7 @@ use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
 use leveret_stats::{
     MessageStats, Place, QueueDetails, QueueReport, Ranges, RetryReport, SoleConsumer, StuckReport,
 };
-use leveret_topology::internal::{Compatibility, setting};
-use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
+use leveret_topology::{Compatibility, QueueInfo, QueueType, Topology, arguments_to_json, setting};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -81,7 +80,7 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
     set(
         out,
         "internal",
-        leveret_topology::internal::belongs_to_exchange(&queue.name),
+        leveret_topology::belongs_to_exchange(&queue.name),
     );
     set(
         out,
@@ -99,9 +98,7 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
     );
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(status) =
-        leveret_topology::internal::Moves::of(&api.metadata.topology()).status(queue.id)
-    {
+    if let Some(status) = leveret_topology::Moves::of(&api.metadata.topology()).status(queue.id) {
         set(out, "replica_move", status);
     }
     if let Some(requested) = api.metadata.topology().requested_replicas(queue) {

@@ -1,7 +1,7 @@
 //! Shovel status. A shovel's definition is a runtime parameter.
 
 use leveret_stats::ShovelReport;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::Compatibility;
 use serde_json::{Value, json};
 
 use crate::call::Call;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_stats::internal::{ConnectionStatus, StreamEndpoint};
+use leveret_stats::{ConnectionReport, StreamEndpoint};
 use leveret_topology::{Actor, Permission, QueueInfo, QueueType, Resource};
 use serde_json::{Map, Value, json};
 
@@ -13,7 +13,7 @@ use crate::operations::super_streams::Partitioning;
 use crate::reply::{Failure, Reply, Result};
 use crate::subjects::Reach;
 
-fn is_stream(connection: &ConnectionStatus) -> bool {
+fn is_stream(connection: &ConnectionReport) -> bool {
     connection.profile.protocol_family() == "stream"
 }
 
@@ -24,8 +24,8 @@ pub(crate) fn list_connections(call: &Call) -> Result {
 /// The connection in the path, if it is in the path's virtual host.
 fn find_connection(
     call: &Call,
-    is_wanted: fn(&ConnectionStatus) -> bool,
-) -> Result<ConnectionStatus> {
+    is_wanted: fn(&ConnectionReport) -> bool,
+) -> Result<ConnectionReport> {
     let found = Some(connections::find(call)?).filter(|found| found.vhost == call.vhost());
     found.filter(is_wanted).ok_or_else(Failure::missing)
 }

@@ -1,8 +1,7 @@
 //! Virtual hosts.
 
 use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
-use leveret_topology::internal::Compatibility;
-use leveret_topology::{NodeInfo, VHost};
+use leveret_topology::{Compatibility, NodeInfo, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! Metrics of the queues' waits and publishers.
 
-use leveret_stats::internal::WaitReport;
+use leveret_stats::WaitReport;
 use leveret_topology::QueueId;
 
 use super::text::{Text, labels};

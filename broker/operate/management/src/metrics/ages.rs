@@ -30,7 +30,7 @@ pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named], is_per_queue: 
         let is_drained = |queue: &&Named| {
             info(queue).is_some_and(|queue| {
                 queue.kind != leveret_topology::QueueType::Stream
-                    && !leveret_topology::internal::belongs_to_exchange(&queue.name)
+                    && !leveret_topology::belongs_to_exchange(&queue.name)
             })
         };
         text.line(

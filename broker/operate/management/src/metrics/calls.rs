@@ -1,6 +1,6 @@
 //! Metrics of the calls whose requests this node has received. They exist while a view is on.
 
-use leveret_calls::internal::{Buckets, Series};
+use leveret_calls::{Buckets, Series};
 use leveret_stats::Histogram;
 
 use super::text::{Text, labels};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::internal::ConnectionStatus;
-use leveret_stats::{ChannelReport, Channels, Numbers};
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers};
 
 use super::text::{Text, labels};
 use crate::api::Api;
@@ -45,7 +44,7 @@ pub(super) fn write_series<'a, T: 'a>(
 }
 
 /// RabbitMQ's family `connection_coarse_metrics`.
-pub(super) const BYTES: &[Family<ConnectionStatus>] = &[
+pub(super) const BYTES: &[Family<ConnectionReport>] = &[
     (
         "connection_incoming_bytes_total",
         "counter",
@@ -61,7 +60,7 @@ pub(super) const BYTES: &[Family<ConnectionStatus>] = &[
 ];
 
 /// RabbitMQ's family `connection_metrics`.
-pub(super) const PACKETS: &[Family<ConnectionStatus>] = &[
+pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
     (
         "connection_incoming_packets_total",
         "counter",
@@ -89,7 +88,7 @@ pub(super) const PACKETS: &[Family<ConnectionStatus>] = &[
 ];
 
 /// The connections of this node.
-pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionStatus> {
+pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionReport> {
     let mut all = api.connections.list(Reach::Here, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
     all
@@ -97,10 +96,10 @@ pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionStatu
 
 pub(super) fn connections(
     text: &mut Text,
-    families: &[Family<ConnectionStatus>],
-    all: &[ConnectionStatus],
+    families: &[Family<ConnectionReport>],
+    all: &[ConnectionReport],
 ) {
-    let named = |c: &ConnectionStatus| labels(&[("channel", &c.name)]);
+    let named = |c: &ConnectionReport| labels(&[("channel", &c.name)]);
     write_series(text, families, all.iter().map(|c| (named(c), c)));
 }
 

@@ -15,7 +15,7 @@ pub(super) fn write(text: &mut Text, api: &Api) {
     for (operation, count) in api.node.long_slices() {
         text.line(name, &labels(&[("operation", operation)]), count);
     }
-    let times = leveret_host::internal::serial_times();
+    let times = leveret_host::serial_times();
     if !times.is_empty() {
         let name = "leveret_serial_part_seconds_total";
         let help = "Processor time under a group's lock, or in a task of a peer connection";

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::internal::StreamEndpoint;
+use leveret_stats::StreamEndpoint;
 
 use super::text::{Text, labels};
 use crate::api::Api;

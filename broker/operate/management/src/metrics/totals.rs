@@ -3,8 +3,7 @@
 //! A gauge is a sum over the objects that exist. A counter is the node's own, so that it does not
 //! fall when an object goes, as RabbitMQ's do.
 
-use leveret_stats::internal::NodeTotals;
-use leveret_stats::{ChannelTotals, NodeReport};
+use leveret_stats::{ChannelTotals, NodeReport, NodeTotals};
 
 use super::objects::{self, BYTES, FROM_QUEUES, Family, PACKETS, TO_EXCHANGES};
 use super::queues::{COARSE, CONSUMERS, FINE, Named, PUBLISHED};

@@ -13,8 +13,7 @@ pub(crate) mod super_streams;
 pub(crate) mod users;
 pub(crate) mod vhosts;
 
-use leveret_topology::internal::Command;
-use leveret_topology::{HashingAlgorithm, Name, Topology};
+use leveret_topology::{Command, HashingAlgorithm, Name, Topology};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value, json};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use leveret_topology::internal::{Command, LinkId};
 use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Name, SetGlobalParameter, SetParameter, VHost,
+    ClearGlobalParameter, ClearParameter, Command, LinkId, Name, SetGlobalParameter, SetParameter,
+    VHost,
 };
 use serde_json::{Value, json};
 

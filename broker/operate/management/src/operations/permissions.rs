@@ -1,8 +1,7 @@
 //! Permissions and topic permissions.
 
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    ClearPermissions, ClearTopicPermissions, Name, SetPermissions, SetTopicPermissions,
+    ClearPermissions, ClearTopicPermissions, Command, Name, SetPermissions, SetTopicPermissions,
     UserPermissions, VHost,
 };
 use serde_json::{Value, json};

@@ -1,7 +1,6 @@
 //! Policies and operator policies.
 
-use leveret_topology::internal::Command;
-use leveret_topology::{DeletePolicy, Name, Policy, SetPolicy, VHost};
+use leveret_topology::{Command, DeletePolicy, Name, Policy, SetPolicy, VHost};
 
 use super::vhosts::VhostHandle;
 use super::{Backend, Operations, Result};

@@ -1,8 +1,9 @@
 //! Creates and deletes super streams for an operator.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::{Command, SuperStream};
-use leveret_topology::{Actor, DeclareQueue, DeleteExchange, DeleteQueue, Name, Refusal};
+use leveret_topology::{
+    Actor, Command, DeclareQueue, DeleteExchange, DeleteQueue, Name, Refusal, SuperStream,
+};
 
 use super::vhosts::VhostHandle;
 use super::{Backend, OperationError, Result};

@@ -1,7 +1,8 @@
 //! Users and their limits.
 
-use leveret_topology::internal::Command;
-use leveret_topology::{DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetUserLimits};
+use leveret_topology::{
+    Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetUserLimits,
+};
 
 use super::{Backend, Limits, OperationError, Operations, Result, clean_tags, named_limits};
 

@@ -1,8 +1,7 @@
 //! Virtual hosts and their limits.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
-use leveret_topology::{DeleteVhost, Name, PutVhost, SetVhostLimits, VHost};
+use leveret_topology::{Command, DeleteVhost, Name, PutVhost, SetVhostLimits, VHost};
 
 use super::{Backend, Limits, OperationError, Operations, Result, clean_tags, named_limits};
 

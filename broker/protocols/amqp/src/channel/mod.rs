@@ -19,7 +19,6 @@ use leveret_protocol::{Method, ReplyCode};
 use crate::connection::{Core, Fault};
 use content::Incoming;
 
-pub use crate::compat::put_return;
 pub use content::METHOD_EXPECTED;
 pub use leveret_node::session::Publish;
 

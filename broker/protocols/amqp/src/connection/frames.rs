@@ -1,6 +1,6 @@
 //! Encodes what the session sends: basic.deliver, get-ok, ack, nack and return.
 
-use leveret_node::internal::fit_properties;
+use leveret_node::fit_properties;
 use leveret_node::session::{Content, Encoder, Message, Outgoing, Recipient, WriteProgress};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::encode::{self, ContentMethod, Deliver, GetOk, Return};

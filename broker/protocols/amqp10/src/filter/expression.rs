@@ -7,7 +7,7 @@ use leveret_amqp10_codec::descriptor::PROPERTIES;
 use leveret_amqp10_codec::message::outbound::bare_head;
 use leveret_node::session::MessageFilter;
 use leveret_protocol::PropertiesRef;
-use leveret_topology::internal::{Budget, Interruption, LikePattern, Operator, Scalar};
+use leveret_topology::{Budget, Interruption, LikePattern, Operator, Scalar};
 
 /// The fields of the properties section, in order.
 const PROPERTY_NAMES: [&str; 13] = [

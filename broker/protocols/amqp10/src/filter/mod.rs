@@ -11,7 +11,7 @@ use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{Value, encode};
 use leveret_node::session::MessageFilter;
 use leveret_protocol::FieldTable;
-use leveret_topology::internal::Operator;
+use leveret_topology::Operator;
 
 use crate::error::{Error, INVALID_FIELD, NOT_IMPLEMENTED, Result};
 use expression::{Conditions, Expression, scalar_of};

@@ -1,6 +1,6 @@
 //! Parses the SQL filters that RabbitMQ 4.2 accepts, by precedence climbing.
 
-use leveret_topology::internal::{LikePattern, Operator, Scalar};
+use leveret_topology::{LikePattern, Operator, Scalar};
 
 use super::expression::Expression;
 

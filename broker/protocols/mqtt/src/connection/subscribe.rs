@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
-use leveret_topology::internal::setting;
-use leveret_topology::{Destination, Name};
+use leveret_topology::{Destination, Name, setting};
 use rustc_hash::FxHashSet;
 
 use super::commit::Commit;

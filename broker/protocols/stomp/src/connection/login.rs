@@ -1,8 +1,7 @@
 //! CONNECT: the version, the heartbeats, the login and the virtual host.
 
 use leveret_node::session::{Credentials, Fault, Heartbeats, Lifecycle, Negotiated, OpenError};
-use leveret_topology::Name;
-use leveret_topology::internal::Compatibility;
+use leveret_topology::{Compatibility, Name};
 
 use super::{CHANNEL, Connection, Step};
 use crate::error::{Error, Result, fatal, invalid_header, shown};

@@ -3,9 +3,7 @@
 use leveret_node::session::Lifecycle;
 use leveret_node::session::driver::ClientProtocol;
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{
-    ClientFrame, Code, Key, Request, Response, ResponseBody, ServerFrame,
-};
+use leveret_stream_codec::{ClientFrame, Code, Key, Request, Response, ResponseBody, ServerFrame};
 
 use super::Connection;
 use super::subscribe::start_of;

@@ -1,9 +1,9 @@
 //! Single active consumers. The stream's leader assigns the roles, and the connection passes each
 //! change to its client as a ConsumerUpdate. A subscription has one unanswered update at most.
 
-use leveret_node::internal::streams::{GroupMember, GroupRole, OffsetSpec};
 use leveret_node::session::generations;
-use leveret_stream_codec::internal::ServerFrame;
+use leveret_node::streams::{GroupMember, GroupRole, OffsetSpec};
+use leveret_stream_codec::ServerFrame;
 
 use super::subscribe::Properties;
 use super::{Connection, channel_of};

@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 
 use leveret_config::Mechanism;
-use leveret_node::internal::RenewalError;
+use leveret_node::RenewalError;
 use leveret_node::session::{ClientSession, Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
-use leveret_stream_codec::internal::{
-    Code, CommandVersion, Key, Request, ResponseBody, ServerFrame,
-};
+use leveret_stream_codec::{Code, CommandVersion, Key, Request, ResponseBody, ServerFrame};
 use leveret_topology::Permission;
 use serde_json::Value;
 

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use leveret_node::internal::MetadataView;
+use leveret_node::MetadataView;
 use leveret_node::session::Fault;
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{Code, Request, ResponseBody};
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource};
+use leveret_stream_codec::{Code, Request, ResponseBody};
+use leveret_topology::{
+    Budget, NoAttributes, Publication, QueueInfo, QueueType, Refusal, Resource, Routing,
+};
 
 use super::Connection;
 use super::dispatch::unexpected_frame;

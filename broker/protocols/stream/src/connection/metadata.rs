@@ -3,8 +3,8 @@
 //! Every node serves every stream. This node therefore stands in for a node whose address it does
 //! not know or the client may not reach, and for the leader during an election.
 
-use leveret_node::internal::streams::{StreamAddress, StreamLocator, StreamNodes};
-use leveret_stream_codec::internal::{Broker, Code, ResponseBody, StreamMetadata};
+use leveret_node::streams::{StreamAddress, StreamLocator, StreamNodes};
+use leveret_stream_codec::{Broker, Code, ResponseBody, StreamMetadata};
 use leveret_topology::Resource;
 
 use super::lookup::expect_stream;

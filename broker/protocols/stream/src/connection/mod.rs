@@ -17,7 +17,7 @@ mod topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_config::internal::StreamSettings;
+use leveret_config::StreamSettings;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
     ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Skimmed, Status,
@@ -26,9 +26,7 @@ use leveret_node::session::{
     ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_protocol::ReplyCode;
-use leveret_stream_codec::internal::{
-    ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame,
-};
+use leveret_stream_codec::{ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame};
 use leveret_topology::QueueInfo;
 
 use crate::error::{Error, Result};

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_node::internal::streams::SuspendedRequest;
-use leveret_stream_codec::internal::{Code, Publish, Request};
+use leveret_node::streams::SuspendedRequest;
+use leveret_stream_codec::{Code, Publish, Request};
 use leveret_topology::Permission;
 
 use super::Connection;

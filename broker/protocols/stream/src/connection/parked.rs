@@ -4,9 +4,9 @@
 //! behind it only if the two concern the same subscription or publisher, or a stream that the first
 //! deletes. Responses carry correlation ids, so they may leave in any order.
 
-use leveret_node::internal::streams::SuspendedRequest;
 use leveret_node::session::Lifecycle;
-use leveret_stream_codec::internal::{ClientFrame, Request};
+use leveret_node::streams::SuspendedRequest;
+use leveret_stream_codec::{ClientFrame, Request};
 use leveret_topology::Name;
 
 use super::outages::TIMEOUT_TICKS;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_node::internal::ListedPublisher;
-use leveret_node::internal::streams::StreamPublisher;
-use leveret_stream_codec::internal::{Code, NewChunk, Publish};
+use leveret_node::ListedPublisher;
+use leveret_node::streams::StreamPublisher;
+use leveret_stream_codec::{Code, NewChunk, Publish};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, channel_of};

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::StreamFilter;
-use leveret_node::internal::streams::{OffsetSpec, StreamReader};
+use leveret_amqp10_codec::StreamFilter;
 use leveret_node::session::SessionChannel;
-use leveret_stream_codec::internal::{self as codec, Code, ServerFrame};
+use leveret_node::streams::{OffsetSpec, StreamReader};
+use leveret_stream_codec::{self as codec, Code, ServerFrame};
 use leveret_topology::Permission;
 
 use super::lookup::expect_stream;

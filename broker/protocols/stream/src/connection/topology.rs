@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
-use leveret_node::internal::streams::SuspendedRequest;
 use leveret_node::session::{ClientSession, Fault, Location, QueueSpec};
+use leveret_node::streams::SuspendedRequest;
 use leveret_protocol::FieldTable;
-use leveret_stream_codec::internal::Code;
-use leveret_topology::internal::{SuperStream, stream_arguments, stream_name};
-use leveret_topology::{Destination, Name, Permission};
+use leveret_stream_codec::Code;
+use leveret_topology::{Destination, Name, Permission, SuperStream, stream_arguments, stream_name};
 
 use super::Connection;
 use super::lookup::expect_stream;

@@ -4,8 +4,7 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_config::internal::Service;
-use leveret_config::{Protocols, ServiceSettings};
+use leveret_config::{Protocols, Service, ServiceSettings};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};

@@ -1,8 +1,7 @@
 //! Compares each queue's count of overhead with the messages that the ledger has for it.
 
-use leveret_queue::internal::OverheadCount;
-use leveret_queue::{Message, Seq};
-use leveret_stream_codec::internal::StoredChunk;
+use leveret_queue::{Message, OverheadCount, Seq};
+use leveret_stream_codec::StoredChunk;
 
 use super::{CopyId, Ledger, Machine, MessageCopy, State};
 use crate::checks::{Check, raft};

@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use leveret_stream_codec::internal::{ClientFrame, Code, OffsetSpec, Request, ServerFrame};
+use leveret_stream_codec::{ClientFrame, Code, OffsetSpec, Request, ServerFrame};
 
 use super::link::{Link, Result, parse};
 use super::{STREAM, reader, require};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_client::StreamClient;
 use leveret_client::amqp::uri::Uri;
-use leveret_client::internal::StreamClient;
-use leveret_stream_codec::internal::{Code, Request, Response, ResponseBody, ServerFrame};
+use leveret_stream_codec::{Code, Request, Response, ResponseBody, ServerFrame};
 use tokio::time::timeout;
 
 use crate::network;

@@ -14,7 +14,7 @@ mod reader;
 use std::cell::{Cell, RefCell};
 
 use futures_util::future::join_all;
-use leveret_stream_codec::internal::Request;
+use leveret_stream_codec::Request;
 
 use self::link::{Link, Result};
 use super::Context;

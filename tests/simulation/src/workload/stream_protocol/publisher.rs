@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use leveret_stream_codec::internal::{
+use leveret_stream_codec::{
     Batch, Compression, Entry, Published, Request, ServerFrame, put_publish,
 };
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stream_codec::internal::{Chunk, ClientFrame, OffsetSpec, Request, ServerFrame};
+use leveret_stream_codec::{Chunk, ClientFrame, OffsetSpec, Request, ServerFrame};
 
 use super::link::{Link, Result, parse};
 use super::{STREAM, publisher, require};

@@ -78,7 +78,6 @@ pub(super) struct Connection {
 
 impl super::Client {
     /// Makes the warnings of an AMQP 1.0 client name its shovel.
-    #[doc(hidden)]
     pub fn name_shovel(&mut self, vhost: &str, name: &str) {
         if let Some(connection) = &mut self.amqp10 {
             connection.shovel = Some((vhost.to_owned(), name.to_owned()));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_queue::Seq;
-use leveret_topology::internal::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
+use leveret_topology::setting::{EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES};
 use leveret_topology::{Overflow, QueueId, QueueInfo, QueueType};
 
 use super::PreviewedDrop;

@@ -9,8 +9,7 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_topology::internal::{Command, MoveDestination, Moves};
-use leveret_topology::{Name, QueueInfo, Refusal, Topology};
+use leveret_topology::{Command, MoveDestination, Moves, Name, QueueInfo, Refusal, Topology};
 use serde::Serialize;
 
 use super::Admin;

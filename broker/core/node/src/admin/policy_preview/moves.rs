@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_replication::internal::Bundle;
-use leveret_topology::internal::{
-    Command, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, SHARING_QUEUES_MAX,
+use leveret_replication::Bundle;
+use leveret_topology::{
+    Command, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, Name, QueueId,
+    QueueInfo, SHARING_QUEUES_MAX, Topology,
 };
-use leveret_topology::{Name, QueueId, QueueInfo, Topology};
 use litemap::LiteMap;
 
 use super::{PreviewedMove, PreviewedNode};

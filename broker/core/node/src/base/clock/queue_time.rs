@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{QueueClock, Store};
 use leveret_replication::BodyStore;
@@ -67,7 +67,7 @@ fn read(clock: &Clock, boot: u64) -> Reading {
 impl QueueTime {
     /// Continues the time of the data directory. A saved time is ignored if the store `is_empty`.
     pub(crate) fn open(
-        config: &Configuration,
+        config: &Config,
         (clock, disk): (Clock, Arc<dyn Disk>),
         bodies: Arc<BodyStore>,
         is_empty: bool,

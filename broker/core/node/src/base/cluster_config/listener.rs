@@ -6,14 +6,13 @@ use std::sync::Arc;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peers;
 use leveret_cluster::wire::tls::{Tls, TlsPolicy};
-use leveret_config::internal::Configuration;
-use leveret_config::{ListenAddr, ListenHost, TcpOptions};
+use leveret_config::{Config, ListenAddr, ListenHost, TcpOptions};
 use leveret_tls::{CrlCheck, Files};
 
 use crate::default_name;
 
 /// The configured inter-node address, or else `port` of the configured interface.
-fn listen_address(config: &Configuration, port: u16) -> ListenAddr {
+fn listen_address(config: &Config, port: u16) -> ListenAddr {
     let interface = config.restrictions.inter_node_interface;
     config.cluster.listen.clone().unwrap_or(ListenAddr {
         host: interface.map_or(ListenHost::All, ListenHost::Ip),
@@ -22,7 +21,7 @@ fn listen_address(config: &Configuration, port: u16) -> ListenAddr {
 }
 
 /// The address on which a node with a cookie listens for its peers.
-pub fn inter_node_address(config: &Configuration) -> ListenAddr {
+pub fn inter_node_address(config: &Config) -> ListenAddr {
     let name = config.node.name.clone().unwrap_or_else(default_name);
     listen_address(config, super::port_between_nodes(config, &name))
 }
@@ -30,7 +29,7 @@ pub fn inter_node_address(config: &Configuration) -> ListenAddr {
 /// Listens for peers on the configured address, or else on `port` of all interfaces. Returns the
 /// bound addresses.
 pub(crate) async fn listen_for_nodes(
-    config: &Configuration,
+    config: &Config,
     peers: &Peers,
     port: u16,
 ) -> Result<Vec<SocketAddr>, String> {
@@ -51,14 +50,14 @@ pub(crate) async fn listen_for_nodes(
 }
 
 /// Loads the inter-node TLS configuration, if any, and has its files watched.
-pub(crate) fn inter_node_tls(config: &Configuration) -> Result<Option<Arc<Tls>>, String> {
+pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String> {
     Ok(load_inter_node_tls(config)?
         .inspect(Tls::watch)
         .map(Arc::new))
 }
 
 /// Reads the inter-node certificates, if any are configured.
-pub(crate) fn load_inter_node_tls(config: &Configuration) -> Result<Option<Tls>, String> {
+pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String> {
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
@@ -84,7 +83,7 @@ pub(crate) fn load_inter_node_tls(config: &Configuration) -> Result<Option<Tls>,
     }
 }
 
-fn policy(config: &Configuration) -> TlsPolicy {
+fn policy(config: &Config) -> TlsPolicy {
     let (tls, mut policy) = (&config.inter_node_tls, TlsPolicy::default());
     policy.suites = Some(tls.limits.suites());
     policy.depth = tls.limits.depth.and_then(|depth| depth.try_into().ok());

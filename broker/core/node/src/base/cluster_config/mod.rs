@@ -7,7 +7,7 @@ use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
 use leveret_cluster::timeouts::FailureTimeout;
 use leveret_cluster::wire::hello::Cookie;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 use crate::Base;
 
@@ -18,12 +18,12 @@ pub(crate) const PORT_DEFAULT: u16 = 25672;
 ///
 /// # Errors
 /// Returns an error if an entry is not a valid node address.
-pub fn founders(config: &Configuration) -> Result<Vec<NodeAddress>, String> {
+pub fn founders(config: &Config) -> Result<Vec<NodeAddress>, String> {
     listed_nodes(config).map_err(|error| error.to_string())
 }
 
 /// The inter-node port of the named node according to the configuration.
-pub fn port_between_nodes(config: &Configuration, name: &str) -> u16 {
+pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
     if let Some(listen) = &config.cluster.listen {
         return listen.port;
     }
@@ -33,7 +33,7 @@ pub fn port_between_nodes(config: &Configuration, name: &str) -> u16 {
 }
 
 /// The configured failure-detection timeout.
-pub(crate) fn silence(config: &Configuration) -> FailureTimeout {
+pub(crate) fn silence(config: &Config) -> FailureTimeout {
     FailureTimeout::from_millis(config.cluster.silence_ms)
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn group_config(base: &Base, group: leveret_cluster::GroupId, me: u64
 }
 
 /// Loads the configured cookie, without which a node cannot talk to another.
-pub(crate) fn load_cookie(config: &Configuration) -> Result<Cookie, String> {
+pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
     let second = config.second_cookie.as_deref().map(str::trim);
     let second = second.filter(|cookie| !cookie.is_empty()).map(Cookie::new);
     match &config.cluster.cookie_file {
@@ -58,7 +58,7 @@ pub(crate) fn load_cookie(config: &Configuration) -> Result<Cookie, String> {
 /// This node's inter-node address. A node that is not among the `configured` ones derives it from
 /// its name.
 pub(crate) fn own_address(
-    config: &Configuration,
+    config: &Config,
     name: &NodeName,
     configured: &[NodeAddress],
 ) -> NodeAddress {
@@ -73,7 +73,6 @@ pub(crate) fn own_address(
 
 /// Why this node cannot reach other nodes with its configuration.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SetupError {
     /// An entry in the list of nodes is invalid.
     #[error(transparent)]
@@ -90,13 +89,13 @@ pub enum SetupError {
 }
 
 /// The addresses in the configured list of nodes.
-pub(crate) fn listed_nodes(config: &Configuration) -> Result<Vec<NodeAddress>, BadName> {
+pub(crate) fn listed_nodes(config: &Config) -> Result<Vec<NodeAddress>, BadName> {
     let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT);
     config.cluster.nodes.iter().map(parse).collect()
 }
 
 /// The settings for connections to other nodes, with the configured cookie and TLS.
-pub(crate) fn peers_config(config: &Configuration, me: Me) -> Result<PeersConfig, SetupError> {
+pub(crate) fn peers_config(config: &Config, me: Me) -> Result<PeersConfig, SetupError> {
     let mut peers = PeersConfig::new(me, load_cookie(config).map_err(SetupError::Credentials)?);
     peers.tls = listener::inter_node_tls(config).map_err(SetupError::Credentials)?;
     Ok(peers)

@@ -10,13 +10,12 @@ use leveret_cluster::address_book;
 use leveret_cluster::bootstrap::MEMBERS_MAX;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
 use crate::base::cluster_config::PORT_DEFAULT;
 use crate::base::data_dir::DataDirError;
 use crate::base::data_dir::reset::remove_store;
-pub use crate::compat::config::apply;
 
 const FILE: &str = "join";
 
@@ -70,7 +69,7 @@ fn known_members(dir: &Path) -> Option<Vec<NodeAddress>> {
 ///
 /// # Errors
 /// Returns an error if a file cannot be read or removed.
-pub(crate) fn follow(config: &Configuration) -> Result<Vec<NodeAddress>, DataDirError> {
+pub(crate) fn follow(config: &Config) -> Result<Vec<NodeAddress>, DataDirError> {
     if !config.cluster.nodes.is_empty() {
         return Ok(Vec::new());
     }

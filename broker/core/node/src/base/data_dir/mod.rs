@@ -27,7 +27,6 @@ pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why the data directory cannot be read or changed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DataDirError {
     #[error("{0}: {1}")]

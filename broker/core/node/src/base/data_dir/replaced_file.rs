@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use leveret_cluster::bootstrap::standalone::Replaced;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
 use super::reset;
 use crate::base::data_dir::DataDirError;
-pub use crate::compat::config::may_be_member;
 
 const FILE: &str = "replaced";
 
@@ -55,7 +54,7 @@ pub fn unmark(data_dir: &Path) -> Result<bool, DataDirError> {
 ///
 /// # Errors
 /// Returns an error if the data directory cannot be read.
-pub(crate) fn may_have_lost_disk(config: &Configuration) -> Result<bool, DataDirError> {
+pub(crate) fn may_have_lost_disk(config: &Config) -> Result<bool, DataDirError> {
     let cluster = &config.cluster;
     if cluster.cookie_file.is_none() || !cluster.nodes.is_empty() {
         return Ok(false);

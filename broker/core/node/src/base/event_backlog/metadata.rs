@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use leveret_audit::without_secrets;
-use leveret_topology::internal::{Command, is_reserved_parameter, setting};
 use leveret_topology::{
-    BindingChange, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost, QueueChange,
-    QueueInfo, QueueType, SetPolicy, Topology, VHost,
+    BindingChange, Command, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost,
+    QueueChange, QueueInfo, QueueType, SetPolicy, Topology, VHost, is_reserved_parameter, setting,
 };
 use serde_json::{Value, json};
 
@@ -88,7 +87,7 @@ fn merged(mut headers: Value, more: Value) -> Value {
 
 /// RabbitMQ has no queue behind an exchange, and none that outlives its connection.
 fn is_visible(queue: &Arc<QueueInfo>) -> bool {
-    !leveret_topology::internal::belongs_to_exchange(&queue.name) && !queue.is_ending()
+    !leveret_topology::belongs_to_exchange(&queue.name) && !queue.is_ending()
 }
 
 fn queue(it: &QueueInfo) -> Value {

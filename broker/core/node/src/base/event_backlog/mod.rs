@@ -10,18 +10,16 @@ mod amqp10;
 mod message;
 mod metadata;
 
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Via};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_host::Age;
 use leveret_storage::disk::{RealDisk, small};
-use leveret_topology::internal::Command;
-use leveret_topology::{EVENT_EXCHANGE, INTERNAL_USER, Name, QueueType, Topology};
+use leveret_topology::{Command, EVENT_EXCHANGE, INTERNAL_USER, Name, QueueType, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -85,7 +83,7 @@ fn acting_user() -> String {
 }
 
 impl Events {
-    pub(crate) fn new(node: &str, config: &Configuration, topology: &Topology) -> Events {
+    pub(crate) fn new(node: &str, config: &Config, topology: &Topology) -> Events {
         let default_queue_type = if config.behaviour.defaults_to_quorum {
             QueueType::Quorum
         } else {

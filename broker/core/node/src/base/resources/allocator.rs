@@ -28,7 +28,7 @@ pub(crate) fn release_expired() {
 pub(crate) fn release_all() {
     leveret_storage::release_read_buffers();
     RELEASES.fetch_add(1, Ordering::Relaxed);
-    leveret_host::internal::run_hook_on_suspended_workers();
+    leveret_host::run_hook_on_suspended_workers();
     mimalloc::collect(true);
 }
 

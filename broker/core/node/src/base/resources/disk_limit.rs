@@ -1,7 +1,6 @@
 //! The threshold of the disk alarm at a node's start.
 
-use leveret_config::internal::Configuration;
-use leveret_config::{Limit, ResourcesConfig};
+use leveret_config::{Config, Limit, ResourcesConfig};
 
 /// The segments that stay free by default. The journal, the pager and a compaction each allocate
 /// whole segments, and publishers continue until the next check of the disk.
@@ -10,7 +9,7 @@ const FREE_SEGMENTS: u64 = 8;
 const DISK_DIVISOR: u64 = 8;
 
 /// The configured limit, or else one that suits the segments and a disk of `disk_bytes`.
-pub(crate) fn initial(config: &Configuration, disk_bytes: Option<u64>) -> Limit {
+pub(crate) fn initial(config: &Config, disk_bytes: Option<u64>) -> Limit {
     let limit = config.resources.disk_free_limit;
     // A program sets the field without a key.
     let is_given =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leveret_config::Limit;
 use leveret_host::machine::anonymous_bytes;
 use leveret_stats::JournalSpace;
-use leveret_storage::internal::maintain_reserve;
+use leveret_storage::maintain_reserve;
 
 use super::allocator;
 use crate::{Base, Limits};

@@ -7,8 +7,7 @@
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
 
-use leveret_topology::internal::Command;
-use leveret_topology::{Destination, ExchangeInfo, Name, Outcome, Topology};
+use leveret_topology::{Command, Destination, ExchangeInfo, Name, Outcome, Topology};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 /// The number of versions that are remembered.

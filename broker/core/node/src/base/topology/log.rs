@@ -7,8 +7,7 @@ use bytes::Bytes;
 use leveret_cluster::GroupLog;
 use leveret_protocol::ReplyCode;
 use leveret_storage::{Location, Record, ReplayError};
-use leveret_topology::internal::Command;
-use leveret_topology::{Outcome, Refusal, Topology};
+use leveret_topology::{Command, Outcome, Refusal, Topology};
 
 const COMMAND: u8 = 1;
 const RESTARTED: u8 = 2;
@@ -36,7 +35,7 @@ impl Metadata {
     pub fn log_restart(&mut self) -> Result<Location, Refusal> {
         self.log
             .append(Bytes::from_static(&[RESTARTED]), true)
-            .map_err(internal)
+            .map_err(internal_error)
     }
 
     pub(crate) fn log(
@@ -47,7 +46,7 @@ impl Metadata {
     ) -> Result<Location, Refusal> {
         self.log
             .append(payload(index, command), sync)
-            .map_err(internal)
+            .map_err(internal_error)
     }
 }
 
@@ -100,6 +99,6 @@ impl Replayed {
     }
 }
 
-pub(crate) fn internal(error: impl std::fmt::Display) -> Refusal {
+pub(crate) fn internal_error(error: impl std::fmt::Display) -> Refusal {
     Refusal::new(ReplyCode::InternalError, error.to_string())
 }

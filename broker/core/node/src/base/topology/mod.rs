@@ -14,8 +14,7 @@ use leveret_cluster::version::Version;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_topology::internal::Command;
-use leveret_topology::{NodeInfo, Outcome, Refusal, Topology};
+use leveret_topology::{Command, NodeInfo, Outcome, Refusal, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::changes::RouteChanges;
@@ -123,7 +122,7 @@ impl SharedTopology {
         let (frozen, index) = (self.read().freeze(), metadata.next_index);
         drop(metadata);
         let copy = Topology::restore(&frozen.encode())
-            .map_err(|error| log::internal(format!("cannot copy the metadata: {error}")))?;
+            .map_err(|error| log::internal_error(format!("cannot copy the metadata: {error}")))?;
         Ok((copy, index))
     }
 

@@ -2,8 +2,7 @@
 
 use leveret_cluster::version::Version;
 use leveret_queue::{Overflow, Settings};
-use leveret_topology::internal::{QuorumRules, RestoreHold};
-use leveret_topology::{QueueInfo, QueueType};
+use leveret_topology::{QueueInfo, QueueType, QuorumRules, RestoreHold};
 
 /// Converts a queue's metadata into the settings of its state machine, on a node with this data
 /// version. Only a queue's leader acts on them, so the replicas need not change together.

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_topology::internal::Command;
-use leveret_topology::{ClearParameter, Name, SetParameter};
+use leveret_topology::{ClearParameter, Command, Name, SetParameter};
 
 /// The most changes that are remembered.
 const CHANGES_MAX: usize = 1024;

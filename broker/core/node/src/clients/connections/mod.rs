@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use leveret_config::Protocol;
-use leveret_config::internal::Service;
+use leveret_config::{Protocol, Service};
 use leveret_stats::{
     ConnectionDetails, Counted, Flow, Look, ProtocolName, Series, VhostReport, Window,
 };
@@ -22,8 +21,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::in_use::{InUse, Tally};
-use crate::clients::outbox::ConsumerCheck;
-use crate::clients::outbox::{ChannelReport, Event, Outbox};
+use crate::clients::outbox::{ChannelReport, ConsumerCheck, Event, Outbox};
 use crate::clients::traffic::channel::FlowTotals;
 use vhost::{VhostFlows, of_channel, of_connection};
 
@@ -90,7 +88,6 @@ impl ConnectionInfo {
 
     /// The connection's publishers, as RabbitMQ counts them: the sending links of AMQP 1.0, or the
     /// channels that have published.
-    #[doc(hidden)]
     pub fn publishers(&self) -> u64 {
         if self.protocol().label() == "amqp10" {
             return Arc::strong_count(&self.traffic.sending_links) as u64 - 1;

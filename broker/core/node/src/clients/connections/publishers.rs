@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use leveret_queue::QueueId;
-use leveret_stats::internal::{PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity};
+use leveret_stats::{PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity};
 use leveret_topology::{Name, OwnerId};
 use rustc_hash::FxHashMap;
 

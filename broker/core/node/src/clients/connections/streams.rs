@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 
-use leveret_stats::internal::{StreamConsumerReport, StreamEndpoint, StreamPublisherReport};
+use leveret_stats::{StreamConsumerReport, StreamEndpoint, StreamPublisherReport};
 use leveret_topology::{Name, OwnerId, QueueInfo};
 use parking_lot::Mutex;
 

@@ -130,7 +130,6 @@ pub struct FlowTotals {
 
 /// What a channel has added to its latest report. Most channels have nothing to add.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ChannelNotes {
     /// The tag and the arguments of each consumer that has any.
     pub arguments: Vec<(Box<[u8]>, FieldTable)>,

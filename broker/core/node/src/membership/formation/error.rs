@@ -14,7 +14,6 @@ use crate::membership::members::MembershipError;
 
 /// Why this node cannot join or form a cluster.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum JoinError {
     #[error(
@@ -90,7 +89,6 @@ pub enum JoinError {
 
 /// Why a standalone node's data cannot become a cluster's.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ConversionError {
     #[error("the queues of group {0}: {1}")]

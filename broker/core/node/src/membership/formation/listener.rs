@@ -11,7 +11,7 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::standalone::{Commands, Replaced, Standalone};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peers};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 use super::discovery::search::await_other_cluster;
 use super::grow;
@@ -37,10 +37,7 @@ impl Listening {
     /// Starts the listener. Returns `None` if the node has no cookie, since it can then neither
     /// have been a member nor become one. Other failures are logged and do not keep the node from
     /// serving.
-    async fn start(
-        config: &Configuration,
-        handler: impl FnOnce(u64) -> Standalone,
-    ) -> Option<Listening> {
+    async fn start(config: &Config, handler: impl FnOnce(u64) -> Standalone) -> Option<Listening> {
         config.cluster.cookie_file.as_ref()?;
         match Self::listen(config, PORT_DEFAULT, handler).await {
             Ok(listening) => Some(listening),
@@ -56,7 +53,7 @@ impl Listening {
 
     /// Listens on `port` unless the configuration names an address. `handler` is given the disk id.
     pub(super) async fn listen(
-        config: &Configuration,
+        config: &Config,
         port: u16,
         handler: impl FnOnce(u64) -> Standalone,
     ) -> Result<Listening, JoinError> {
@@ -86,7 +83,7 @@ impl Listening {
 ///
 /// # Errors
 /// Returns an error if the join file cannot be written.
-pub async fn wait_before_first_start(config: &Configuration) -> Result<(), JoinError> {
+pub async fn wait_before_first_start(config: &Config) -> Result<(), JoinError> {
     let Some(listening) = Listening::start(config, |disk_id| Standalone::new(disk_id, None)).await
     else {
         return Ok(());

@@ -20,7 +20,6 @@ use crate::recovery::local_damage::Damage;
 use crate::replicas::mode::MemberPart;
 use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
-pub use crate::compat::config::{finish_conversion, wait_before_first_start};
 pub use error::{ConversionError, JoinError};
 pub(crate) use grow::listed::report_waiting;
 pub use join::Prepared;

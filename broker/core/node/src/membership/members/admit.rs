@@ -6,8 +6,7 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::peers::Peer;
-use leveret_topology::internal::Command;
-use leveret_topology::{AdmitNode, NodeState, Topology};
+use leveret_topology::{AdmitNode, Command, NodeState, Topology};
 
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::ids::HasDisk;

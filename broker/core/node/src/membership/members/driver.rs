@@ -18,8 +18,7 @@ use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_host::Age;
-use leveret_topology::Topology;
-use leveret_topology::internal::Command;
+use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
 use crate::base::rest::{REST_INTERVAL, RestWatch};

@@ -10,7 +10,6 @@ use crate::base::data_dir::DataDirError;
 
 /// Why a change of the members was refused or did not complete.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum MembershipError {
     #[error("the member is still starting")]

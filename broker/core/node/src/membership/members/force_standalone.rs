@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::bootstrap::Answer;
 use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
@@ -19,10 +19,9 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_topology::internal::{Command, MoveChange};
 use leveret_topology::{
-    ChangeNode, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId, ReplicaState,
-    Topology,
+    ChangeNode, Command, MoveChange, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId,
+    ReplicaState, Topology,
 };
 
 use crate::base::data_dir::DataDirError;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
-use leveret_topology::internal::Command;
-use leveret_topology::{ChangeNode, NodeState};
+use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::membership::members::{Membership, MembershipError};
 use crate::membership::placement::removal_obstacle;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::peers::Peers;
-use leveret_topology::internal::Command;
+use leveret_topology::Command;
 
 use crate::membership::members::Membership;
 

@@ -9,8 +9,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_topology::internal::Command;
-use leveret_topology::{ChangeNode, NodeState};
+use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::membership::members::{Membership, MembershipError};
 

@@ -3,8 +3,7 @@
 
 use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
-use leveret_topology::internal::Command;
-use leveret_topology::{ChangeNode, NodeInfo, NodeState, Topology};
+use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
 use crate::membership::placement::metadata_target;
 use crate::replicas::groups::member_ids::{current_change, member};

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::address_book;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::repair::Standing;

@@ -10,8 +10,7 @@ use leveret_cluster::bootstrap::standalone::{self, Replaced};
 use leveret_cluster::bootstrap::{Answer, message};
 use leveret_cluster::peers::{Peer, PeerState, Peers};
 use leveret_cluster::ticks::beat_within;
-use leveret_topology::NodeState;
-use leveret_topology::internal::Command;
+use leveret_topology::{Command, NodeState};
 
 use crate::membership::members::Membership;
 

@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_replication::internal::Bundle;
-use leveret_topology::internal::{
-    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, RestoreHold,
-    SHARING_QUEUES_MAX,
+use leveret_replication::Bundle;
+use leveret_topology::{
+    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, QueueId,
+    QueueInfo, RestoreHold, SHARING_QUEUES_MAX, Topology,
 };
-use leveret_topology::{QueueId, QueueInfo, Topology};
 
 use super::QueueMover;
 use super::planner::{Planner, by_destination, queues_of, split_weak};

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
-use leveret_replication::internal::{Bundle, Outgoing, Step};
-use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+use leveret_replication::{Bundle, Outgoing, Step};
+use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 
 use super::attempt::Ending;
 use super::pace::DutyCycle;

@@ -24,7 +24,7 @@ use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_host::Age;
 use leveret_replication::leader::DeadLetterPause;
-use leveret_topology::internal::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 

@@ -7,11 +7,11 @@
 mod tests;
 
 use leveret_cluster::{GroupId, is_durable};
-use leveret_replication::internal::Bundle;
-use leveret_topology::internal::{
-    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, Moves,
+use leveret_replication::Bundle;
+use leveret_topology::{
+    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, Moves, QueueId,
+    QueueInfo, Topology,
 };
-use leveret_topology::{QueueId, QueueInfo, Topology};
 use litemap::LiteMap;
 
 /// Queues stay together only if that saves this many bytes, and this share of their space.

@@ -6,10 +6,10 @@ use bytes::{BufMut, Bytes};
 use leveret_bytes::ByteReader;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_queue::internal::MoveMark;
-use leveret_replication::internal::{Step, StepState};
+use leveret_queue::MoveMark;
 use leveret_replication::leader::DeadLetterPause;
-use leveret_topology::internal::{Moves, SHARING_QUEUES_MAX};
+use leveret_replication::{Step, StepState};
+use leveret_topology::{Moves, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use crate::replicas::rpc::PeerRequest;

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_replication::internal::Bundle;
-use leveret_topology::internal::{Moves, SHARING_QUEUES_MAX};
-use leveret_topology::{QueueId, ReplicaState};
+use leveret_replication::Bundle;
+use leveret_topology::{Moves, QueueId, ReplicaState, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use super::planner::Space;

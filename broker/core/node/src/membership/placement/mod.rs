@@ -21,7 +21,7 @@ mod voters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_topology::{PlacementChange, Refusal};
 use parking_lot::Mutex;
 
@@ -42,7 +42,6 @@ pub(crate) use self::steps::recreating_command;
 pub use self::steps::{ReplicaStep, Running, replica_step, settlement};
 pub use self::target::target_members;
 pub use self::voters::{MetadataTarget, metadata_target};
-pub use crate::compat::commands::recreation;
 pub use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.

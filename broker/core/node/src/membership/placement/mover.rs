@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_config::PlacementSettings;
-use leveret_topology::internal::Moves;
-use leveret_topology::{PlacementChange, Topology};
+use leveret_topology::{Moves, PlacementChange, Topology};
 use litemap::LiteMap;
 
 use super::planner::{Conditions, Move, Reason, next_fitting_move};
@@ -232,8 +231,7 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::NodeDown;
-    use leveret_topology::internal::Command;
+    use leveret_topology::{Command, NodeDown};
 
     use super::*;
     use crate::replicas::groups::node_up;

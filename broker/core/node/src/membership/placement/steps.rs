@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState, Topology,
+    Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
+    Topology,
 };
 
 use crate::replicas::groups::member_ids::{generation, member};
@@ -213,7 +213,7 @@ mod tests {
             let mut cluster = Cluster(Topology::new(), 0);
             (1..=4).for_each(|node| cluster.apply(up(node, 0)));
             cluster.apply(Command::SetClusterVersion(4));
-            for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
+            for command in DefaultContent::default().commands([1, 2, 3, 4]) {
                 cluster.apply(command);
             }
             let mut declare = DeclareQueue::new("/", "q");

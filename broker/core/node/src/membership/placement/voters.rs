@@ -66,8 +66,7 @@ fn choose(topology: &Topology, staying: Vec<u64>, voters: &BTreeSet<u64>) -> BTr
 #[cfg(test)]
 mod tests {
     use leveret_cluster::raft::types::member_id;
-    use leveret_topology::internal::Command;
-    use leveret_topology::{ChangeNode, NodeDown, PlacementChange};
+    use leveret_topology::{ChangeNode, Command, NodeDown, PlacementChange};
 
     use super::*;
     use crate::replicas::groups::node_up as up;

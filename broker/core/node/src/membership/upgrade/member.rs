@@ -12,7 +12,7 @@ use leveret_cluster::version::{
 };
 use leveret_cluster::wire::hello::ClusterId;
 use leveret_stats::NodeVersion;
-use leveret_topology::internal::Command;
+use leveret_topology::Command;
 
 use super::{POLL_INTERVAL, build, range};
 use crate::replicas::groups::Groups;

@@ -9,15 +9,15 @@ mod upstreams;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_bytes::internal::{ClusterFeature, DataFeature};
+use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_topology::internal::Command;
-use leveret_topology::{Refusal, SetParameter};
+use leveret_topology::{Command, Refusal, SetParameter};
 
+use crate::metadata::link_tls;
 use crate::replicas::mode::Mode;
-use crate::{Base, MetadataLog, metadata::link_tls};
+use crate::{Base, MetadataLog};
 
 pub use upstreams::NEEDS_REVIEW;
 
@@ -91,7 +91,6 @@ fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
 
 /// Why the cluster version was not raised.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum UpgradeError {
     #[error("{0}")]
@@ -271,7 +270,12 @@ mod tests {
         let start = || {
             let mut config = Config::default();
             config.node.data_dir = dir.path().to_owned();
-            crate::Node::start(config, 1 << 30).unwrap().0
+            crate::startup::start_test_node(
+                config,
+                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            )
+            .unwrap()
+            .0
         };
         assert_eq!(start().cluster_version(), NEWEST);
         // Without this file the directory is as release 0.1.0 writes it.

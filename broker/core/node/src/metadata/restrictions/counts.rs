@@ -4,8 +4,7 @@
 //! a limit. The error texts are RabbitMQ's.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
-use leveret_topology::{DeclareQueue, Refusal, VHost};
+use leveret_topology::{Command, DeclareQueue, Refusal, VHost};
 
 use super::Rules;
 use crate::Base;

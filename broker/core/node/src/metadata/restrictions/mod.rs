@@ -10,8 +10,7 @@ mod vhost_defaults;
 use std::sync::Arc;
 
 use leveret_auth::Auth;
-use leveret_config::Restrictions;
-use leveret_config::internal::Configuration;
+use leveret_config::{Config, Restrictions};
 use leveret_topology::Pattern;
 
 pub use passwords::PasswordError;
@@ -30,12 +29,12 @@ pub struct Rules {
 impl Rules {
     /// # Errors
     /// Names the first key whose pattern, policy or password is invalid.
-    pub(crate) fn new(config: &Configuration) -> Result<Self, String> {
+    pub(crate) fn new(config: &Config) -> Result<Self, String> {
         let configured = config.restrictions.clone();
         let passwords = PasswordRules::new(&configured)?;
         Ok(Self {
             vhost_defaults: VhostDefaults::new(&configured, &passwords)?,
-            auth: Auth::from_configuration(config)?,
+            auth: Auth::new(config)?,
             passwords,
             configured,
         })
@@ -46,7 +45,7 @@ impl Rules {
 ///
 /// # Errors
 /// Names the key that would stop the start.
-pub fn check_restrictions(config: &Configuration) -> Result<(), String> {
+pub fn check_restrictions(config: &Config) -> Result<(), String> {
     let rules = Rules::new(config)?;
     // An unreadable data directory stops the start with its own error.
     let has_store = crate::base::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);

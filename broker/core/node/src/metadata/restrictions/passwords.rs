@@ -1,17 +1,14 @@
 //! The rules for new passwords (`credential_validator.*`). The error texts are RabbitMQ's.
 
 use leveret_config::{AccessConfig, Restrictions};
-use leveret_topology::{HashingAlgorithm, Pattern};
-use leveret_topology::{Sections, definitions_text};
+use leveret_topology::{HashingAlgorithm, Pattern, Sections, definitions_text};
 use serde_json::Value;
 
-use super::Rules;
-use super::compile;
+use super::{Rules, compile};
 use crate::Base;
 
 /// The rule that a new password breaks.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PasswordError {
     /// It has fewer bytes than this.
     #[error("minimum required password length is {0}")]

@@ -1,17 +1,16 @@
 //! The limits, operator policies and users that a new virtual host gets.
 
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
-use leveret_topology::internal::{Command, setting};
 use leveret_topology::{
-    ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, PutVhost, Refusal,
-    SetPermissions, SetPolicy, SetVhostLimits, Topology,
+    ApplyTo, Command, DefaultContent, Name, PasswordHash, Pattern, PutUser, PutVhost, Refusal,
+    SetPermissions, SetPolicy, SetVhostLimits, Topology, setting,
 };
 use serde_json::{Map, Value};
 
-use super::Rules;
-use super::compile;
 use super::passwords::PasswordRules;
-use crate::{Base, base::random};
+use super::{Rules, compile};
+use crate::Base;
+use crate::base::random;
 
 const EVERYTHING: &str = ".*";
 
@@ -110,7 +109,7 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
         is_explicit: false,
         kept_for: Vec::new(),
     };
-    let mut commands = content.default_commands(Default::default());
+    let mut commands = content.commands(Default::default());
     commands.push(Command::SetPolicy(set.clone()));
     let mut scratch = Topology::new();
     for (index, command) in (1..).zip(&commands) {

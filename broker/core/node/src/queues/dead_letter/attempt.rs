@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, QueueId,
     Seq, Store, TargetFilter,
 };
 use leveret_replication::session::OUTCOME_UNKNOWN;
-use leveret_topology::internal::{Budget, RestoreHold, Routing};
-use leveret_topology::{Overflow, Publication, QueueInfo};
+use leveret_topology::{Budget, Overflow, Publication, QueueInfo, RestoreHold, Routing};
 
 use super::stuck::OVER_BUDGET;
 use crate::queues::history_gates::{Entry, Passes};

@@ -1,6 +1,6 @@
 //! Sends a dead letter to the consumers of direct replies that its routing keys name.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_queue::{EntryBuilder, NewMessage};
 
 use crate::clients::reply_routes::{ADDRESSES_MAX, home_of, tokens};

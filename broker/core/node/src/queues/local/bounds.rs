@@ -1,6 +1,6 @@
 //! Journals the delivery bounds of a local group's queues, and reports when they are durable.
 
-use leveret_queue::internal::BoundLog;
+use leveret_queue::BoundLog;
 use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};

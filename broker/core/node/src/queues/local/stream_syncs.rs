@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::Notify;
-use leveret_queue::internal::BoundLog;
-use leveret_queue::{Location, QueueId};
+use leveret_queue::{BoundLog, Location, QueueId};
 
 use super::{QueueGroup, State};
 use crate::Queues;

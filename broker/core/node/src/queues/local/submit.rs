@@ -181,7 +181,7 @@ impl Queues {
             follow_up.merge(more);
             if offsets < refused.ops() && !journal.is_starved() {
                 // A starved journal has already logged the cause.
-                let tenants = leveret_replication::internal::Tenants::of(&self.base.bodies);
+                let tenants = leveret_replication::Tenants::of(&self.base.bodies);
                 let (vhost, queue) = refused.queues().find_map(|id| tenants.names(id)).unzip();
                 let client = publisher.and_then(|outbox| self.base.connections.owner_of(outbox));
                 tracing::warn!(

@@ -1,8 +1,7 @@
 //! This node's part of the queues' waits, publishers and symptoms, and its lifetime counters.
 
-use leveret_queue::internal::{Totals, WaitTimes};
-use leveret_queue::{QueueId, QueueRef};
-use leveret_stats::internal::{NodeTotals, QueueActivity, WaitReport};
+use leveret_queue::{QueueId, QueueRef, Totals, WaitTimes};
+use leveret_stats::{NodeTotals, QueueActivity, WaitReport};
 use leveret_topology::Name;
 
 use crate::QueueReports;

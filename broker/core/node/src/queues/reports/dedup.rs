@@ -1,6 +1,6 @@
 //! The numbers of keys and duplicates, for operators.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};

@@ -48,7 +48,6 @@ pub(crate) struct KeyListing {
 
 /// The problems of one queue's keys.
 #[derive(Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KeyProblems {
     /// The queue's totals.
     pub totals: KeyTotals,

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::Cursor;
-use leveret_queue::{Machine, QueueId, QueueRef};
+use leveret_queue::{Cursor, Machine, QueueId, QueueRef};
 use leveret_stats::RetryReport;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;

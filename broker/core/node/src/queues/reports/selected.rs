@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::Cursor;
-use leveret_queue::{Machine, QueueId, QueueView};
+use leveret_queue::{Cursor, Machine, QueueId, QueueView};
 use leveret_stats::QueueDetails;
 
 use crate::QueueReports;
@@ -45,7 +44,6 @@ pub struct ChangedViews {
 impl QueueReports {
     /// The queues that have changed since `cursor_of` their group, for each group that this node
     /// serves.
-    #[doc(hidden)]
     pub fn changed_views(
         &self,
         cursor_of: &dyn Fn(GroupId) -> Cursor,
@@ -75,7 +73,6 @@ impl QueueReports {
 
     /// The stats snapshot, the details and the age of the oldest message of each of these queues
     /// that this node serves. Blocks, so runtime threads must not call it.
-    #[doc(hidden)]
     pub fn rows(&self, ids: &[QueueId]) -> Vec<(QueueView, QueueDetails, Option<u64>)> {
         let (mut details, ages) = (
             self.details_among(Some(ids)),

@@ -11,7 +11,7 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::Cursor;
-use leveret_queue::{QueueId, QueueRef};
+use leveret_queue::{Cursor, QueueId, QueueRef};
 use leveret_topology::{Name, QueueInfo, Topology};
 use litemap::LiteMap;
 use rustc_hash::FxHashMap;

@@ -65,7 +65,6 @@ impl VhostBytes {
     }
 
     /// Like [`VhostBytes::used`], but a queued message counts only with its body.
-    #[doc(hidden)]
     pub fn body_bytes(&self, vhost: &str) -> Option<u64> {
         self.accounts.lock().get(vhost).map(Account::body_bytes)
     }

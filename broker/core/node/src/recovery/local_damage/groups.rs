@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, Run, Seq, Store};
 use leveret_replication::damage::{Unreadable, Unseen};

@@ -157,7 +157,6 @@ impl Damage {
 
 /// Why a scrub or an acknowledgement failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DamageError {
     #[error("node {0} cannot store the acknowledgement. Check its log and its disk")]

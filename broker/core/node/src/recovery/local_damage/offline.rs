@@ -26,7 +26,6 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// Nothing is damaged.
     Intact,

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_cluster::repair::{Salvage, is_damage};
-use leveret_cluster::version;
-use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
-use leveret_config::internal::Configuration;
+use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, version};
+use leveret_config::Config;
 use leveret_host::Age;
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::filler;
@@ -42,10 +41,7 @@ pub(crate) enum RepairError {
 }
 
 /// This member's identity and its peers' addresses, if they can answer its requests.
-fn find_peers(
-    config: &Configuration,
-    listed: &[NodeAddress],
-) -> Option<(Identity, Vec<NodeAddress>)> {
+fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<NodeAddress>)> {
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
     let name = config.node.name.clone().unwrap_or_else(default_name);
@@ -70,7 +66,7 @@ fn find_peers(
 /// # Errors
 /// Returns an error if the store cannot be read or written, or the node cannot listen for peers.
 pub(crate) async fn repair_store(
-    config: &Configuration,
+    config: &Config,
     error: &StartError,
 ) -> Result<Option<Repaired>, RepairError> {
     if !matches!(error, StartError::Open(error) if is_damage(error)) {
@@ -132,7 +128,7 @@ async fn blocking<T: Send + 'static, E: Into<Cause> + Send + 'static>(
 
 /// Starts to answer peers, which may be waiting for their own repairs.
 async fn listen(
-    config: &Configuration,
+    config: &Config,
     identity: &Identity,
     listed: &[NodeAddress],
     salvage: &Arc<Salvage>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::peers::{Link, Peers};
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;

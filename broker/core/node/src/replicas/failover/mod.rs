@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
-use leveret_topology::internal::Command;
-use leveret_topology::{NodeDown, NodeUp};
+use leveret_topology::{Command, NodeDown, NodeUp};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
-use leveret_topology::internal::Moves;
-use leveret_topology::{NodeState, QueueInfo, Topology};
+use leveret_topology::{Moves, NodeState, QueueInfo, Topology};
 
 use super::Majorities;
 use super::view::{GroupView, Obstacle, Shortfall};

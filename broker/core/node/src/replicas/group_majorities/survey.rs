@@ -7,13 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_topology::internal::Moves;
-use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};
+use leveret_topology::{Moves, NodeInfo, NodeState, ReplicaState, Topology};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 

@@ -47,8 +47,7 @@ pub(crate) fn can_elect(topology: &Topology, group: GroupId, logs: &BTreeMap<u64
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
     use leveret_cluster::raft::types::{LeaderId, member_of};
-    use leveret_topology::internal::Command;
-    use leveret_topology::{AdmitNode, ChangeNode, NodeDown};
+    use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
     use openraft::vote::RaftLeaderId;
 
     use super::*;

@@ -9,7 +9,7 @@ use leveret_cluster::raft::types::Payload;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_replication::internal::metadata_entry_head;
+use leveret_replication::metadata_entry_head;
 use leveret_replication::session::Leader;
 use leveret_storage::Histogram;
 

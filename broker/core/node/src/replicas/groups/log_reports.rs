@@ -197,8 +197,7 @@ pub(crate) fn has_lost_majority(
 #[cfg(test)]
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
-    use leveret_topology::internal::Command;
-    use leveret_topology::{AdmitNode, ChangeNode, NodeDown};
+    use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
 
     use super::*;
     use crate::replicas::groups::node_up as up;

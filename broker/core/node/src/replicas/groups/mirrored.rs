@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_queue::SessionId;
-use leveret_replication::BodyStore;
-use leveret_replication::internal::{FromLeader, LeaderHost, SessionTransport};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Leader, Session};
+use leveret_replication::{BodyStore, FromLeader, GroupHost, Transport};
 use parking_lot::Mutex;
 
 use crate::replicas::groups::GroupTransport;
@@ -44,21 +43,21 @@ impl Mirrored {
         transport: &Arc<dyn GroupTransport>,
     ) -> Mirrored {
         Mirrored {
-            group: Arc::new(ReplicatedGroup::with_host(
+            group: Arc::new(ReplicatedGroup::new(
                 id,
                 session.node,
                 leveret_queue::Replica::new(),
                 Arc::clone(bodies),
-                Arc::clone(transport) as Arc<dyn LeaderHost>,
+                Arc::clone(transport) as Arc<dyn GroupHost>,
             )),
             raft: RaftSlot::default(),
             changes: Changes::default(),
             via: Mutex::default(),
             lease_until_ms: AtomicU64::new(0),
-            session: Arc::new(Session::with_transport(
+            session: Arc::new(Session::new(
                 session,
                 id,
-                Arc::clone(transport) as Arc<dyn SessionTransport>,
+                Arc::clone(transport) as Arc<dyn Transport>,
             )),
         }
     }
@@ -101,6 +100,6 @@ impl Mirrored {
         if matches!(message, FromLeader::NotLeading) && self.session.leader() == Some(leader) {
             self.changes.lost(leveret_host::now());
         }
-        self.session.handle_message(leader, message);
+        self.session.receive(leader, message);
     }
 }

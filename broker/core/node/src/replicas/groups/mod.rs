@@ -32,12 +32,10 @@ use leveret_cluster::{
 };
 use leveret_host::Age;
 use leveret_queue::SessionId;
-use leveret_replication::BodyStore;
-use leveret_replication::internal::{Forwarding, LeaderHost, SessionTransport};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::Session;
-use leveret_topology::internal::Command;
-use leveret_topology::{Outcome, Refusal, Topology};
+use leveret_replication::{BodyStore, Forwarding, GroupHost, Transport};
+use leveret_topology::{Command, Outcome, Refusal, Topology};
 use litemap::LiteMap;
 use tokio::sync::oneshot;
 
@@ -55,7 +53,7 @@ pub use mirrored::Mirrored;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries the messages between sessions and leaders, and the effects of the leaders.
-pub(crate) trait GroupTransport: SessionTransport + Carrier + LeaderHost {}
+pub(crate) trait GroupTransport: Transport + Carrier + GroupHost {}
 
 /// The Raft groups of one process.
 pub struct Groups {
@@ -353,8 +351,8 @@ impl Groups {
 
 /// Builds a `NodeUp` command for tests.
 #[cfg(test)]
-pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::internal::Command {
-    leveret_topology::internal::Command::NodeUp(leveret_topology::NodeUp {
+pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
+    leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
         node,
         name: format!("n{node}@h").as_str().into(),
         incarnation: 1,

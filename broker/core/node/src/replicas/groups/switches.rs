@@ -1,9 +1,8 @@
 //! Makes this node's sessions and replicas follow the moves in the metadata.
 
 use leveret_cluster::GroupId;
-use leveret_replication::internal::{GroupMoves, MovedQueue, SwitchedSession};
-use leveret_topology::internal::Moves;
-use leveret_topology::{QueueInfo, Topology};
+use leveret_replication::{GroupMoves, MovedQueue, SwitchedSession};
+use leveret_topology::{Moves, QueueInfo, Topology};
 
 use crate::replicas::groups::Groups;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use leveret_host::internal::{BusyTime, Workers};
+use leveret_host::{BusyTime, Workers};
 use parking_lot::Mutex;
 
 /// A queue keeps its group, so a shorter burst must not decide it.

@@ -5,7 +5,7 @@
 //! Each node decides from its own view, so during a failover a job may briefly run on two nodes or
 //! on none.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use sha2::{Digest, Sha256};
 
 use crate::replicas::leadership::Leadership;

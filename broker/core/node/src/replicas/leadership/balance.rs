@@ -26,7 +26,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// Why the leaderships are not balanced yet.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RebalanceError {
     /// This node reaches no majority. The text names the missing nodes.
     #[error("{0}")]

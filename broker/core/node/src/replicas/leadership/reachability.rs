@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;

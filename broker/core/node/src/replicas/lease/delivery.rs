@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::timeouts::METADATA_LEASE;
-use leveret_replication::internal::LeasePeriod;
+use leveret_replication::LeasePeriod;
 use litemap::LiteMap;
 use parking_lot::Mutex;
 

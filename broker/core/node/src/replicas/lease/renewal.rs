@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::{LEADER_LEASE, METADATA_LEASE};
-use leveret_replication::internal::LeasePeriod;
+use leveret_replication::LeasePeriod;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use leveret_audit::Entry;
-use leveret_calls::internal::Cursor;
+use leveret_calls::Cursor;
 use leveret_cluster::GroupId;
 use leveret_queue::{Message, QueueId};
 use leveret_replication::digests::CheckId;

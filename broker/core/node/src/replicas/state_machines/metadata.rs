@@ -13,9 +13,8 @@ use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::SessionId;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
-use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
-use leveret_topology::internal::Command;
-use leveret_topology::{DecodeError, FrozenTopology, Topology};
+use leveret_replication::proposals::{Applied, EncodedCommand, split_entry};
+use leveret_topology::{Command, DecodeError, FrozenTopology, Topology};
 
 /// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
 const LONG_BATCH_COMMANDS: usize = 128;
@@ -39,15 +38,8 @@ pub trait MetadataHost: Send + Sync + 'static {
         None
     }
 
-    /// Applies a committed command and notifies its proposer.
-    fn take_command(&self, index: u64, numbered: &NumberedCommand);
-
-    /// Like [`MetadataHost::take_command`], and returns `false` if the command was refused. A host
-    /// in a cluster that uses chains must override it.
-    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
-        self.take_command(index, numbered);
-        true
-    }
+    /// Applies a committed command and notifies its proposer. Returns `false` if it was refused.
+    fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool;
 
     /// Notifies the proposer that its committed command exceeds a limit of the decoder, or follows
     /// a refused command in a chain.
@@ -77,15 +69,14 @@ pub trait MetadataHost: Send + Sync + 'static {
 }
 
 /// A committed command with its proposer.
-pub(crate) struct CommittedCommand {
-    pub(crate) session: SessionId,
+pub struct NumberedCommand {
+    /// The session that proposed the command.
+    pub session: SessionId,
     /// The command's number in that session.
-    pub(crate) number: u64,
-    pub(crate) command: Command,
+    pub number: u64,
+    /// The change to apply.
+    pub command: Command,
 }
-
-/// Applies a command at a metadata index. Returns `false` if the command was refused.
-type Apply = Box<dyn Fn(u64, &CommittedCommand) -> bool + Send + Sync>;
 
 /// The state machine of the metadata group. The host owns the topology; this type adds command
 /// deduplication and the metadata index.
@@ -95,7 +86,6 @@ type Apply = Box<dyn Fn(u64, &CommittedCommand) -> bool + Send + Sync>;
 /// that is higher. The two indexes are equal until the first batch.
 pub struct MetadataMachine {
     host: Weak<dyn MetadataHost>,
-    apply: Apply,
     sessions: Applied,
     /// The last metadata index that was applied.
     index: u64,
@@ -159,18 +149,10 @@ fn check_supported(cluster_version: Version) -> Result<(), String> {
 
 impl MetadataMachine {
     /// Creates the machine for a host whose metadata is still empty.
-    /// Commands go to `apply`, because [`MetadataHost::try_command`] takes only the released ones.
-    pub(crate) fn with_apply<K: MetadataHost>(
-        host: &Arc<K>,
-        apply: fn(&K, u64, &CommittedCommand) -> bool,
-    ) -> MetadataMachine {
+    pub(crate) fn new<K: MetadataHost>(host: &Arc<K>) -> MetadataMachine {
         let host: Weak<K> = Arc::downgrade(host);
         MetadataMachine {
-            host: host.clone(),
-            apply: Box::new(move |index, committed| {
-                host.upgrade()
-                    .is_some_and(|host| apply(&host, index, committed))
-            }),
+            host,
             sessions: Applied::default(),
             index: 0,
             state_bytes: 0,
@@ -250,7 +232,7 @@ impl MetadataMachine {
                 }
                 Ok(command) => {
                     command.cluster_version().map_or(Ok(()), check_supported)?;
-                    let numbered = CommittedCommand {
+                    let numbered = NumberedCommand {
                         session,
                         number,
                         command,
@@ -270,7 +252,7 @@ impl MetadataMachine {
 
     /// Applies a command and its side effects on nodes and their sessions. Returns `false` if the
     /// command was refused.
-    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &CommittedCommand) -> bool {
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) -> bool {
         // The connections must be told to close before their queues cancel any consumer.
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
@@ -281,7 +263,7 @@ impl MetadataMachine {
                 host.told_down();
             }
         }
-        let is_accepted = (self.apply)(self.index, numbered);
+        let is_accepted = host.apply_command(self.index, numbered);
         if let Command::NodeUp(up) = &numbered.command {
             let life = SessionId {
                 node: up.node,

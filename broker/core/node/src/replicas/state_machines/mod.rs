@@ -3,6 +3,6 @@
 mod metadata;
 mod queue;
 
-pub(crate) use metadata::CommittedCommand;
+pub(crate) use metadata::NumberedCommand;
 pub use metadata::{MetadataHost, MetadataMachine};
 pub use queue::{NowMs, QueueMachine};

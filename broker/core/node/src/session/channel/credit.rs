@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_queue::Limiter;
-use leveret_topology::internal::Budget;
+use leveret_topology::Budget;
 
 use super::{SessionChannel, Subscribe};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};

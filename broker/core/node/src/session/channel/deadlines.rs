@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 use leveret_queue::{QueueId, Settle};
 use leveret_replication::blocking::run_blocking;

@@ -1,6 +1,6 @@
 //! Assigns delivery tags and adds the headers of a delivery.
 
-use leveret_amqp10_codec::internal::without_hidden_keys;
+use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{Delivery, Settle, UnackedRange};
 
@@ -17,7 +17,6 @@ impl SessionChannel {
     /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
     /// queue requeued the message when the consumer was released.
     #[inline]
-    #[doc(hidden)]
     pub fn deliver(
         &mut self,
         client: &mut ClientSession,

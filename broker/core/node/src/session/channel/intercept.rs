@@ -1,7 +1,7 @@
 //! RabbitMQ's interceptors: the timestamp and the routing node of a publish, and the time of a
 //! delivery.
 
-use leveret_amqp10_codec::internal::SENT_TIME;
+use leveret_amqp10_codec::SENT_TIME;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
 

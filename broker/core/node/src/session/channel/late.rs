@@ -72,7 +72,6 @@ impl SessionChannel {
 
     /// Records that the client has responded to a delivery, or with `multiple` to all up to `tag`.
     /// A protocol calls this for a late delivery whose settlement it does not pass on.
-    #[doc(hidden)]
     #[inline]
     pub fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
         if !self.late.tags.is_empty() {

@@ -91,7 +91,6 @@ pub struct SessionChannel {
 }
 
 impl SessionChannel {
-    #[doc(hidden)]
     pub fn new(number: u16, generation: u32) -> SessionChannel {
         SessionChannel {
             number,

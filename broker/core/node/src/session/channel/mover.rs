@@ -1,6 +1,6 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
-use leveret_amqp10_codec::internal::hidden_keys;
+use leveret_amqp10_codec::hidden_keys;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{DedupBy, QueueInfo};

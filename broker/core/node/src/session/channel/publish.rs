@@ -2,20 +2,18 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::{hidden_keys, without_hidden_keys};
+use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
 use leveret_replication::blocking::LONG_BYTES;
-use leveret_topology::QueueInfo;
-use leveret_topology::internal::Budget;
+use leveret_topology::{Budget, QueueInfo};
 
 use super::{SessionChannel, intercept, reply_to};
 use crate::clients::reply_routes;
 use crate::queues::routing_keys::hide_bcc;
-use crate::run_blocking;
 use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
-use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
+use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken, run_blocking};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
@@ -692,7 +690,6 @@ impl ClientSession {
     }
 
     /// Returns an unroutable message at once.
-    #[doc(hidden)]
     pub fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
         out.unroutable(channel, self.return_reason(content), content);
     }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
@@ -164,7 +164,6 @@ impl SessionChannel {
     /// # Errors
     /// 403 without the read permission on the name, or the refusal of
     /// [`SessionChannel::admit_consumer`].
-    #[doc(hidden)]
     pub fn subscribe_reply_queue(
         &mut self,
         client: &mut ClientSession,
@@ -332,7 +331,6 @@ impl SessionChannel {
     }
 
     /// Encodes a direct reply for this channel's reply consumer.
-    #[doc(hidden)]
     pub fn deliver_reply(
         &mut self,
         client: &mut ClientSession,

@@ -1,9 +1,8 @@
 //! Acknowledges, rejects and requeues deliveries.
 
-use leveret_queue::internal::SettleCause;
-use leveret_queue::{ConsumerSlot, QueueId, Settle, Store, UnackedRange};
+use leveret_queue::{ConsumerSlot, QueueId, Settle, SettleCause, Store, UnackedRange};
 use leveret_replication::blocking::run_blocking;
-use leveret_topology::internal::QuorumRules;
+use leveret_topology::QuorumRules;
 
 use super::deadlines::Holder;
 use super::{DELIVERY_BYTES, SessionChannel, tap};

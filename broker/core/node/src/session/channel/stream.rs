@@ -1,7 +1,7 @@
 //! Streams: a consumer's start position and filter, message offsets, and the operations that
 //! streams refuse. Error texts are those of RabbitMQ 3.10.
 
-use leveret_amqp10_codec::internal::StreamFilter;
+use leveret_amqp10_codec::StreamFilter;
 use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
 use leveret_queue::{Seq, Start};
 use leveret_topology::wording::either;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::hidden_keys;
+use leveret_amqp10_codec::hidden_keys;
 use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;

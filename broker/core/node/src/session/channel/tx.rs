@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::internal::without_hidden_keys;
+use leveret_amqp10_codec::without_hidden_keys;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{NewMessage, Settle, Tags};
 use leveret_topology::QueueInfo;

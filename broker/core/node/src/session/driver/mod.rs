@@ -449,7 +449,6 @@ fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) 
 }
 
 /// Frees the buffers that are empty. They grow again with the next traffic.
-#[doc(hidden)]
 pub fn free_buffers(protocol: &mut impl ClientProtocol) {
     let (buffer, progress) = protocol.output();
     progress.free(buffer);

@@ -8,12 +8,12 @@
 //! - A publish is *exempt* if it adds to no backlog: it reaches no queue, or only drained ones.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use leveret_protocol::PropertiesRef;
-use leveret_queue::internal::FIXED_OVERHEAD_BYTES;
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{Publication, QueueInfo};
+use leveret_queue::FIXED_OVERHEAD_BYTES;
+use leveret_topology::{Budget, Publication, QueueInfo, Routing};
 
 use super::{ClientProtocol, Notice};
 use crate::Attributes;
@@ -190,20 +190,17 @@ impl ClientSession {
     }
 
     /// Whether the virtual host is above `max-bytes`, even if this connection is spared.
-    #[doc(hidden)]
     pub fn is_above_max_bytes(&self) -> bool {
         self.driver.vhost_block.is_some()
     }
 
     /// Whether the virtual host is above `max-bytes`, and no resource alarm applies.
-    #[doc(hidden)]
     pub fn has_exemptions(&self) -> bool {
         self.is_above_max_bytes() && self.driver.alarm.is_none()
     }
 
     /// Whether a publish passes although `max-bytes` blocks the connection. If not, the driver asks
     /// again later. Without `properties`, a route that depends on them is not exempt.
-    #[doc(hidden)]
     pub fn is_exempt(&self, exchange: &[u8], key: &[u8], properties: Option<&[u8]>) -> bool {
         let (Some(state), None) = (&self.driver.vhost_block, &self.driver.alarm) else {
             return false;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_protocol::PropertiesRef;
-use leveret_queue::internal::Receipt;
-use leveret_queue::{NewMessage, Seq};
+use leveret_queue::{NewMessage, Receipt, Seq};
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, is_history_queue};
-use leveret_topology::{ChangeBinding, Destination, OwnerId, QueueInfo, Refusal};
+use leveret_topology::{
+    ChangeBinding, Command, Destination, OwnerId, QueueInfo, Refusal, is_history_queue,
+};
 use tokio::sync::Semaphore;
 
 use super::own_entries::OwnEntries;

@@ -5,9 +5,8 @@
 //! after an unbind therefore has a new id, and copies the history again.
 
 use leveret_protocol::ReplyCode;
-use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command};
-use leveret_topology::{ChangeBinding, QueueInfo, Refusal};
+use leveret_queue::Receipt;
+use leveret_topology::{ChangeBinding, ChangeTask, Command, QueueInfo, Refusal};
 use serde_json::{Value, json};
 
 use super::History;

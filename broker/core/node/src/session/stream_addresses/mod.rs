@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_config::internal::StreamSettings;
+use leveret_config::StreamSettings;
 use leveret_queue::SessionId;
 use leveret_topology::QueueInfo;
 use litemap::LiteMap;
@@ -61,7 +61,6 @@ impl StreamAddresses {
 impl Sessions {
     /// Tells the peers which stream listeners are open: their addresses, and whether they have TLS.
     /// The name of a node that `is_in_container` is offered to clients only if it has a domain.
-    #[doc(hidden)]
     pub fn set_stream_listeners(
         self: &Arc<Self>,
         open: &[(SocketAddr, bool)],

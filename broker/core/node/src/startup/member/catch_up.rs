@@ -10,8 +10,7 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
 use leveret_protocol::ReplyCode;
-use leveret_topology::NodeUp;
-use leveret_topology::internal::Command;
+use leveret_topology::{Command, NodeUp};
 
 use super::files::ClusterFiles;
 use crate::Node;
@@ -188,9 +187,14 @@ mod tests {
             config.node.data_dir = dir.path().join(name);
             config
         };
-        let (full, _) = Node::start(config("full"), 1 << 30).expect("a node alone");
+        let (full, _) = crate::startup::start_test_node(
+            config("full"),
+            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        )
+        .expect("a node alone");
         assert!(!defaults_time_out(&full, Duration::ZERO).await);
-        let (empty, ..) = Node::start_member(config("empty"), 1 << 30).expect("one of a cluster");
+        let (empty, ..) =
+            Node::open_member_store(config("empty"), 1 << 30).expect("one of a cluster");
         assert!(defaults_time_out(&empty, Duration::ZERO).await);
     }
 }

@@ -8,8 +8,8 @@ use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
-use leveret_queue::internal::find_copies;
-use leveret_raft_engine::internal::start_group_electing;
+use leveret_queue::find_copies;
+use leveret_raft_engine::start_group_electing;
 
 use crate::Node;
 use crate::base::cluster_config::group_config;
@@ -67,10 +67,7 @@ pub(crate) async fn start(
         group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
-        Box::new(MetadataMachine::with_apply(
-            node.metadata(),
-            crate::MetadataLog::try_apply_command,
-        )),
+        Box::new(MetadataMachine::new(node.metadata())),
         network.group(METADATA_GROUP, me),
     )
     .await

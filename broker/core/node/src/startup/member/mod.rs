@@ -19,7 +19,7 @@ use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
@@ -64,7 +64,7 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
 }
 
 /// Checks the cluster settings, so that invalid ones are refused before any data are created.
-pub(crate) fn check_settings(config: &Configuration) -> Result<(), String> {
+pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
     founders(config)?;
     crate::base::cluster_config::load_cookie(config).map(drop)
 }
@@ -87,7 +87,7 @@ pub struct Member {
 /// # Errors
 /// The cluster settings are invalid, or the store cannot be opened.
 pub async fn open_member(
-    config: Configuration,
+    config: Config,
     memory_bytes: u64,
     join_targets: Vec<NodeAddress>,
     presence: Presence,
@@ -110,7 +110,7 @@ pub async fn open_member(
 
 impl Member {
     pub(crate) fn new(
-        config: &Configuration,
+        config: &Config,
         opened: Result<(Node, StartReport, Recovered), StartError>,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
@@ -292,9 +292,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_owned();
-        let begin = || Node::start_member(config.clone(), 1 << 30);
+        let begin = || Node::open_member_store(config.clone(), 1 << 30);
         for has_checkpoint in [false, true] {
-            let (alone, _) = Node::start(config.clone(), 1 << 30).expect("a node alone");
+            let (alone, _) = crate::startup::start_test_node(
+                config.clone(),
+                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            )
+            .expect("a node alone");
             if has_checkpoint {
                 alone.checkpoint().expect("written");
             }

@@ -6,14 +6,11 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueInfo, Refusal};
+use leveret_topology::{Command, QueueInfo, Refusal};
 
-use super::BackupError;
-use super::await_cluster;
-use crate::DuplicateChecks;
+use super::{BackupError, await_cluster};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::{Backup, Refused};
+use crate::{Backup, DuplicateChecks, Refused};
 
 impl Backup {
     /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.
@@ -112,7 +109,6 @@ impl Backup {
     ///
     /// # Errors
     /// Fails if the cluster has no majority.
-    #[doc(hidden)]
     pub fn pause(&self, queue: &QueueInfo) -> Result<(), Refusal> {
         let results = self
             .metadata
@@ -124,13 +120,11 @@ impl Backup {
     ///
     /// # Errors
     /// Fails if the queue has no leader.
-    #[doc(hidden)]
     pub fn keep_in_use(&self, queue: &Arc<QueueInfo>) -> Result<(), BackupError> {
         self.count(std::slice::from_ref(queue), true).map(drop)
     }
 
     /// The reason why a virtual host's limit `max-bytes` blocks its publishers, if it does.
-    #[doc(hidden)]
     pub fn vhost_block(&self, queue: &QueueInfo) -> Option<String> {
         let block = self.base.blocker.vhosts.get(&queue.vhost)?;
         Some(block.reason.to_string())

@@ -40,7 +40,6 @@ impl Backup {
 
 /// The reason why queues were not captured or filled.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum BackupError {
     #[error("this node is standalone")]

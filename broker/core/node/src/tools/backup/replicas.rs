@@ -16,12 +16,10 @@ use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::SegmentPin;
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_topology::internal::Moves;
-use leveret_topology::{QueueId, QueueInfo, QueueType};
+use leveret_topology::{Moves, QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;
 
-use super::BackupError;
-use super::{Capture, await_cluster};
+use super::{BackupError, Capture, await_cluster};
 use crate::Backup;
 use crate::replicas::groups::Mirrored;
 use crate::replicas::mode::ClusterParts;

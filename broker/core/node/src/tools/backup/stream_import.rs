@@ -5,8 +5,7 @@
 //! client's publish, or a failure within an append, the stream therefore takes no further copies.
 //! The source still has all messages, so the operator can start again.
 
-use leveret_queue::internal::{Receipt, StreamStats, StreamTracking};
-use leveret_queue::{EntryBuilder, NewMessage};
+use leveret_queue::{EntryBuilder, NewMessage, Receipt, StreamStats, StreamTracking};
 use leveret_topology::QueueInfo;
 
 use super::{Backup, BackupError, await_cluster};
@@ -27,7 +26,7 @@ const OFFSET_MAX: u64 = 1 << 62;
 /// The reason why messages were not copied.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum ImportError {
+pub enum StreamImportError {
     #[error(
         "the stream has already used the source's next offsets: a client has published to it, or a \
          node failed during the copy. Save any new messages, delete the stream at the destination, \
@@ -44,9 +43,9 @@ pub enum ImportError {
     Storage(#[from] BackupError),
 }
 
-impl From<StreamError> for ImportError {
+impl From<StreamError> for StreamImportError {
     fn from(error: StreamError) -> Self {
-        ImportError::Stream(error)
+        StreamImportError::Stream(error)
     }
 }
 
@@ -65,7 +64,7 @@ fn value_of(tracked: &[(String, u64)], reference: &str) -> Option<u64> {
 
 impl<'a> StreamImport<'a> {
     /// Reads how far the copy has come.
-    pub fn open(backup: &'a Backup, stream: &'a QueueInfo) -> Result<Self, ImportError> {
+    pub fn open(backup: &'a Backup, stream: &'a QueueInfo) -> Result<Self, StreamImportError> {
         let admin = StreamAdmin::new(&backup.queues, stream);
         Ok(StreamImport {
             backup,
@@ -85,10 +84,10 @@ impl<'a> StreamImport<'a> {
     }
 
     /// Fails if the stream takes no further copies.
-    pub fn check(&self) -> Result<(), ImportError> {
+    pub fn check(&self) -> Result<(), StreamImportError> {
         match self.stats.next == self.next_offset() {
             true => Ok(()),
-            false => Err(ImportError::OffsetsUsed),
+            false => Err(StreamImportError::OffsetsUsed),
         }
     }
 
@@ -96,13 +95,13 @@ impl<'a> StreamImport<'a> {
     pub fn append<'m>(
         self,
         messages: impl Iterator<Item = (u64, NewMessage<'m>)>,
-    ) -> Result<(), ImportError> {
+    ) -> Result<(), StreamImportError> {
         self.check()?;
         let (queue, mut next, mut count) = (self.stream.id.0, self.next_offset(), 0);
         let (mut entries, mut entry) = (Vec::new(), EntryBuilder::default());
         for (offset, message) in messages {
             if !(next..=OFFSET_MAX).contains(&offset) {
-                return Err(ImportError::OutOfOrder);
+                return Err(StreamImportError::OutOfOrder);
             }
             if count > 0 && (offset > next || entry.len() >= ENTRY_BYTES) {
                 entries.push(std::mem::take(&mut entry));
@@ -112,7 +111,7 @@ impl<'a> StreamImport<'a> {
             }
             let position = offset + 1;
             if !entry.restore(&[(queue, position)], &message, false) {
-                return Err(ImportError::OutOfOrder);
+                return Err(StreamImportError::OutOfOrder);
             }
             entry.count_overhead();
             Receipt::Append {
@@ -129,14 +128,14 @@ impl<'a> StreamImport<'a> {
         self.commit(entries)?;
         let after = self.admin().stats()?;
         if after.next != next || after.messages > self.stats.messages + count {
-            return Err(ImportError::OffsetsUsed);
+            return Err(StreamImportError::OffsetsUsed);
         }
         Ok(self.admin().store_offset(MARKER, next - 1)?)
     }
 
     /// Unlike [`Backup::fill`], this does not wait for each entry. A refused one leaves a gap, but
     /// the marker then stays before it.
-    fn commit(&self, entries: Vec<EntryBuilder>) -> Result<(), ImportError> {
+    fn commit(&self, entries: Vec<EntryBuilder>) -> Result<(), StreamImportError> {
         let (queues, group) = (&self.backup.queues, self.stream.group);
         let is_accepted = match queues.session(group) {
             None => self
@@ -151,12 +150,12 @@ impl<'a> StreamImport<'a> {
                 refused.lock().is_empty()
             }
         };
-        is_accepted.then_some(()).ok_or(ImportError::Refused)
+        is_accepted.then_some(()).ok_or(StreamImportError::Refused)
     }
 
     /// Takes over the source's stored offsets and publisher sequences, unless this stream's are
     /// higher. Returns a remark for each consumer that may not continue at the same message.
-    pub fn finish(self, mut source: StreamTracking) -> Result<Vec<String>, ImportError> {
+    pub fn finish(self, mut source: StreamTracking) -> Result<Vec<String>, StreamImportError> {
         source.offsets.retain(|(name, _)| name != MARKER);
         let remarks = source.offsets.iter().filter_map(|(name, offset)| {
             Some(format!(

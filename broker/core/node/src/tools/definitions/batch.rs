@@ -8,8 +8,7 @@ use std::hash::BuildHasher;
 use std::mem::discriminant;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_topology::internal::{Command, ImportStep};
-use leveret_topology::{PutUser, Refusal};
+use leveret_topology::{Command, ImportStep, PutUser, Refusal};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::{ImportError, Imported};

@@ -1,11 +1,10 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::internal::Command;
-use leveret_topology::{DefaultContent, PasswordHash, PutUser, Topology};
+use leveret_topology::{Command, DefaultContent, PasswordHash, PutUser, Topology};
 
-use crate::StartError;
+use crate::base::random;
 use crate::base::start_error::refused;
-use crate::{Definitions, base::random};
+use crate::{Definitions, StartError};
 
 impl Definitions {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
@@ -31,7 +30,7 @@ impl Definitions {
             write: access.default_permissions.write.clone(),
             read: access.default_permissions.read.clone(),
         };
-        let mut commands = content.default_commands(Default::default());
+        let mut commands = content.commands(Default::default());
         for command in &mut commands {
             if let Command::PutUser(user) = command {
                 let hashing = self.rules.password_hashing();
@@ -84,7 +83,7 @@ impl Definitions {
 /// Whether the metadata are empty, or are those of a node that has started without a configuration.
 pub(crate) fn is_built_in(topology: &Topology) -> bool {
     let built_in = DefaultContent::default();
-    let commands = built_in.default_commands([0; 4]);
+    let commands = built_in.commands([0; 4]);
     topology.snapshot() == emptied(topology).snapshot()
         || is_made_by(topology, &built_in.user, &built_in.password, &commands)
 }
@@ -135,7 +134,12 @@ mod tests {
         let start = || {
             let mut config = Config::default();
             config.node.data_dir = dir.path().join("data");
-            Node::start(config, 1 << 30).unwrap().0
+            crate::startup::start_test_node(
+                config,
+                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            )
+            .unwrap()
+            .0
         };
         let node = start();
         let password = PasswordHash::new("other", [1; 4], HashingAlgorithm::Sha256);

@@ -12,14 +12,17 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, Compatibility, ImportPlan};
-use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords, loses_password};
+use leveret_topology::{
+    Command, Compatibility, ImportOptions, ImportPlan, Refusal, definitions_text, keep_passwords,
+    loses_password,
+};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use self::batch::Import;
+use crate::base::random;
 use crate::queues::partitions::bound_partition;
-use crate::{Base, MetadataLog, Queues, Rules, base::random};
+use crate::{Base, MetadataLog, Queues, Rules};
 
 /// The result of a definitions import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,11 +37,10 @@ pub struct Imported {
 const WARNINGS_MAX: usize = 100;
 
 /// Checks a command of a definitions import before the node proposes it.
-pub type ParameterValidator = fn(&leveret_topology::Command) -> Result<(), Refusal>;
+pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
 
 /// The reason why an import stopped.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ImportError {
     /// The file is malformed or breaks a rule for passwords. Nothing of it was imported.
     #[error("{0}")]
@@ -186,7 +188,7 @@ impl Definitions {
                     }
                 }
             }
-            let mut checked = validate(&step.command.released());
+            let mut checked = validate(&step.command);
             // Release 0.1.0 stores and exports any federation parameter, valid or not.
             // The warning omits the reason, which can quote a password.
             if let Command::SetParameter(set) = &step.command
@@ -249,7 +251,6 @@ impl Definitions {
     ///
     /// # Errors
     /// As [`Definitions::import`].
-    #[doc(hidden)]
     pub fn import_if_changed(
         &self,
         file: &[u8],
@@ -290,7 +291,12 @@ mod tests {
         config.node.data_dir = dir.join("data");
         config.definitions.path = Some(dir.join("definitions.json"));
         config.definitions.skip_if_unchanged = skip_if_unchanged;
-        Node::start(config, 1 << 30).unwrap().0
+        crate::startup::start_test_node(
+            config,
+            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        )
+        .unwrap()
+        .0
     }
 
     fn users(node: &Node) -> Vec<String> {
@@ -457,7 +463,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
         config.node.data_dir = dir.path().join("data");
-        let start = |config: &Config| Node::start(config.clone(), 1 << 30);
+        let start = |config: &Config| {
+            crate::startup::start_test_node(
+                config.clone(),
+                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            )
+        };
         start(&config).unwrap().0.checkpoint_and_close_store();
         let mut wrong = config.clone();
         wrong.definitions.path = Some(dir.path().join("definitions.json"));

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_topology::Topology;
-use leveret_topology::internal::{ChangeTask, Command};
+use leveret_topology::{ChangeTask, Command, Topology};
 use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

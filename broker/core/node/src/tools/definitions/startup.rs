@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::internal::ClusterFeature;
-use leveret_topology::internal::{Command, ImportPlan, ImportStep};
-use leveret_topology::{Destination, Name, Topology};
+use leveret_bytes::ClusterFeature;
+use leveret_topology::{Command, Destination, ImportPlan, ImportStep, Name, Topology};
 use rustc_hash::FxHashSet;
 
 use super::batch::Import;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::internal::{Command, LOG_EXCHANGE};
 use leveret_topology::{
-    DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, Name, PutVhost, Refusal,
+    Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, LOG_EXCHANGE, Name,
+    PutVhost, Refusal,
 };
 
 use crate::base::event_backlog::{PLUGIN, explicit_plugins};
@@ -38,7 +38,6 @@ pub type LogSink = Box<dyn Fn(&'static str, &[u8]) -> bool + Send + Sync>;
 
 impl Base {
     /// The way into the node's log exchange.
-    #[doc(hidden)]
     pub fn log_sink(&self) -> LogSink {
         let events = Arc::clone(&self.events);
         Box::new(move |level, line| events.push_log_line(level, line))

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::NewMessage;
-use leveret_topology::EVENT_EXCHANGE;
-use leveret_topology::internal::LOG_EXCHANGE;
+use leveret_topology::{EVENT_EXCHANGE, LOG_EXCHANGE};
 
 use super::EventExchange;
 use crate::base::event_backlog::{Event, Events, Source};

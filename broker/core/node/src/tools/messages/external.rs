@@ -9,8 +9,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_auth::internal::request_key;
-use leveret_auth::{Identity, Login, Protocol};
+use leveret_auth::{Identity, Login, Protocol, request_key};
 use leveret_topology::{AccessRequest, ExternalPermissions, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -11,11 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Pending};
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
-use leveret_queue::Seq;
-use leveret_queue::internal::Receipt;
+use leveret_queue::{Receipt, Seq};
 use leveret_topology::{QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

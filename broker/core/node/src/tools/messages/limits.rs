@@ -5,8 +5,7 @@
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
-use leveret_topology::internal::belongs_to_exchange;
-use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal};
+use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal, belongs_to_exchange};
 use serde::{Deserialize, Serialize};
 
 use super::publish::Routed;

@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_amqp10_codec::internal::{hidden_keys, without_hidden_keys};
+use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
 use leveret_protocol::field_table::{decode_table, encode_table_body};
 use leveret_protocol::properties::{
     DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property, append_original,

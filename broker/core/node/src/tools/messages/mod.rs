@@ -24,10 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueId, QueueInfo, Refusal};
+use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -294,7 +293,6 @@ impl Messages {
     }
 
     /// Answers a peer's [`AdminRequest::SearchStep`] or [`AdminRequest::ToolQuery`].
-    #[doc(hidden)]
     pub fn answer_request(&self, request: AdminRequest<'_>) -> Option<Vec<u8>> {
         match request {
             AdminRequest::SearchStep(json) => self.finder.answer(json),

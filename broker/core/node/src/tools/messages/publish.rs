@@ -5,14 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_amqp10_codec::internal::without_hidden_keys;
 use leveret_amqp10_codec::message::added::without_failures;
+use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::{PropertiesRef, ReplyCode};
-use leveret_queue::internal::FIXED_OVERHEAD_BYTES;
-use leveret_queue::internal::Receipt;
-use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::internal::{Budget, Routing};
-use leveret_topology::{DedupBy, Publication, QueueInfo, QueueType, Refusal};
+use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
+use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 

@@ -6,9 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_queue::internal::Receipt;
-use leveret_topology::internal::{ChangeTask, Command, Task};
-use leveret_topology::{QueueId, QueueInfo};
+use leveret_queue::Receipt;
+use leveret_topology::{ChangeTask, Command, QueueId, QueueInfo, Task};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -52,7 +51,6 @@ pub(super) fn task_name(number: u64) -> String {
 impl Messages {
     /// Resumes the interrupted jobs that fall to this node. Never returns, and sleeps while there
     /// are no jobs.
-    #[doc(hidden)]
     pub async fn resume_jobs(self: Arc<Self>) {
         loop {
             let index = self.base.metadata_index();

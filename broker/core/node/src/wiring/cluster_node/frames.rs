@@ -9,9 +9,9 @@ use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
-use leveret_replication::internal::{FromLeader, ToLeader};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::Leader;
+use leveret_replication::{FromLeader, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
@@ -48,7 +48,7 @@ impl Forwarded {
 
     pub(super) fn admit(self, session: SessionId, now_ms: u64) {
         self.group
-            .handle_message(session, self.leader, self.message, now_ms);
+            .receive(session, self.leader, self.message, now_ms);
     }
 }
 

@@ -20,7 +20,6 @@ use crate::queues::transport::ClusterTransport;
 use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::generations::Generations;
 
-pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
 pub use crate::membership::drain::{DrainError, Drainer};
 pub use crate::replicas::checkpoints::{CheckpointError, Checkpoints};
 pub use crate::replicas::failure_detector::FailureDetector;

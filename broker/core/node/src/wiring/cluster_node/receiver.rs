@@ -12,7 +12,7 @@ use leveret_cluster::ids::Boot;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::wire::frame::Frame;
 use leveret_queue::SessionId;
-use leveret_replication::internal::FromLeader;
+use leveret_replication::FromLeader;
 use leveret_replication::leader::{Lookup, LookupState};
 use leveret_replication::message::packed::{References, Unpacked, Unpacker};
 use leveret_replication::session::Leader;

@@ -15,7 +15,7 @@ use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
-use leveret_replication::internal::FromLeader;
+use leveret_replication::FromLeader;
 use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
 use leveret_replication::proposals::no_op;
 use leveret_replication::session::Leader;
@@ -56,7 +56,7 @@ fn cluster_of(groups_per_class: u32) -> Fixture {
     let dir = tempfile::tempdir().expect("a folder");
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_owned();
-    let (node, ..) = Node::start_member(config, 1 << 30).expect("a member");
+    let (node, ..) = Node::open_member_store(config, 1 << 30).expect("a member");
     let cluster = ClusterNode::new(1, 5, groups_per_class, node.bodies());
     node.set_cluster(Arc::clone(&cluster));
     Fixture {

@@ -1,7 +1,7 @@
 //! Callbacks through which a node reaches the layers above it.
 //!
 //! Admin commands and API queries arrive over the connections between nodes, which this crate
-//! owns. The binary implements them, and registers a [`RequestHandler`] before it starts the node's
+//! owns. The binary implements them, and registers a [`AdminHandler`] before it starts the node's
 //! cluster runtime.
 
 use std::sync::{Arc, Weak};
@@ -14,7 +14,7 @@ use crate::Node;
 use crate::replicas::rpc::{AdminRequest, PeerNetwork};
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
-pub trait RequestHandler: Send + Sync {
+pub trait AdminHandler: Send + Sync {
     /// Answers another member. Returns `None` if the request is not understood or is refused.
     fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>>;
 
@@ -27,8 +27,7 @@ pub trait RequestHandler: Send + Sync {
 
 impl Node {
     /// Registers the handler of the node's admin requests. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn set_request_handler(&self, handler: Arc<dyn RequestHandler>) {
+    pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
         self.admin_handler.get_or_init(|| handler);
     }
 }

@@ -10,14 +10,14 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_topology::Topology;
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 
-use self::admin_handler::RequestHandler;
+use self::admin_handler::AdminHandler;
 use crate::admin::Admin;
 use crate::base::Base;
 use crate::membership::formation::Formation;
@@ -65,8 +65,8 @@ pub struct Node {
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
     /// Answers the admin requests that arrive from other nodes. Empty until the binary, which
-    /// is a higher layer, calls [`admin_handler::set_request_handler`].
-    pub(crate) admin_handler: OnceLock<Arc<dyn RequestHandler>>,
+    /// is a higher layer, calls [`admin_handler::set_admin_handler`].
+    pub(crate) admin_handler: OnceLock<Arc<dyn AdminHandler>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -77,15 +77,13 @@ impl std::fmt::Debug for Node {
 
 impl Node {
     /// The node's view of calls.
-    #[doc(hidden)]
     pub fn calls(&self) -> &Arc<Calls> {
         &self.calls
     }
 
     /// The node's configuration.
-    #[doc(hidden)]
     #[inline]
-    pub fn configuration(&self) -> &Configuration {
+    pub fn configuration(&self) -> &Config {
         &self.base.config
     }
 

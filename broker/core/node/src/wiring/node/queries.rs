@@ -7,7 +7,6 @@ use crate::replicas::rpc::NodeQuery;
 
 impl Node {
     /// Answers a peer in JSON. Blocks.
-    #[doc(hidden)]
     pub fn answer_query(&self, query: NodeQuery) -> Option<Vec<u8>> {
         let (accounts, audit) = (self.admin().accounts(), self.admin().audit());
         let answer = match query {

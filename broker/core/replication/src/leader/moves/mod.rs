@@ -9,8 +9,7 @@ mod target;
 
 use std::collections::BTreeSet;
 
-use leveret_queue::internal::MoveMark;
-use leveret_queue::{Machine, QueueId, Seq};
+use leveret_queue::{Machine, MoveMark, QueueId, Seq};
 
 pub use self::size::Bundle;
 pub use self::source::{Outgoing, Round};
@@ -89,13 +88,11 @@ impl LeaderState {
 impl ReplicatedGroup {
     /// Adds the counts that the group has of a deleted queue to its total. The queue may have left it
     /// earlier.
-    #[doc(hidden)]
     pub fn close_account(&self, queue: QueueId) {
         self.state.lock().accounts.remove(queue);
     }
 
     /// The queues in the group's replica, each with the number of its next message.
-    #[doc(hidden)]
     pub fn stored_queues(&self) -> Vec<(QueueId, Seq)> {
         let replica = &self.state.lock().replica;
         replica
@@ -106,7 +103,6 @@ impl ReplicatedGroup {
 
     /// The metadata index that a leader must have applied, or it would not know which of the
     /// replica's queues are the group's.
-    #[doc(hidden)]
     pub fn required_metadata(&self) -> u64 {
         let replica = &self.state.lock().replica;
         MoveMark::Fence
@@ -115,7 +111,6 @@ impl ReplicatedGroup {
     }
 
     /// Whether the group's log has a fence of its open move.
-    #[doc(hidden)]
     pub fn is_fenced(&self) -> bool {
         let state = self.state.lock();
         state.moving.known.open == Some(MoveMark::Fence.get(&state.replica))

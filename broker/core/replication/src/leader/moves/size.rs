@@ -110,7 +110,6 @@ fn root(parents: &mut [usize], mut at: usize) -> usize {
 
 impl ReplicatedGroup {
     /// Measures `queues` in this node's replica. Each is in exactly one bundle. Blocks.
-    #[doc(hidden)]
     pub fn measure(&self, queues: &[QueueId]) -> Vec<Bundle> {
         let _pin = self.store.pins().pin_all();
         let state = self.state.lock_for("move");

@@ -12,10 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_queue::capture::{CaptureReader, QueueCapture};
 use leveret_queue::entry::{EntryReader, Op, Part};
-use leveret_queue::internal::{CopyEntry, MoveMark, WholeQueue};
 use leveret_queue::{
-    Applied, EntryBuilder, PartOutcome, QueueId, QueueState, Replica, RunSet, Seq, SessionId,
-    StoreError,
+    Applied, CopyEntry, EntryBuilder, MoveMark, PartOutcome, QueueId, QueueState, Replica, RunSet,
+    Seq, SessionId, StoreError, WholeQueue,
 };
 
 use super::size::OVERHEAD_BYTES;

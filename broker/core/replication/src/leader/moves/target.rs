@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use bytes::{BufMut, Bytes};
 use leveret_bytes::ByteReader;
 use leveret_queue::entry::EntryReader;
-use leveret_queue::internal::MoveMark;
-use leveret_queue::{EntryBuf, QueueId, QueueState, SessionId};
+use leveret_queue::{EntryBuf, MoveMark, QueueId, QueueState, SessionId};
 
 use crate::leader::ReplicatedGroup;
 use crate::leader::state::LeaderState;
@@ -107,7 +106,6 @@ fn add_step(leading: &mut LeaderState, step: &Step) {
 impl ReplicatedGroup {
     /// Proposes a step unless that has been done. The caller repeats this until the step is
     /// committed.
-    #[doc(hidden)]
     pub fn offer_step(&self, step: &Step, now_ms: u64) -> StepState {
         let mut guard = self.state.lock_for("move");
         let state = &mut *guard;

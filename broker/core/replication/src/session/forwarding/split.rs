@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
-use leveret_queue::internal::select_queues;
-use leveret_queue::{EntryBuf, QueueId, SettleRange};
+use leveret_queue::{EntryBuf, QueueId, SettleRange, select_queues};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Forwarding;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
-use leveret_queue::internal::select_queues;
-use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange};
+use leveret_queue::{ConsumerSlot, QueueId, SettleRange, UnackedRange, select_queues};
 
 use super::invariants::Holdings;
 use super::split::{Split, queues_of_batch};

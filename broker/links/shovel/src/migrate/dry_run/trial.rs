@@ -1,7 +1,6 @@
 //! A copy of the destination's definitions in memory, into which a dry run imports the source's.
 
-use leveret_topology::internal::{Command, plan_import};
-use leveret_topology::{ImportOptions, Topology};
+use leveret_topology::{Command, ImportOptions, Topology, plan_import};
 use serde_json::{Value, json};
 
 use crate::migrate::definitions::Definitions;

@@ -8,9 +8,8 @@ use leveret_protocol::method::{
     ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind, QueueDeclare, QueueUnbind,
 };
 use leveret_protocol::{FieldTable, Method};
-use leveret_topology::internal::PIN_EXCHANGE;
-use leveret_topology::internal::setting::{self, Setting, Tag};
-use leveret_topology::table_from_json;
+use leveret_topology::setting::{self, Setting, Tag};
+use leveret_topology::{PIN_EXCHANGE, table_from_json};
 use serde_json::{Value, json};
 
 use super::broker::Broker;

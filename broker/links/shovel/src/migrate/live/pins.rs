@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leveret_client::amqp::{Closed, short};
 use leveret_protocol::method::ExchangeDeclare;
-use leveret_topology::internal::PIN_EXCHANGE;
+use leveret_topology::PIN_EXCHANGE;
 use tokio::time::Instant;
 
 use super::control::Control;

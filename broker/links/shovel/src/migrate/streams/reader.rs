@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_client::StreamClient;
 use leveret_client::amqp::Closed;
 use leveret_client::amqp::uri::Uri;
-use leveret_client::internal::StreamClient;
-use leveret_stream_codec::internal::{
+use leveret_stream_codec::{
     CHUNK_HEADER_BYTES, Chunk, ClientFrame, Code, CopiedMessage, OffsetSpec, Request, ResponseBody,
     ServerFrame,
 };

@@ -84,7 +84,6 @@ impl MessageState {
 impl EntryBuilder {
     /// An entry that gives a queue the tokens in a piece of a backup. Returns `None` if that is
     /// malformed.
-    #[doc(hidden)]
     pub fn restore_rates(queue: QueueId, piece: &[u8]) -> Option<EntryBuilder> {
         let mut entry = EntryBuilder::without_messages();
         for checked in Notes::decode(&mut ByteReader::new(piece))
@@ -107,7 +106,6 @@ impl EntryBuilder {
 
     /// An entry that gives a queue the deduplication keys of messages that had left it before its
     /// backup. The queue must not be a stream, because each key uses up a sequence number.
-    #[doc(hidden)]
     pub fn restore_keys(queue: QueueId, checks: &[KeyCheck]) -> EntryBuilder {
         let mut entry = EntryBuilder::without_messages();
         checks

@@ -14,7 +14,7 @@
 //! After admission, a Duplicate record in `PUBLISHES` has in its key the id that the publisher had
 //! reached before the entry.
 
-use leveret_stream_codec::internal::NewChunk;
+use leveret_stream_codec::NewChunk;
 
 use super::{EntryBuilder, NewMessage};
 use crate::QueueId;
@@ -57,7 +57,6 @@ pub enum Predecessor {
 
 impl EntryReader<'_> {
     /// Whether a session's entry has messages of a named publisher, which its stream may refuse.
-    #[doc(hidden)]
     pub fn has_named_publishes(&self) -> bool {
         self.keys()
             .any(|record| matches!(record.scope, PUBLISHES | CHUNK))
@@ -118,7 +117,6 @@ impl Command {
 
 impl EntryBuilder {
     /// Assigns the next ops to a publishing id. They must be its messages, for `stream` alone.
-    #[doc(hidden)]
     #[inline]
     pub fn begin_named_publish(
         &mut self,
@@ -147,7 +145,6 @@ impl EntryBuilder {
     }
 
     /// Assigns the next op, which must be `chunk` for `stream`, to its ascending publishing ids.
-    #[doc(hidden)]
     pub fn begin_named_chunk(
         &mut self,
         stream: QueueId,
@@ -177,7 +174,6 @@ impl EntryBuilder {
     }
 
     /// Stores a consumer's offset. A reference has at most 255 bytes.
-    #[doc(hidden)]
     pub fn store_offset(&mut self, stream: QueueId, reference: &[u8], offset: u64) {
         let record = KeyRecord {
             scope: OFFSET,
@@ -188,7 +184,6 @@ impl EntryBuilder {
     }
 
     /// Removes the commands of [`EntryBuilder::store_offset`].
-    #[doc(hidden)]
     pub fn drop_stored_offsets(&mut self) {
         self.keys.retain(|record| record.scope != OFFSET);
     }

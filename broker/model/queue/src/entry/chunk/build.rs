@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use leveret_amqp10_codec::internal::store_verbatim;
-use leveret_stream_codec::internal::{NewChunk, StoredChunk};
+use leveret_amqp10_codec::store_verbatim;
+use leveret_stream_codec::{NewChunk, StoredChunk};
 
 use super::{set_window, window};
 use crate::entry::{
@@ -70,7 +70,6 @@ pub(in crate::entry) struct OpenChunk {
 impl EntryBuilder {
     /// Adds the messages of `chunk` for a stream, and returns the op's number. Needs cluster
     /// version 9.
-    #[doc(hidden)]
     pub fn enqueue_chunk(
         &mut self,
         stream: QueueId,
@@ -93,7 +92,6 @@ impl EntryBuilder {
     }
 
     /// Like [`EntryBuilder::restore`], for a valid chunk whose first message has this position.
-    #[doc(hidden)]
     #[must_use]
     pub fn restore_chunk(
         &mut self,
@@ -112,7 +110,6 @@ impl EntryBuilder {
 
     /// The size that a caller limits. Compressed messages can be far smaller than the work of
     /// applying or reading them, so each message of a chunk adds a fixed amount.
-    #[doc(hidden)]
     #[inline]
     pub fn weight(&self) -> usize {
         self.len() + self.chunk_messages * FIXED_OVERHEAD_BYTES as usize
@@ -120,14 +117,12 @@ impl EntryBuilder {
 
     /// Whether the last relocated message is followed by another of its chunk. A caller must not
     /// finish a full entry then, because the next one would have to repeat the whole chunk.
-    #[doc(hidden)]
     #[inline]
     pub fn is_inside_chunk(&self) -> bool {
         self.open_chunk.is_some()
     }
 
     /// Whether relocating `message` only widens the window of the last op.
-    #[doc(hidden)]
     #[inline]
     pub fn continues_chunk(&self, places: &[(QueueId, Seq)], message: &Message) -> bool {
         let open = self.open_chunk.zip(message.chunk_of_view());

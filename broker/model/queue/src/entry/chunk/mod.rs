@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_stream_codec::internal::StoredChunk;
+use leveret_stream_codec::StoredChunk;
 
 pub(super) use self::build::OpenChunk;
 pub use self::build::SavedChunk;
@@ -72,21 +72,18 @@ pub(super) fn parse(op: &[u8]) -> Option<StoredChunk<'_>> {
 /// Methods for a message that is a chunk op. Only a stream's consumers without acks get one.
 impl Message {
     /// The number of the stream's messages that it stands for.
-    #[doc(hidden)]
     #[inline]
     pub fn message_count(&self) -> u64 {
         self.chunk_op().map_or(1, |op| window(op).len() as u64)
     }
 
     /// Whether it is a chunk op.
-    #[doc(hidden)]
     #[inline]
     pub fn is_chunk(&self) -> bool {
         self.chunk_op().is_some()
     }
 
     /// The chunk, if it is a chunk op whose records are all messages of the stream.
-    #[doc(hidden)]
     #[inline]
     pub fn as_chunk(&self) -> Option<StoredChunk<'_>> {
         let op = self.chunk_op()?;

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leveret_amqp10_codec::internal::{store_opaque, store_verbatim};
+use leveret_amqp10_codec::{store_opaque, store_verbatim};
 
 use super::{parse, share, window};
 use crate::entry::{EntryBuf, EntryBuilder, EntryReader, MemoryGauge, Message, NewMessage, OpRef};
@@ -122,7 +122,6 @@ pub struct LastChunk(Option<(u32, Arc<EntryBuf>)>);
 
 impl EntryReader<'_> {
     /// Like [`EntryReader::message`], for a caller that reads many messages of this entry.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn next_message(&self, op: &OpRef<'_>, last: &mut LastChunk) -> Message {
         let Some(index) = op.record() else {
@@ -140,7 +139,6 @@ impl EntryReader<'_> {
 
 impl Message {
     /// The views of a chunk op's messages.
-    #[doc(hidden)]
     pub fn views(&self) -> impl Iterator<Item = Message> + use<> {
         self.views_in(self.chunk_window())
     }
@@ -154,7 +152,6 @@ impl Message {
     }
 
     /// For a view: its chunk op, and the index of its record.
-    #[doc(hidden)]
     #[inline]
     pub fn chunk_of_view(&self) -> Option<(&Message, u16)> {
         self.view().map(|(views, index)| (&views.op, index))
@@ -177,7 +174,6 @@ impl Message {
     }
 
     /// Whether it is a view of a large chunk that has not been unpacked yet.
-    #[doc(hidden)]
     #[inline]
     pub fn is_slow_to_unpack(&self) -> bool {
         self.view().is_some_and(|(views, _)| {
@@ -188,7 +184,6 @@ impl Message {
     }
 
     /// Unpacks the chunk of a view now, into memory that `gauge` counts.
-    #[doc(hidden)]
     pub fn unpack_counted(&self, gauge: &Arc<MemoryGauge>) {
         if let Some((views, _)) = self.view() {
             views

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use leveret_queue::{Delivery, QueueId, Seq, SeqRange, SessionId, Settle};
+use leveret_queue::{Delivery, QueueId, Seq, SessionId, Settle, SettleCause, SettledRange};
 
 use super::Key;
 use crate::failover::oracle::Oracle;
@@ -20,7 +20,7 @@ pub struct Sent {
     pub number: u64,
     pub entry: Option<Vec<u8>>,
     pub messages: Vec<(QueueId, u64)>,
-    pub settles: Vec<(Key, QueueId, SeqRange, Settle)>,
+    pub settles: Vec<(Key, QueueId, SettledRange, Settle)>,
 }
 
 pub struct Session {
@@ -60,10 +60,11 @@ impl Session {
     /// Acks one delivery in its own batch.
     pub fn settle(&mut self, key: Key, queue: QueueId, delivery: &Delivery) {
         let mut sent = self.next();
-        let range = SeqRange {
+        let range = SettledRange {
             number: delivery.number,
             first: delivery.seq,
             count: 1,
+            cause: SettleCause::Plain,
         };
         sent.settles.push((key, queue, range, Settle::Ack));
         self.sent.push_back(sent);
@@ -71,7 +72,7 @@ impl Session {
 
     /// Whether a consumer holds a message, or has an unconfirmed ack or drop for it.
     pub fn has(&self, (queue, seq): (QueueId, Seq)) -> bool {
-        let settled = |(_, q, r, how): &(Key, QueueId, SeqRange, Settle)| {
+        let settled = |(_, q, r, how): &(Key, QueueId, SettledRange, Settle)| {
             let range = r.first..r.first + u64::from(r.count);
             *q == queue && *how != Settle::Requeue && range.contains(&seq)
         };
@@ -92,10 +93,11 @@ impl Session {
                 let consumer = self.consumers.get(&key);
                 let again = |seq| consumer.is_some_and(|c| c.held.iter().any(|(s, _)| *s == seq));
                 for at in 0..range.count {
-                    let one = SeqRange {
+                    let one = SettledRange {
                         number: range.number + u64::from(at),
                         first: range.first + u64::from(at),
                         count: 1,
+                        cause: range.cause,
                     };
                     if how != Settle::Requeue || !again(one.first) {
                         kept.push((key, queue, one, how));

@@ -1,6 +1,6 @@
 //! The commands that request, start, switch and abort moves.
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -69,7 +69,6 @@ pub(super) fn is_durable(group: u32) -> bool {
 impl Topology {
     /// Whether a queue's destination has a group that is in no move, or can get one. `base` is as
     /// in [`MoveChange::Start`].
-    #[doc(hidden)]
     pub fn can_start_move(&self, queue: &QueueInfo, base: u32) -> bool {
         let is_free = |group| self.table.moves.of_group(group).is_none();
         is_free(queue.group)

@@ -37,7 +37,6 @@ pub struct MovePlan {
 
 impl Topology {
     /// The class of the groups that can be a destination, or `None` for the base groups.
-    #[doc(hidden)]
     pub fn class_at<'a>(&'a self, destination: &'a Destination) -> Option<&'a ReplicaClass> {
         match destination {
             Destination::Group(group) => self.class_in(*group),
@@ -48,7 +47,6 @@ impl Topology {
 
     /// The other groups of a class that can take queues of `source`, and whether the class can get
     /// a further group.
-    #[doc(hidden)]
     pub fn move_targets(&self, class: &ReplicaClass, source: u32) -> (Vec<u32>, bool) {
         let (durable, resized) = (is_durable(source), self.resized_groups());
         let groups = self.groups_of(class, durable).map(|(id, _)| id);
@@ -64,7 +62,6 @@ impl Topology {
 
     /// The nodes of a new group for queues of `source`. A node of a lower `unfitness` is preferred,
     /// unless the class names the other one.
-    #[doc(hidden)]
     pub fn nodes_for_move(
         &self,
         class: &ReplicaClass,

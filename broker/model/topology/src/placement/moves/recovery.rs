@@ -12,7 +12,6 @@ use crate::state::Topology;
 impl Topology {
     /// The changes that give each queue to the group with its newest messages. `stored` has the
     /// group, the id and the next sequence number of each queue in the node's replicas.
-    #[doc(hidden)]
     pub fn recoveries(&self, stored: &[(u32, QueueId, u64)]) -> Vec<MoveChange> {
         let mut newest = BTreeMap::new();
         for &(group, id, next_seq) in stored {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::Wish;
@@ -38,14 +38,12 @@ pub enum Destination {
 
 impl Topology {
     /// Whether a queue of a cluster is not at its [`Topology::destination_of`].
-    #[doc(hidden)]
     pub fn is_misplaced(&self, queue: &QueueInfo) -> bool {
         self.has_placement() && !self.is_at(queue.group, &self.destination_of(queue))
     }
 
     /// Whether a queue's group has fewer replicas than the queue asks for, or none on a node that
     /// it names. Only a move changes that.
-    #[doc(hidden)]
     pub fn lacks_replicas(&self, queue: &QueueInfo) -> bool {
         if self.class_in(queue.group).is_none() || !self.is_misplaced(queue) {
             return false;
@@ -62,7 +60,6 @@ impl Topology {
     }
 
     /// The number of replicas that a queue has at a destination.
-    #[doc(hidden)]
     pub fn replica_count(&self, destination: &Destination) -> usize {
         let wanted = match destination {
             Destination::Group(group) => self
@@ -75,7 +72,6 @@ impl Topology {
     }
 
     /// Where a queue is to be.
-    #[doc(hidden)]
     pub fn destination_of(&self, queue: &QueueInfo) -> Destination {
         let wish = self.table.moves.wishes.get(&queue.id);
         // If `shrink` has vacated every node, the queue goes to a base group, as a new queue does.
@@ -95,7 +91,6 @@ impl Topology {
 
     /// The replicas that a queue asks for, if any: by an operator's choice, its policies or its
     /// arguments.
-    #[doc(hidden)]
     pub fn requested_replicas(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
         match self.table.moves.choices.get(&queue.id) {
             Some(ReplicaChoice::All) => Some(ReplicaRequest::All),

@@ -15,7 +15,7 @@ pub(crate) mod search;
 use leveret_cluster::bootstrap::standalone::Standalone;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeName;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
 use crate::base::cluster_config::PORT_DEFAULT;
@@ -25,7 +25,7 @@ use crate::membership::formation::listener::Listening;
 use pods::{Pods, Rank};
 use search::{Found, Search};
 
-fn own_name(config: &Configuration) -> Result<NodeName, String> {
+fn own_name(config: &Config) -> Result<NodeName, String> {
     let name = config.node.name.clone().unwrap_or_else(default_name);
     NodeName::parse(&name).map_err(|e| format!("leveret.node_name: {e}"))
 }
@@ -35,7 +35,7 @@ fn own_name(config: &Configuration) -> Result<NodeName, String> {
 ///
 /// # Errors
 /// The identity cannot be read, or the node's name is not that of a pod.
-pub fn discovers_as_member(config: &Configuration) -> Result<bool, String> {
+pub fn discovers_as_member(config: &Config) -> Result<bool, String> {
     if !config.discovers_peers() {
         return Ok(false);
     }
@@ -50,7 +50,7 @@ pub fn discovers_as_member(config: &Configuration) -> Result<bool, String> {
 ///
 /// # Errors
 /// The node cannot listen for its peers, or cannot use its data directory.
-pub async fn wait_as_first_pod(config: &Configuration) -> Result<(), String> {
+pub async fn wait_as_first_pod(config: &Config) -> Result<(), String> {
     let dir = &config.node.data_dir;
     // A node that has waited for a list of nodes has a store, but has never served.
     let identity = Identity::read(&RealDisk, &dir.join("cluster")).map_err(|e| e.to_string())?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leveret_cluster::name::{NodeAddress, NodeName};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 
 use crate::base::cluster_config::port_between_nodes;
 
@@ -27,7 +27,7 @@ const NO_SUCH_HOST: [&str; 5] = [
 ///
 /// # Errors
 /// The name has no ordinal, or the configured first ordinal is too high.
-pub fn pod_names(config: &Configuration, name: &str, count: u64) -> Result<Vec<String>, String> {
+pub fn pod_names(config: &Config, name: &str, count: u64) -> Result<Vec<String>, String> {
     let first = config.first_pod_ordinal;
     if u32::try_from(first).is_err() {
         return Err(format!(
@@ -76,7 +76,7 @@ pub(super) struct Pods {
 }
 
 impl Pods {
-    pub(super) fn of(config: &Configuration, own: &NodeName) -> Result<Pods, String> {
+    pub(super) fn of(config: &Config, own: &NodeName) -> Result<Pods, String> {
         let port = port_between_nodes(config, own.as_str());
         let parse = |name: &String| NodeAddress::parse(name, port).map_err(|e| e.to_string());
         let names = pod_names(config, own.as_str(), PODS_ASKED)?;

@@ -12,7 +12,7 @@ use leveret_cluster::bootstrap::{Answer, MEMBERS_MAX, standalone};
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{DialError, Peers, RequestError};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use tokio::time::Instant;
 
 use super::own_name;
@@ -67,7 +67,7 @@ type Answers = Vec<(NodeAddress, Option<Answer>)>;
 
 impl Search {
     /// Prepares the search of a node for which `discovers_peers` holds.
-    pub(crate) fn new(config: &Configuration, disk: Option<DiskId>) -> Result<Search, String> {
+    pub(crate) fn new(config: &Config, disk: Option<DiskId>) -> Result<Search, String> {
         let name = own_name(config)?;
         let source = match Registry::of(config)? {
             Some(registry) => Source::Registry(Box::new(registry), disk),
@@ -193,7 +193,7 @@ impl Search {
 /// On a standalone first pod, waits until another pod answers as a member, and returns the pods. A
 /// cluster that has forgotten the first pod sends it no notice. Never returns on any other node.
 pub(in crate::membership::formation) async fn await_other_cluster(
-    config: &Configuration,
+    config: &Config,
     peers: &Peers,
 ) -> Vec<NodeAddress> {
     let pods = own_name(config).and_then(|name| Pods::of(config, &name));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::version::NEWEST;
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -15,8 +15,7 @@ use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::internal::Command;
-use leveret_topology::{CloseConnection, DeleteQueue, QueueId, Topology};
+use leveret_topology::{CloseConnection, Command, DeleteQueue, QueueId, Topology};
 use litemap::LiteMap;
 
 use super::files;

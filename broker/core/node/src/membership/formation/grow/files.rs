@@ -21,8 +21,7 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
-use leveret_config::PeerDiscovery;
-use leveret_config::internal::Configuration;
+use leveret_config::{Config, PeerDiscovery};
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
@@ -39,11 +38,11 @@ const TERM: u64 = 1;
 /// Prefix of a staged checkpoint's name.
 const STAGED: &str = "next-";
 
-fn checkpoints_dir(config: &Configuration) -> PathBuf {
+fn checkpoints_dir(config: &Config) -> PathBuf {
     config.node.data_dir.join("checkpoints")
 }
 
-fn cluster_dir(config: &Configuration) -> PathBuf {
+fn cluster_dir(config: &Config) -> PathBuf {
     config.node.data_dir.join("cluster")
 }
 
@@ -115,12 +114,12 @@ pub(super) fn commit(base: &Base, disk: &dyn Disk, name: NodeName) -> Result<(),
 }
 
 /// Installs or discards the staged checkpoints, if there are any.
-pub(super) fn finish(config: &Configuration, disk: &Arc<dyn Disk>) -> Result<(), DataDirError> {
+pub(super) fn finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), DataDirError> {
     try_finish(config, disk)
         .map_err(|error| DataDirError::Conversion(config.node.data_dir.clone(), error))
 }
 
-fn try_finish(config: &Configuration, disk: &Arc<dyn Disk>) -> Result<(), Cause> {
+fn try_finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Cause> {
     let dir = checkpoints_dir(config);
     // A missing or unreadable folder is handled when the store is opened.
     if !staged(&**disk, &dir).is_ok_and(|files| !files.is_empty()) {
@@ -170,7 +169,7 @@ fn staged(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 
 /// Writes the files that a member has besides its identity, and makes the identity durable.
 fn write_member_files(
-    config: &Configuration,
+    config: &Config,
     disk: &Arc<dyn Disk>,
     identity: &Identity,
 ) -> Result<(), Cause> {

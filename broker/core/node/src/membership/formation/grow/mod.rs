@@ -18,7 +18,7 @@ use std::sync::Arc;
 use leveret_cluster::bootstrap::standalone::Convert;
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeName;
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
 use crate::base::data_dir::DataDirError;
@@ -38,7 +38,7 @@ pub(super) fn disk_id(base: &Base) -> DiskId {
 ///
 /// # Errors
 /// Returns an error if a file cannot be changed. The next start tries again.
-pub fn finish_conversion(config: &Configuration) -> Result<(), DataDirError> {
+pub fn finish_conversion(config: &Config) -> Result<(), DataDirError> {
     files::finish(config, &(Arc::new(RealDisk) as _))
 }
 

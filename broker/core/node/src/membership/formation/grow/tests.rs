@@ -6,7 +6,7 @@ use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting, standalone};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::{METADATA_GROUP, is_durable};
-use leveret_config::internal::Configuration;
+use leveret_config::Config;
 use leveret_queue::{EntryBuilder, NewMessage, QueueState, Store};
 use leveret_storage::checkpoint;
 use leveret_storage::disk::Disk;
@@ -30,8 +30,8 @@ const MESSAGES: u32 = 12;
 /// The message numbers in each queue, sorted.
 type Content = BTreeMap<String, Vec<u32>>;
 
-fn config() -> Configuration {
-    let mut config = Configuration::default();
+fn config() -> Config {
+    let mut config = Config::default();
     config.node.name = Some("one@host".to_owned());
     config.node.data_dir = "data".into();
     config.journal.segment_size_bytes = 16 << 10;
@@ -45,8 +45,7 @@ fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
 
 /// A standalone node with `count` messages in each queue. Those with even numbers are persistent.
 fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
-    let (node, _) =
-        Node::start_on(config().to_released(), 1 << 30, shared(disk)).expect("no fault");
+    let (node, _) = crate::startup::start_test_node(config(), shared(disk)).expect("no fault");
     // Page out as early as possible.
     node.bodies().set_budget(0);
     node.import(DEFINITIONS.as_bytes(), None, None)
@@ -316,7 +315,7 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
     assert_eq!(index_groups(), [queue.group]);
     drop(node);
     let (node, report) =
-        Node::start_on(config().to_released(), 1 << 30, shared(&disk)).expect("no fault");
+        crate::startup::start_test_node(config(), shared(&disk)).expect("no fault");
     assert_eq!(report.messages, u64::from(COUNT));
     node.formation().convert_on(&disk).expect("no fault");
     drop(node);
@@ -338,8 +337,7 @@ fn oversized_message_is_found_in_memory_and_on_disk() {
     let node = filled(&disk, MESSAGES, 4000);
     assert!(found(&node, 3999) && !found(&node, 4000));
     drop(node);
-    let (node, _) =
-        Node::start_on(config().to_released(), 1 << 30, shared(&disk)).expect("no fault");
+    let (node, _) = crate::startup::start_test_node(config(), shared(&disk)).expect("no fault");
     assert!(found(&node, 3999) && !found(&node, 4000));
 }
 
@@ -351,7 +349,7 @@ fn any_definition_beyond_the_defaults_counts_as_data() {
         r#"{"global_parameters": [{"name": "region", "value": "north"}]}"#,
         r#"{"exchanges": [{"name": "x", "vhost": "/", "type": "topic", "durable": true}]}"#,
     ] {
-        let started = Node::start_on(config().to_released(), 1 << 30, shared(&SimDisk::new()));
+        let started = crate::startup::start_test_node(config(), shared(&SimDisk::new()));
         let (node, _) = started.expect("no fault");
         assert!(node.definitions().has_only_default_content());
         node.import(definitions.as_bytes(), None, None)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::ids::{Boot, DiskId};
 use leveret_cluster::is_durable;

@@ -1,5 +1,4 @@
-use leveret_topology::DeclareQueue;
-use leveret_topology::internal::{Command, MoveChange, ReplicaChoice};
+use leveret_topology::{Command, DeclareQueue, MoveChange, ReplicaChoice};
 
 use super::*;
 use crate::replicas::groups::node_up;

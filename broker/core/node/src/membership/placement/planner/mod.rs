@@ -27,7 +27,6 @@ pub struct Conditions {
 
 /// Why a group's members change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reason {
     /// The node that is being added cannot finish its copy, or is not to keep it.
     Cancel,

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::raft::types::{Membership, log_id, member_id};
 use leveret_config::PlacementSettings;
-use leveret_topology::internal::Command;
 use leveret_topology::{
-    AdmitNode, ChangeNode, DeclareQueue, DefaultContent, NodeDown, NodeState, PLACED_DURABLE,
-    PlacedGroup,
+    AdmitNode, ChangeNode, Command, DeclareQueue, DefaultContent, NodeDown, NodeState,
+    PLACED_DURABLE, PlacedGroup,
 };
 use proptest::prelude::*;
 
@@ -40,7 +39,7 @@ impl Cluster {
         };
         cluster.add_node("");
         cluster.apply(Command::SetClusterVersion(4));
-        for command in DefaultContent::default().default_commands([1, 2, 3, 4]) {
+        for command in DefaultContent::default().commands([1, 2, 3, 4]) {
             cluster.apply(command);
         }
         cluster.describe(1, zones[0]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leveret_cluster::RecoveredGroup;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of};
-use leveret_raft_engine::internal::start_group_electing;
+use leveret_raft_engine::start_group_electing;
 
 use crate::membership::placement::{LifecycleError, Replicas};
 use crate::replicas::groups::Mirrored;

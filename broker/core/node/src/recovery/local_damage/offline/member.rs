@@ -7,18 +7,16 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::internal::DataFeature;
+use leveret_bytes::DataFeature;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::repair::Salvage;
-use leveret_cluster::version;
-use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, is_placed};
+use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, is_placed, version};
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::Gaps;
 use leveret_replication::proposals::{Applied, split_entry};
 use leveret_stats::Loss;
 use leveret_storage::disk::{Disk, small};
-use leveret_topology::internal::Command;
-use leveret_topology::{QueueId, Topology};
+use leveret_topology::{Command, QueueId, Topology};
 
 use super::{Error, Verdict, is_confirmed, list};
 use crate::recovery::local_damage::ledger::{Ledger, general_loss, queue_loss};

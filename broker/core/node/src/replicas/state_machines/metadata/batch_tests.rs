@@ -10,7 +10,7 @@ use crate::Node;
 fn start(dir: &tempfile::TempDir) -> (Arc<Node>, MetadataMachine) {
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_owned();
-    let node = Arc::new(Node::start_member(config, 1 << 30).expect("a node").0);
+    let node = Arc::new(Node::open_member_store(config, 1 << 30).expect("a node").0);
     for (index, command) in (1..).zip(DefaultContent::default().commands([0; 4])) {
         node.base
             .topology

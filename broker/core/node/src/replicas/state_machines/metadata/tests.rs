@@ -1,8 +1,7 @@
 use std::collections::BTreeSet;
 
 use leveret_cluster::raft::types::log_id;
-use leveret_queue::Location;
-use leveret_queue::{BatchBuilder, ConsumerSpec};
+use leveret_queue::{BatchBuilder, ConsumerSpec, Location};
 use leveret_topology::{ChangeNode, Command, SetGlobalParameter};
 use parking_lot::Mutex;
 
@@ -188,7 +187,11 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_path_buf();
-    let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
+    let (node, _) = crate::startup::start_test_node(
+        config,
+        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+    )
+    .expect("the node starts");
     let cluster = ClusterNode::new(1, 5, 1, node.bodies());
     let group = &cluster.groups()[0].group;
     let mut machine = QueueMachine::new(Arc::clone(group), Box::new(|| 0), 0);
@@ -253,7 +256,11 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_path_buf();
-    let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
+    let (node, _) = crate::startup::start_test_node(
+        config,
+        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+    )
+    .expect("the node starts");
     let cluster = ClusterNode::new(1, 5, 1, node.bodies());
     node.set_cluster(Arc::clone(&cluster));
     let mirrored = &cluster.groups()[0];

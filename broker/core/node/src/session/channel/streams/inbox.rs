@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::FieldTable;
-use leveret_queue::internal::{MemberLink, Membership};
-use leveret_queue::{Delivery, Link, Message, Start, Waiter};
+use leveret_queue::{Delivery, Link, MemberLink, Membership, Message, Start, Waiter};
 use parking_lot::Mutex;
 
 use crate::Subscription;

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_queue::Start;
-use leveret_queue::internal::{GroupRole, Membership};
+use leveret_queue::{GroupRole, Membership, Start};
 use leveret_topology::QueueInfo;
 
 use super::inbox::MemberState;

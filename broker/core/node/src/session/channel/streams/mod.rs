@@ -17,7 +17,7 @@ mod tracking;
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Start;
 use leveret_topology::{Permission, QueueInfo, QueueType, Resource};

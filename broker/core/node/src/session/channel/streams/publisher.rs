@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::internal::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_queue::internal::{NamedPublish, Predecessor, SavedChunk};
-use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_stream_codec::internal::{NewChunk, Published};
+use leveret_queue::{EntryBuilder, NamedPublish, NewMessage, Predecessor, QueueId, SavedChunk};
+use leveret_stream_codec::{NewChunk, Published};
 use leveret_topology::{Permission, QueueInfo};
 
 use super::tracking::admit_publisher;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
 use leveret_queue::{Location, Message, Seq};
-use leveret_replication::internal::{Block, BlockRequest};
+use leveret_replication::{Block, BlockRequest};
 use parking_lot::Mutex;
 
 use crate::Subscription;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
-use leveret_queue::internal::{StreamAnswer, StreamQuery, StreamStats};
+use leveret_queue::{StreamAnswer, StreamQuery, StreamStats};
 use leveret_topology::{Permission, QueueInfo};
 
 use super::{OffsetSpec, check_reference, find_stream, not_found};
@@ -19,7 +19,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 impl ClientSession {
     /// Adds an offset to the batch, like a publish without a confirm.
-    #[doc(hidden)]
     pub fn store_offset(
         &mut self,
         stream: &str,
@@ -34,7 +33,6 @@ impl ClientSession {
     }
 
     /// The offset that is stored under a reference.
-    #[doc(hidden)]
     pub fn stored_offset(&mut self, stream: &str, reference: &str) -> Result<Option<u64>, Fault> {
         ask_number(
             self,
@@ -44,7 +42,6 @@ impl ClientSession {
     }
 
     /// The highest publishing id of a named publisher. Its message is committed.
-    #[doc(hidden)]
     pub fn publisher_sequence(
         &mut self,
         stream: &str,
@@ -58,14 +55,12 @@ impl ClientSession {
     }
 
     /// The offset at which a reader would start.
-    #[doc(hidden)]
     pub fn resolve_offset(&mut self, stream: &str, spec: OffsetSpec) -> Result<u64, Fault> {
         let query = StreamQuery::Resolve(spec.start(self));
         ask_number(self, stream, query)?.ok_or_else(unexpected_answer)
     }
 
     /// The offsets of a stream.
-    #[doc(hidden)]
     pub fn stream_stats(&mut self, stream: &str) -> Result<StreamStats, Fault> {
         match ask(self, stream, StreamQuery::Stats)? {
             StreamAnswer::Stats(stats) => Ok(stats),

@@ -1,9 +1,9 @@
 //! Consul, through an agent's HTTP API. A member is an instance of a service, with a TTL check.
 
-use leveret_auth::internal::{encode, load_tls};
+use leveret_auth::{encode, load_tls};
 use leveret_client::http::{Method, Response};
 use leveret_cluster::name::{NodeAddress, NodeName, host_name};
-use leveret_config::internal::ConsulSettings;
+use leveret_config::ConsulSettings;
 use serde_json::{Value, json};
 
 use super::http::Endpoint;

@@ -3,12 +3,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_auth::internal::load_tls;
+use leveret_auth::load_tls;
 use leveret_client::http::Method;
 use leveret_client::uri::Parts;
 use leveret_cluster::bootstrap::MEMBERS_MAX;
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::EtcdSettings;
+use leveret_config::EtcdSettings;
 use serde_json::{Value, json};
 
 use super::http::Endpoint;

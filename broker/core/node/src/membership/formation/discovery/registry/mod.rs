@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeAddress;
-use leveret_config::internal::{Configuration, RegistryKind};
+use leveret_config::{Config, RegistryKind};
 use serde_json::{Value, json};
 
 use super::own_name;
@@ -56,7 +56,7 @@ pub(crate) enum Registry {
 
 impl Registry {
     /// Builds the client, if the configuration names a registry. Sends nothing.
-    pub(crate) fn of(config: &Configuration) -> Result<Option<Registry>, String> {
+    pub(crate) fn of(config: &Config) -> Result<Option<Registry>, String> {
         let settings = &config.discovery;
         let Some(kind) = settings.registry else {
             return Ok(None);

@@ -1,4 +1,0 @@
-//! Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
-//! release.
-
-pub use crate::stream::StreamClient;
