@@ -29,7 +29,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def test_every_rule_has_a_test_and_a_row_in_the_manual():
-    variants = "".join(re.findall(r"enum (?:Later)?Kind \{([^}]*)", (ROOT / "broker/operate/doctor/src/diagnosis.rs").read_text()))
+    variants = "".join(re.findall(r"enum Kind \{([^}]*)", (ROOT / "broker/operate/doctor/src/diagnosis.rs").read_text()))
     kinds = {re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower() for name in re.findall(r"^    (\w+),$", variants, re.MULTILINE)}
     assert set(re.findall(r'\bcure\(\w+, "(\w+)"', Path(__file__).read_text())) == kinds
     assert kinds <= set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/reference/findings.md").read_text(), re.MULTILINE))

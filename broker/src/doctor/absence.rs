@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::LaterFacts;
+use leveret_doctor::Facts;
 use leveret_node::Node;
 use parking_lot::Mutex;
 
@@ -22,11 +22,11 @@ pub(super) fn sample(node: &Node) {
     }
 }
 
-pub(super) fn gather(node: &Node, later: &mut LaterFacts) {
+pub(super) fn gather(node: &Node, facts: &mut Facts) {
     sample(node);
     let now_ms = node.now_ms();
     for (name, since_ms) in &node.extension::<Mutex<Absences>>().lock().0 {
-        later
+        facts
             .absent_ms
             .insert(name.clone(), now_ms.saturating_sub(*since_ms));
     }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use leveret_ctl::Declared;
-use leveret_doctor::{LaterFacts, Scope, UnknownArgument};
+use leveret_doctor::facts::{Facts, Scope, UnknownArgument};
 use leveret_node::Node;
 use leveret_topology::Arguments;
 
 /// The most unknown names that are compared with the known ones.
 const NAMES_MAX: usize = 1000;
 
-pub(super) fn gather(node: &Node, scope: &Scope, later: &mut LaterFacts) {
+pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let topology = node.topology();
     let vhosts = topology.vhosts().filter(|vhost| scope.has(vhost.name()));
     let vhosts = Vec::from_iter(vhosts.map(|vhost| (vhost.queues(), vhost.exchanges())));
@@ -43,7 +43,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, later: &mut LaterFacts) {
     }
     for ((vhost, kind, name), objects) in unknown {
         if let Some(meant) = kind.nearest_argument(&name) {
-            later.unknown_arguments.push(UnknownArgument {
+            facts.unknown_arguments.push(UnknownArgument {
                 vhost,
                 name,
                 meant,

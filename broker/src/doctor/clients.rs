@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::facts::{Channel, Connection, MoreFacts, Publishing, Unroutable};
-use leveret_doctor::{Facts, Scope};
+use leveret_doctor::facts::{Channel, Connection, Facts, Publishing, Scope, Unroutable};
 use leveret_management::{ChannelReport, Channels, Counted, Flow, Numbers, Reach, Window};
 use leveret_node::Node;
 use leveret_stats::{ConnectionReport, DetailedChannel, ExchangeReport, Exchanges};
@@ -13,12 +12,12 @@ use crate::status::queries;
 /// Connections by node and name. Two nodes can have the same name behind a proxy.
 type Clients = BTreeMap<(String, String), Connection>;
 
-/// Fills in the connections, the unroutable publishes and the limits. Needs [`MoreFacts::services`].
-pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut MoreFacts) {
+/// Fills in the connections, the unroutable publishes and the limits. Needs [`Facts::services`].
+pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
     let reports = queries::connections(node, Reach::Everywhere, None);
-    super::settings::gather(node, &reports, more);
+    super::settings::gather(node, &reports, facts);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
         let channels = queries::channels(node, Reach::Everywhere, Channels::All, Some(window));
@@ -28,11 +27,11 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
         let exchanges = queries::exchanges(node, Reach::Everywhere, Exchanges::All, Some(window));
         for sum in &facts.unroutable {
             let is_broadcast = drops_only_broadcasts(sum, &exchanges, &channels);
-            let by_vhost = &mut more.later_mut().drops_only_broadcasts;
+            let by_vhost = &mut facts.drops_only_broadcasts;
             by_vhost.insert(sum.vhost.clone(), is_broadcast);
         }
     }
-    let sessions = more.sessions();
+    let sessions = facts.sessions();
     for client in clients.values_mut() {
         // Each queue counts as a channel of its own, so that acks for another do not hide it.
         let held = sessions
@@ -47,7 +46,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
                 ..Channel::default()
             }));
     }
-    facts.channels_skipped = more.services.values().any(|service| service.is_truncated);
+    facts.channels_skipped = facts.services.values().any(|service| service.is_truncated);
     facts.connections = clients.into_values().collect();
 }
 

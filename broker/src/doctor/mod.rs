@@ -57,11 +57,6 @@ pub(crate) fn diagnose(
         &StatusQuery::Probe { window_s },
         probe::own(node, window_s),
     );
-    let tls = tls(node, &probes);
-    let starved = probes.iter();
-    let starved =
-        starved.filter_map(|(name, answer)| Some((name.clone(), answer.starved_of_bytes?)));
-    let starved_journals = starved.collect();
     let mut facts = Facts {
         window_s,
         not_started: node.base().readiness().not_ready_reason(),
@@ -82,6 +77,7 @@ pub(crate) fn diagnose(
             .filter_map(group)
             .collect(),
         zones: zones(node),
+        unverified_links: unverified_links(node),
         ..Facts::default()
     };
     // A node that is still starting may have outdated metadata.
@@ -92,35 +88,32 @@ pub(crate) fn diagnose(
     }
     facts.now_ms = leveret_node::wall_ms();
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
-    let mut more = facts::MoreFacts::default();
-    more.tls = tls;
-    more.later_mut().starved_journals = starved_journals;
-    absence::gather(node, more.later_mut());
-    arguments::gather(node, scope, more.later_mut());
-    startup::gather(node, more.later_mut());
-    moves::gather(&node.topology(), more.later_mut());
-    stored_sizes::gather(node, &facts, more.later_mut());
-    symptoms::gather(node, &facts, more.later_mut());
+    absence::gather(node, &mut facts);
+    arguments::gather(node, scope, &mut facts);
+    startup::gather(node, &mut facts);
+    moves::gather(&node.topology(), &mut facts);
+    stored_sizes::gather(node, &mut facts);
+    symptoms::gather(node, &mut facts);
     if scope.nodes && facts.not_started.is_none() {
-        more.later_mut().troubled_services = node.calls().troubles(window_s);
+        facts.troubled_services = node.calls().troubles(window_s);
     }
-    more.starting_nodes = node.admin().peers().starting();
-    more.deployment =
+    facts.starting_nodes = node.admin().peers().starting();
+    facts.deployment =
         crate::deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
-    more.services = queries::by_node(
+    facts.services = queries::by_node(
         node,
         &StatusQuery::Service { window_s },
         service::own(node, window_s),
     );
-    clients::gather(node, scope, &mut facts, &mut more);
-    message_keys::gather(node, window_s, shows_keys, &mut more);
-    shovels::gather(node, &mut more);
+    clients::gather(node, scope, &mut facts);
+    message_keys::gather(node, window_s, shows_keys, &mut facts);
+    shovels::gather(node, &mut facts);
     let stuck = node.queue_reports().stuck_reports_everywhere().into_iter();
-    more.stuck_dead_letters = stuck
+    facts.stuck_dead_letters = stuck
         .map(|(id, report)| (id, (report.messages, report.cause)))
         .collect();
-    more.will_keep = will_keep(node);
-    leveret_doctor::diagnose_with(facts, &more, scope)
+    facts.will_keep = will_keep(node);
+    leveret_doctor::diagnose(facts, scope)
 }
 
 /// The queues that drop messages only until the upgrade is finalized.
@@ -149,19 +142,11 @@ fn will_keep(node: &Node) -> BTreeMap<u64, facts::Dropped> {
         .collect()
 }
 
-fn tls(node: &Node, probes: &BTreeMap<String, probe::Answer>) -> leveret_doctor::TlsFacts {
-    let mut facts = leveret_doctor::TlsFacts::default();
-    for (name, answer) in probes {
-        let named = |problem: &String| (name.clone(), problem.clone());
-        facts
-            .file_problems
-            .extend(answer.file_problems.iter().map(named));
-    }
+fn unverified_links(node: &Node) -> Vec<(String, String, String)> {
     let links = leveret_node::link_tls::unverified(node.base()).into_iter();
-    facts.unverified_links = links
+    links
         .map(|link| (link.vhost, link.component, link.name))
-        .collect();
-    facts
+        .collect()
 }
 
 fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
@@ -213,7 +198,7 @@ fn guest(node: &Node) -> Option<Guest> {
 fn nodes(
     node: &Node,
     start: &Past,
-    mut probes: BTreeMap<String, probe::Answer>,
+    mut probes: BTreeMap<String, facts::Probe>,
 ) -> Vec<facts::Node> {
     let reports = queries::nodes(node);
     let level = |now, limit, alarm| Level { now, limit, alarm };
@@ -239,7 +224,7 @@ fn nodes(
         clock: (report.running && report.name != node.name())
             .then(|| clock_offset(node, &report.name))
             .flatten(),
-        probe: probes.remove(&report.name).map(|answer| answer.probe),
+        probe: probes.remove(&report.name),
     };
     reports.iter().map(one).collect()
 }

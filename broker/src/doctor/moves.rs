@@ -1,9 +1,9 @@
 //! Finds the queues that need another group.
 
-use leveret_doctor::LaterFacts;
+use leveret_doctor::Facts;
 use leveret_topology::{MoveDestination, Moves, Topology};
 
-pub(super) fn gather(topology: &Topology, facts: &mut LaterFacts) {
+pub(super) fn gather(topology: &Topology, facts: &mut Facts) {
     let wishes = &Moves::of(topology).wishes;
     let nodes = topology.nodes().count();
     for queue in topology

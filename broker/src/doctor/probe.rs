@@ -9,25 +9,12 @@ use leveret_management::{ListenerReport, Series};
 use leveret_node::Node;
 use leveret_storage::Location;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use crate::status::certificates::certificate_ends;
 use crate::status::report::listeners;
 
 /// The samples of the longest window, and one before it.
 const SAMPLES_MAX: usize = 123;
-
-/// The answer to a probe. Release 0.2.0 sends and reads only the fields of [`Probe`].
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Answer {
-    #[serde(flatten)]
-    pub probe: Probe,
-    /// What is wrong with the node's certificate and cookie files.
-    #[serde(default)]
-    pub file_problems: Vec<String>,
-    /// The size of a segment, while the journal lacks the space for one or is on its reserve.
-    pub starved_of_bytes: Option<u64>,
-}
 
 /// The recent history of a node's journal syncs and writes.
 #[derive(Default)]
@@ -80,7 +67,7 @@ fn takes_remote_logins(listener: &ListenerReport) -> bool {
 }
 
 /// This node's facts over the last `window_s` seconds.
-pub(crate) fn own(node: &Node, window_s: u64) -> Answer {
+pub(crate) fn own(node: &Node, window_s: u64) -> Probe {
     let (now_ms, config) = (node.now_ms(), node.configuration());
     let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
     let history = node.extension::<Mutex<DiskHistory>>().lock();
@@ -100,17 +87,14 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Answer {
         .into_iter()
         .flat_map(|auth| auth.status());
     let failing = backends.filter_map(|status| Some((status.backend.to_owned(), status.failure?)));
-    let probe = Probe {
+    let is_starved = node.store().journal().is_starved();
+    Probe {
         syncs: syncs.saturating_sub(syncs_before),
         sync_us: sync_us.saturating_sub(sync_us_before),
         stalled_ms: due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms)),
         certificates: certificates.into_iter().collect(),
         failing_backends: failing.collect(),
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
-    };
-    let is_starved = node.store().journal().is_starved();
-    Answer {
-        probe,
         file_problems: leveret_tls::status().problems,
         starved_of_bytes: is_starved.then_some(config.journal.segment_size_bytes),
     }

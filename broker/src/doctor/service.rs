@@ -17,17 +17,17 @@ const SESSIONS_MAX: usize = 5_000;
 
 /// This node's facts over the last `window_s` seconds.
 pub(crate) fn own(node: &Node, window_s: u64) -> Service {
-    let mut service = Service::default();
-    service.barriers = admission::barriers(node)
-        .into_iter()
-        .map(|barrier| barrier.1)
-        .collect();
+    let barriers = admission::barriers(node).into_iter();
+    let mut service = Service {
+        barriers: barriers.map(|barrier| barrier.1).collect(),
+        refusals: refusals(node, window_s.saturating_mul(1000)),
+        open_websockets: open_websockets(node),
+        rejected_peers: node.admin().peers().rejections(),
+        written_bytes_per_s: super::probe::written_bytes_per_s(node, window_s),
+        machine_bytes: leveret_host::machine::machine_memory_bytes(),
+        ..Service::default()
+    };
     service.barriers.dedup();
-    service.refusals = refusals(node, window_s.saturating_mul(1000));
-    service.open_websockets = open_websockets(node);
-    service.rejected_peers = node.admin().peers().rejections();
-    service.written_bytes_per_s = super::probe::written_bytes_per_s(node, window_s);
-    service.machine_bytes = leveret_host::machine::machine_memory_bytes();
     // The real process's figures would change a seed's trace.
     if !leveret_host::is_simulated() {
         service.os_pid = std::process::id();
@@ -110,9 +110,11 @@ fn session(
     (info, channels, holds): (&ConnectionInfo, &[ChannelReport], &Holds),
     window_s: u64,
 ) -> Session {
-    let mut session = Session::default();
-    session.pid = leveret_node::events::pid(node.name(), info.id, 0);
-    session.wait = holds.wait.map(|(ms, what)| (ms, what.to_owned()));
+    let mut session = Session {
+        pid: leveret_node::events::pid(node.name(), info.id, 0),
+        wait: holds.wait.map(|(ms, what)| (ms, what.to_owned())),
+        ..Session::default()
+    };
     for consumer in channels.iter().flat_map(|channel| &channel.consumers) {
         session.closing_discards |=
             consumer.queue.auto_delete || consumer.no_ack && holds.has_unsent;

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use leveret_doctor::facts::MoreFacts;
+use leveret_doctor::facts::Facts;
 use leveret_doctor::service::{Limit, Limited, Policy, Tier};
 use leveret_node::Node;
 use leveret_stats::ConnectionReport;
 use leveret_topology::{Overflow, Topology};
 
-pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut MoreFacts) {
+pub(super) fn gather(node: &Node, connections: &[ConnectionReport], facts: &mut Facts) {
     let topology: &Topology = &node.topology();
     let mut used: HashMap<(Limited, &str), u64> = HashMap::new();
     for connection in connections {
@@ -33,7 +33,12 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut M
     let mut add_limit = |what, owner: &str, max: Option<i64>| {
         if let Some(max) = max.and_then(|max| u64::try_from(max).ok()) {
             let used = used.get(&(what, owner)).copied().unwrap_or(0);
-            more.limits.push(Limit::new(what, owner, used, max));
+            facts.limits.push(Limit {
+                what,
+                owner: owner.to_owned(),
+                used,
+                max,
+            });
         }
     };
     for user in topology.users() {
@@ -51,7 +56,7 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut M
         let max_bytes = vhost.all_limits().max_bytes().map(u64::cast_signed);
         add_limit(Limited::VhostBytes, name, max_bytes);
         if leveret_node::backup::is_held(vhost) {
-            more.held_vhosts.push(name.to_string());
+            facts.held_vhosts.push(name.to_string());
         }
         let regular = vhost.policies().map(|policy| (Tier::Regular, policy));
         for (tier, stored) in regular.chain(
@@ -59,24 +64,26 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut M
                 .operator_policies()
                 .map(|stored| (Tier::Operator, stored)),
         ) {
-            let mut policy = Policy::default();
-            policy.priority = stored.priority;
-            policy.definition = stored
-                .definition
-                .iter()
-                .map(|(key, value)| (key.clone(), value.to_string()))
-                .collect();
-            more.policies
+            let policy = Policy {
+                priority: stored.priority,
+                definition: stored
+                    .definition
+                    .iter()
+                    .map(|(key, value)| (key.clone(), value.to_string()))
+                    .collect(),
+            };
+            facts
+                .policies
                 .insert((tier, name.to_string(), stored.name.to_string()), policy);
         }
     }
     for queue in topology.queues() {
         if queue.is_paused() {
-            more.paused_queues.insert(queue.id.0);
+            facts.paused_queues.insert(queue.id.0);
         }
         if queue.settings.overflow != Overflow::DropHead {
             let policy = queue.listed_policy(false).map(ToString::to_string);
-            more.rejecting_queues.insert(queue.id.0, policy);
+            facts.rejecting_queues.insert(queue.id.0, policy);
         }
     }
 }

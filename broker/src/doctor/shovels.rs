@@ -1,7 +1,7 @@
 //! Gathers the shovels that have failed, hold messages back or drop them.
 
 use leveret_cluster::ClusterFeature;
-use leveret_doctor::facts::MoreFacts;
+use leveret_doctor::facts::Facts;
 use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;
@@ -9,22 +9,25 @@ use leveret_shovel::definition::Definition;
 use crate::shovels::{COMPONENT, configured};
 use crate::status::queries;
 
-pub(super) fn gather(node: &Node, more: &mut MoreFacts) {
+pub(super) fn gather(node: &Node, facts: &mut Facts) {
     let is_finalized = ClusterFeature::KeptByShovels.is_on(node.base());
     for shovel in queries::shovels(node) {
         if !is_finalized
             && definition(node, &shovel).is_some_and(|found| found.drops_until_finalize())
         {
             let dropped = figure(&shovel, "messages_dropped");
-            more.dropping_shovels
+            facts
+                .dropping_shovels
                 .push((shovel.vhost.clone(), shovel.name.clone(), dropped));
         }
         let waiting = figure(&shovel, "pending");
         if shovel.state == "terminated" {
-            more.failed_shovels
+            facts
+                .failed_shovels
                 .push((shovel.vhost, shovel.name, shovel.reason));
         } else if waiting > 0 && !shovel.reason.is_empty() {
-            more.blocked_shovels
+            facts
+                .blocked_shovels
                 .push((shovel.vhost, shovel.name, shovel.reason, waiting));
         }
     }

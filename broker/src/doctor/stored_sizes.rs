@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_doctor::{Facts, LaterFacts, TighteningLimit};
+use leveret_doctor::facts::{Facts, TighteningLimit};
 use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_topology::{QueueType, Topology};
@@ -42,7 +42,7 @@ fn limits(
     (vhosts, streams)
 }
 
-pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
+pub(super) fn gather(node: &Node, facts: &mut Facts) {
     if node.bodies().counts_overhead() || facts.not_started.is_some() {
         return;
     }
@@ -64,5 +64,5 @@ pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
             limit.overhead_bytes += (now.ready + now.unacked) * u64::from(overhead);
         }
     }
-    later.tightening_limits = vhosts.into_values().chain(streams.into_values()).collect();
+    facts.tightening_limits = vhosts.into_values().chain(streams.into_values()).collect();
 }

@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 
 use leveret_cluster::ClusterFeature;
-use leveret_doctor::facts::{Facts, Queue};
-use leveret_doctor::{Discards, LaterFacts, Symptoms, TopPublisher};
+use leveret_doctor::facts::{Discards, Facts, Queue, Symptoms, TopPublisher};
 use leveret_node::Node;
 use leveret_topology::Topology;
 
@@ -35,31 +34,31 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Vec<(u64, Symptoms)> {
     })
 }
 
-pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
+pub(super) fn gather(node: &Node, facts: &mut Facts) {
     if facts.queues.is_empty() {
         return;
     }
     let window_s = facts.window_s;
-    later.symptoms.extend(own(node, window_s));
+    facts.symptoms.extend(own(node, window_s));
     if ClusterFeature::QueueActivity.is_on(node.base()) {
         let answers = queries::ask_all::<Vec<(u64, Symptoms)>>(
             node,
             &StatusQuery::QueueSymptoms { window_s },
         );
         for (_, symptoms) in answers {
-            later.symptoms.extend(symptoms);
+            facts.symptoms.extend(symptoms);
         }
     } else {
-        later.lacks_peer_symptoms = facts.nodes.len() > 1;
+        facts.lacks_peer_symptoms = facts.nodes.len() > 1;
     }
-    read_metadata(&node.topology(), later);
-    find_publishers(node, facts, later);
+    read_metadata(&node.topology(), facts);
+    find_publishers(node, facts);
 }
 
-fn read_metadata(topology: &Topology, later: &mut LaterFacts) {
+fn read_metadata(topology: &Topology, facts: &mut Facts) {
     for vhost in topology.vhosts() {
         // Each RPC server declares the exchange `TOPIC_fanout`, and a queue `TOPIC_fanout_ID`.
-        let topics = later
+        let topics = facts
             .rpc_topics
             .entry(vhost.name().to_string())
             .or_default();
@@ -75,16 +74,16 @@ fn read_metadata(topology: &Topology, later: &mut LaterFacts) {
             );
             let target = queue.settings.dead_letter_exchange.as_deref();
             if target.is_some_and(|name| topology.exchange(vhost.name(), name).is_some()) {
-                later.dead_lettering_queues.insert(queue.id.0);
+                facts.dead_lettering_queues.insert(queue.id.0);
             }
             if queue.settings.single_active_consumer {
-                later.single_consumer_queues.insert(queue.id.0);
+                facts.single_consumer_queues.insert(queue.id.0);
             }
         }
     }
 }
 
-fn find_publishers(node: &Node, facts: &Facts, later: &mut LaterFacts) {
+fn find_publishers(node: &Node, facts: &mut Facts) {
     let excess = |queue: &Queue| {
         let length = queue.now?.length();
         let backlog = match queue.rejects_at {
@@ -93,7 +92,7 @@ fn find_publishers(node: &Node, facts: &Facts, later: &mut LaterFacts) {
                 .map_or(0, |[start, _]| length.saturating_sub(start.length())),
             _ => length,
         };
-        let discards = later
+        let discards = facts
             .symptoms
             .get(&queue.id)
             .and_then(|symptoms| symptoms.discards);
@@ -114,7 +113,7 @@ fn find_publishers(node: &Node, facts: &Facts, later: &mut LaterFacts) {
                 user: top.publishes.user,
                 messages: top.publishes.messages,
             };
-            later.top_publishers.insert(*id, publisher);
+            facts.top_publishers.insert(*id, publisher);
         }
     }
 }

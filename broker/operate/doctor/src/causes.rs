@@ -12,9 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::checks::nodes::{absent, is_cut_off};
-use crate::diagnosis::AnyKind::{Later, Released};
-use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
-use crate::facts::{Facts, MoreFacts, Presence};
+use crate::diagnosis::{Finding, Kind, Severity};
+use crate::facts::{Facts, Presence};
 use crate::rank::{self, Harm};
 use crate::text::{quoted, some_of};
 
@@ -47,17 +46,15 @@ pub(crate) enum Suspect {
 /// Where a finding about a queue stands in the chain from a cause to its symptoms. The lowest
 /// explains the others.
 fn depth(finding: &Finding) -> Option<u8> {
-    Some(match finding.exact_kind {
-        Later(LaterKind::AgentDeparted) => 0,
-        Released(
-            Kind::NoConsumer | Kind::StaleQueue | Kind::UnreadNotifications | Kind::Unroutable,
-        ) => 1,
-        Later(LaterKind::CallsUnanswered) => 2,
-        Released(Kind::ConsumerStuck) => 3,
-        Released(Kind::QueueStalled | Kind::QueuePaused | Kind::KeyBlocked) => 4,
-        Released(Kind::RedeliveryLoop | Kind::QueueFull) | Later(LaterKind::CallsFailing) => 5,
-        Released(Kind::QueueGrowing) => 6,
-        Later(LaterKind::MessagesDiscarded) => 7,
+    Some(match finding.kind {
+        Kind::AgentDeparted => 0,
+        Kind::NoConsumer | Kind::StaleQueue | Kind::UnreadNotifications | Kind::Unroutable => 1,
+        Kind::CallsUnanswered => 2,
+        Kind::ConsumerStuck => 3,
+        Kind::QueueStalled | Kind::QueuePaused | Kind::KeyBlocked => 4,
+        Kind::RedeliveryLoop | Kind::QueueFull | Kind::CallsFailing => 5,
+        Kind::QueueGrowing => 6,
+        Kind::MessagesDiscarded => 7,
         _ => return None,
     })
 }
@@ -66,9 +63,13 @@ fn depth(finding: &Finding) -> Option<u8> {
 /// remedy.
 fn is_symptom(finding: &Finding) -> bool {
     matches!(
-        finding.exact_kind,
-        Released(Kind::NoConsumer | Kind::ConsumerStuck | Kind::QueueStalled | Kind::QueueGrowing)
-            | Later(LaterKind::CallsUnanswered | LaterKind::MessagesDiscarded)
+        finding.kind,
+        Kind::NoConsumer
+            | Kind::ConsumerStuck
+            | Kind::QueueStalled
+            | Kind::QueueGrowing
+            | Kind::CallsUnanswered
+            | Kind::MessagesDiscarded
     )
 }
 
@@ -108,7 +109,7 @@ struct Search<'a> {
     findings: &'a [Finding],
     by_queue: HashMap<(&'a str, &'a str), usize>,
     /// By kind, and by the virtual host if the finding has one.
-    by_kind: BTreeMap<(AnyKind, Option<&'a str>), Vec<usize>>,
+    by_kind: BTreeMap<(Kind, Option<&'a str>), Vec<usize>>,
     /// The first finding about the calls that each connection has taken.
     by_service: HashMap<&'a str, usize>,
     /// The queues that have lost their consumers with a node, and that node.
@@ -116,14 +117,14 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn new(findings: &'a [Finding], facts: &'a Facts, more: &MoreFacts) -> Search<'a> {
+    fn new(findings: &'a [Finding], facts: &'a Facts) -> Search<'a> {
         let mut by_kind = BTreeMap::<_, Vec<usize>>::new();
         let mut by_service = HashMap::new();
         for (at, finding) in findings.iter().enumerate() {
-            let key = (finding.exact_kind, finding.vhost.as_deref());
+            let key = (finding.kind, finding.vhost.as_deref());
             by_kind.entry(key).or_default().push(at);
             if let Some(connection) = finding.connection.as_deref()
-                && finding.is(LaterKind::CallsUnanswered)
+                && finding.is(Kind::CallsUnanswered)
                 && !is_waiting(finding)
             {
                 by_service.entry(connection).or_insert(at);
@@ -135,7 +136,7 @@ impl<'a> Search<'a> {
             by_queue: by_queue(findings),
             by_kind,
             by_service,
-            orphaned: orphaned(facts, more),
+            orphaned: orphaned(facts),
         }
     }
 
@@ -156,7 +157,7 @@ impl<'a> Search<'a> {
         let effect = &self.findings[at];
         let vhost = effect.vhost.as_deref();
         let of_kind = |kind: Kind, fits: &dyn Fn(&Finding) -> bool| {
-            let lists = [None, vhost].map(|vhost| self.by_kind.get(&(kind.into(), vhost)));
+            let lists = [None, vhost].map(|vhost| self.by_kind.get(&(kind, vhost)));
             let all = lists.into_iter().flatten().flatten().copied();
             // Among findings of one kind, only a worse one is a cause.
             all.take(SEARCHED_MAX)
@@ -206,21 +207,18 @@ impl<'a> Search<'a> {
             let is_only = absent(self.facts).count() == 1;
             [NodeDown, PeerRejected].map(|kind| is_only.then_some(Suspect::Any(kind)))
         };
-        let suspects = match finding.exact_kind {
-            Released(NodeDown | NoMajority | QueuesUnavailable) if is_cut_off(self.facts) => {
+        let suspects = match finding.kind {
+            NodeDown | NoMajority | QueuesUnavailable if is_cut_off(self.facts) => {
                 [Some(Suspect::Any(NoMajority)), None]
             }
-            Released(NoMajority) if self.facts.nodes.len() == 2 => only_absent(),
-            Released(QueuesUnavailable) => only_absent(),
-            Released(SlowNode) => [on_node(SlowDisk), None],
-            Released(ReplicaLagging) => [on_node(SlowDisk), on_node(SlowNode)],
-            Released(PublishersThrottled) => [Some(Suspect::Any(SlowDisk)), None],
-            Released(kind @ (AuthBackendFailing | UnreadNotifications)) => {
-                [Some(Suspect::Any(kind)), None]
-            }
-            Released(StaleQueue) => [lost_node, Some(Suspect::Any(StaleQueue))],
-            Released(NoConsumer | QueueGrowing)
-            | Later(LaterKind::AgentDeparted | LaterKind::MessagesDiscarded) => [lost_node, None],
+            NoMajority if self.facts.nodes.len() == 2 => only_absent(),
+            QueuesUnavailable => only_absent(),
+            SlowNode => [on_node(SlowDisk), None],
+            ReplicaLagging => [on_node(SlowDisk), on_node(SlowNode)],
+            PublishersThrottled => [Some(Suspect::Any(SlowDisk)), None],
+            kind @ (AuthBackendFailing | UnreadNotifications) => [Some(Suspect::Any(kind)), None],
+            StaleQueue => [lost_node, Some(Suspect::Any(StaleQueue))],
+            NoConsumer | QueueGrowing | AgentDeparted | MessagesDiscarded => [lost_node, None],
             _ => [None, None],
         };
         suspects.into_iter().flatten().collect()
@@ -228,17 +226,17 @@ impl<'a> Search<'a> {
 }
 
 /// The queues whose last consumers left when a node became absent, with that node's name.
-fn orphaned<'a>(facts: &'a Facts, more: &MoreFacts) -> HashMap<(&'a str, &'a str), &'a str> {
+fn orphaned<'a>(facts: &'a Facts) -> HashMap<(&'a str, &'a str), &'a str> {
     let mut orphaned = HashMap::new();
     for node in absent(facts) {
-        let absent_ms = more.later.absent_ms.get(&node.name).copied().unwrap_or(0);
+        let absent_ms = facts.absent_ms.get(&node.name).copied().unwrap_or(0);
         // A node that hangs keeps the connections of its clients open.
         if node.presence == Presence::Down && absent_ms > RECONNECT_MS {
             continue;
         }
         let same_time = absent_ms.saturating_sub(LATER_MS)..=absent_ms + EARLIER_MS;
         for queue in facts.queues.iter().filter(|queue| queue.consumers == 0) {
-            let symptoms = more.later.symptoms.get(&queue.id);
+            let symptoms = facts.symptoms.get(&queue.id);
             let unused_ms = symptoms.and_then(|symptoms| symptoms.unused_ms);
             if unused_ms.is_some_and(|ms| same_time.contains(&ms)) {
                 orphaned.insert((&*queue.vhost, &*queue.name), &*node.name);
@@ -263,7 +261,7 @@ fn root(links: &[Option<Link>], at: usize) -> Option<Link> {
 }
 
 /// Returns the findings that have no cause, each with its effects.
-pub(crate) fn nest(mut findings: Vec<Finding>, facts: &Facts, more: &MoreFacts) -> Vec<Finding> {
+pub(crate) fn nest(mut findings: Vec<Finding>, facts: &Facts) -> Vec<Finding> {
     let lacks_majority = |f: &Finding| f.is(Kind::NoMajority) || f.is(Kind::QueuesUnavailable);
     if findings.iter().any(lacks_majority) {
         for finding in findings.iter_mut().filter(|f| f.is(Kind::NodeDown)) {
@@ -271,7 +269,7 @@ pub(crate) fn nest(mut findings: Vec<Finding>, facts: &Facts, more: &MoreFacts) 
         }
     }
     rank::sort(&mut findings);
-    let search = Search::new(&findings, facts, more);
+    let search = Search::new(&findings, facts);
     let links = Vec::from_iter((0..findings.len()).map(|at| search.cause_of(at)));
     let mut slots = Vec::from_iter(findings.into_iter().map(Some));
     for at in 0..slots.len() {
@@ -310,10 +308,7 @@ fn name_parties(cause: Finding) -> Finding {
     let waiting = BTreeSet::from_iter(waiting.filter_map(|effect| effect.queue.as_deref()));
     let waiting = some_of(waiting.into_iter().map(quoted));
     let awaited = cause.queue.as_deref().map_or("it".to_owned(), quoted);
-    let departed = cause
-        .effects
-        .iter()
-        .filter(|f| f.is(LaterKind::AgentDeparted));
+    let departed = cause.effects.iter().filter(|f| f.is(Kind::AgentDeparted));
     let hosts = some_of(departed.filter_map(|effect| Some(quoted(effect.host.as_ref()?))));
     let hosts = match &cause.node {
         _ if hosts.is_empty() => None,

@@ -21,10 +21,12 @@ pub enum Severity {
     Serious,
 }
 
-/// The type of a finding.
+/// The type of a finding. Findings of the same severity and harm are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
+    /// A node runs, and handshakes with it fail.
+    PeerRejected,
     /// The node has not finished starting.
     NotStarted,
     /// A node cannot reach a majority.
@@ -91,8 +93,6 @@ pub enum Kind {
     QueueWillKeep,
     /// A shovel or an upstream that an earlier release stored does not verify its server.
     UnverifiedLink,
-    /// A node runs, and handshakes with it fail.
-    PeerRejected,
     /// A node refuses new clients.
     NodeRefusesClients,
     /// An unfinished restore keeps clients out of a virtual host.
@@ -119,12 +119,6 @@ pub enum Kind {
     KeyBlocked,
     /// A queue's index of message keys is at its memory limit.
     KeyIndexFull,
-}
-
-/// The types of finding that the released [`Kind`] lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum LaterKind {
     /// A service takes calls and does not answer them in time.
     CallsUnanswered,
     /// A service answers most calls with an error.
@@ -141,43 +135,6 @@ pub(crate) enum LaterKind {
     LimitTightens,
 }
 
-/// The type of a finding, as reports show it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(untagged)]
-pub(crate) enum AnyKind {
-    Released(Kind),
-    Later(LaterKind),
-}
-
-impl From<Kind> for AnyKind {
-    fn from(kind: Kind) -> AnyKind {
-        AnyKind::Released(kind)
-    }
-}
-
-impl From<LaterKind> for AnyKind {
-    fn from(kind: LaterKind) -> AnyKind {
-        AnyKind::Later(kind)
-    }
-}
-
-impl AnyKind {
-    /// The closest type that programs know.
-    fn released(self) -> Kind {
-        match self {
-            AnyKind::Released(kind) => kind,
-            AnyKind::Later(LaterKind::CallsUnanswered | LaterKind::CallsFailing) => {
-                Kind::ConsumerStuck
-            }
-            AnyKind::Later(LaterKind::UnknownArgument) => Kind::ClientsRefused,
-            AnyKind::Later(LaterKind::AgentDeparted) => Kind::StaleQueue,
-            AnyKind::Later(LaterKind::MessagesDiscarded) => Kind::QueueFull,
-            AnyKind::Later(LaterKind::LimitTightens) => Kind::FinalizeDue,
-            AnyKind::Later(LaterKind::TwoNodes) => Kind::TooFewReplicas,
-        }
-    }
-}
-
 /// A command that ends a finding by destroying something. It is never the first advice.
 #[derive(Debug, Clone, Serialize)]
 pub struct LastResort {
@@ -190,11 +147,8 @@ pub struct LastResort {
 /// One thing that is wrong. Names in the texts have their control characters escaped.
 #[derive(Debug, Clone, Serialize)]
 pub struct Finding {
-    /// The type of the finding. The JSON can have a more specific one.
-    #[serde(skip)]
+    /// The type of the finding.
     pub kind: Kind,
-    #[serde(rename = "kind")]
-    pub(crate) exact_kind: AnyKind,
     /// How urgent it is.
     pub severity: Severity,
     /// What is wrong, in one line.
@@ -256,22 +210,10 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The findings that this one has caused, worst first.
-    pub fn effects(&self) -> &[Finding] {
-        &self.effects
-    }
-
     /// A finding whose summary is `subject` followed by `predicate`.
-    pub(crate) fn new(
-        kind: impl Into<AnyKind>,
-        severity: Severity,
-        subject: String,
-        predicate: &str,
-    ) -> Finding {
-        let exact_kind = kind.into();
+    pub(crate) fn new(kind: Kind, severity: Severity, subject: String, predicate: &str) -> Finding {
         Finding {
-            kind: exact_kind.released(),
-            exact_kind,
+            kind,
             severity,
             summary: format!("{subject} {predicate}"),
             evidence: Vec::new(),
@@ -287,7 +229,7 @@ impl Finding {
             effects: Vec::new(),
             further_queues: Vec::new(),
             suspects: Vec::new(),
-            harm: Harm::of(exact_kind),
+            harm: Harm::of(kind),
             calls: 0,
             prelude: None,
             further_resorts: Vec::new(),
@@ -350,9 +292,9 @@ impl Finding {
         self
     }
 
-    /// Whether the finding is of exactly this type.
-    pub(crate) fn is(&self, kind: impl Into<AnyKind>) -> bool {
-        self.exact_kind == kind.into()
+    /// Whether the finding is of this type.
+    pub(crate) fn is(&self, kind: Kind) -> bool {
+        self.kind == kind
     }
 
     /// The names of all queues that the finding is about.
@@ -424,7 +366,7 @@ impl fmt::Display for Diagnosis {
                 // Only a remedy that the cause does not offer is worth further lines.
                 let has_remedy = effect.last_resort.is_some()
                     || effect.connection.is_some() && effect.command.is_some();
-                if has_remedy && !effect.is(finding.exact_kind) {
+                if has_remedy && !effect.is(finding.kind) {
                     effect.write(f, "                 ")?;
                 }
             }

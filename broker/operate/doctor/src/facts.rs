@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_calls::ServiceTrouble;
+use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 
+use crate::deployment::Deployment;
 use crate::service::{Limit, Policy, Service, Session, Tier};
 
 /// The part of a cluster that a diagnosis may reveal.
@@ -31,7 +34,7 @@ impl Scope {
     }
 }
 
-/// What is known about a cluster at one moment.
+/// What is known about a cluster at one moment. Queues are identified by their ids.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
     /// The time, in milliseconds since 1970.
@@ -64,6 +67,73 @@ pub struct Facts {
     pub zones: usize,
     /// The federation links that have failed.
     pub failed_links: Vec<FailedLink>,
+    /// The virtual host, component and name of each link that does not verify its server only
+    /// because an earlier release stored it.
+    pub unverified_links: Vec<(String, String, String)>,
+    /// By queue id: the number of stuck dead letters or due messages, and the cause.
+    pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    /// By queue id: the messages that a queue drops until the upgrade is finalized.
+    pub will_keep: BTreeMap<u64, Dropped>,
+    /// The keys that failing messages block, by queue id.
+    pub failing_keys: BTreeMap<u64, FailingKey>,
+    /// By queue id: the keys in a full index, and the messages that it lacks.
+    pub full_key_indexes: BTreeMap<u64, (u64, u64)>,
+    /// By queue id: the lower of `delivery-rate` and `key-delivery-rate`.
+    pub delivery_rates: BTreeMap<u64, f64>,
+    /// How each node that answered serves its clients, by node name.
+    pub services: BTreeMap<String, Service>,
+    /// The limits of virtual hosts and users.
+    pub limits: Vec<Limit>,
+    /// The virtual hosts that an unfinished restore holds.
+    pub held_vhosts: Vec<String>,
+    /// The policies, by tier, virtual host and name.
+    pub policies: BTreeMap<(Tier, String, String), Policy>,
+    /// The queues that reject publishes at a length limit, with the name of their regular policy.
+    pub rejecting_queues: BTreeMap<u64, Option<String>>,
+    /// The queues whose deliveries an operator has paused.
+    pub paused_queues: BTreeSet<u64>,
+    /// The virtual host, name and error of each shovel that has failed.
+    pub failed_shovels: Vec<(String, String, String)>,
+    /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
+    pub blocked_shovels: Vec<(String, String, String, u64)>,
+    /// The virtual host, name and dropped messages of each shovel that the finalize makes keep them.
+    pub dropping_shovels: Vec<(String, String, u64)>,
+    /// The nodes that run, and do not answer before they have finished starting.
+    pub starting_nodes: Vec<String>,
+    /// Where the node that gathered the facts runs.
+    pub deployment: Deployment,
+    /// Why the node that gathered the facts does not start without an operator.
+    pub start_obstacle: Option<StartObstacle>,
+    /// The members that run with another disk than the cluster knows.
+    pub wiped_nodes: Vec<String>,
+    /// The services whose calls went wrong within the window, with their virtual hosts.
+    pub troubled_services: Vec<(Name, ServiceTrouble)>,
+    /// For how long each absent node has been seen to be absent. This can be 5 s too short.
+    pub absent_ms: BTreeMap<String, u64>,
+    /// By virtual host: whether only OpenStack's fanout exchanges dropped messages in the window.
+    pub drops_only_broadcasts: BTreeMap<String, bool>,
+    /// The misspelled arguments of queues and exchanges.
+    pub unknown_arguments: Vec<UnknownArgument>,
+    /// The queues that have any symptom.
+    pub symptoms: BTreeMap<u64, Symptoms>,
+    /// The peers were not asked for symptoms, because an upgrade is not finalized.
+    pub lacks_peer_symptoms: bool,
+    /// The queues whose dead-letter exchange exists.
+    pub dead_lettering_queues: BTreeSet<u64>,
+    /// The queues with a single active consumer.
+    pub single_consumer_queues: BTreeSet<u64>,
+    /// The topics of oslo.messaging's RPC servers, by virtual host.
+    pub rpc_topics: BTreeMap<String, BTreeSet<String>>,
+    /// The busiest publisher of each queue that grows, is full or discards messages.
+    pub top_publishers: BTreeMap<u64, TopPublisher>,
+    /// The queues that have other replicas than they ask for, and are not about to move.
+    pub misplaced_queues: BTreeSet<u64>,
+    /// Those of them that a move would leave with fewer replicas.
+    pub oversized_queues: BTreeSet<u64>,
+    /// The queues whose move was aborted, with the reason.
+    pub move_obstacles: BTreeMap<u64, String>,
+    /// The limits that count only bodies until the upgrade is finalized.
+    pub tightening_limits: Vec<TighteningLimit>,
 }
 
 /// A federation link that has failed.
@@ -112,6 +182,12 @@ pub struct Damage {
 }
 
 impl Facts {
+    /// The notable sessions of all nodes, by [`Connection::pid`].
+    pub fn sessions(&self) -> BTreeMap<&str, &Session> {
+        let all = self.services.values().flat_map(|service| &service.sessions);
+        all.map(|session| (&*session.pid, session)).collect()
+    }
+
     /// Removes the queues and clients outside `scope`.
     pub(crate) fn restrict(&mut self, scope: &Scope) {
         self.queues.retain(|queue| scope.has(&queue.vhost));
@@ -214,6 +290,10 @@ pub struct Probe {
     pub guest_listeners: Vec<String>,
     /// The authentication backends whose latest request failed, with the reason.
     pub failing_backends: Vec<(String, String)>,
+    /// What is wrong with the node's certificate and cookie files.
+    pub file_problems: Vec<String>,
+    /// The size of a segment, while the journal lacks the space for one or is on its reserve.
+    pub starved_of_bytes: Option<u64>,
 }
 
 /// A queue.
@@ -362,55 +442,78 @@ pub struct FailingKey {
     pub count: u64,
 }
 
-/// Facts that were added after 0.2.0. [`Facts`] cannot gain fields without breaking its users.
-#[derive(Debug, Clone, Default)]
-pub struct MoreFacts {
-    /// Unusable certificate files and unverified links.
-    pub tls: crate::TlsFacts,
-    /// By queue id: the number of stuck dead letters or due messages, and the cause.
-    pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
-    /// By queue id: the messages that a queue drops until the upgrade is finalized.
-    pub will_keep: BTreeMap<u64, Dropped>,
-    /// The keys that failing messages block, by queue id.
-    pub failing_keys: BTreeMap<u64, FailingKey>,
-    /// By queue id: the keys in a full index, and the messages that it lacks.
-    pub full_key_indexes: BTreeMap<u64, (u64, u64)>,
-    /// By queue id: the lower of `delivery-rate` and `key-delivery-rate`.
-    pub delivery_rates: BTreeMap<u64, f64>,
-    /// How each node that answered serves its clients, by node name.
-    pub services: BTreeMap<String, Service>,
-    /// The limits of virtual hosts and users.
-    pub limits: Vec<Limit>,
-    /// The virtual hosts that an unfinished restore holds.
-    pub held_vhosts: Vec<String>,
-    /// The policies, by tier, virtual host and name.
-    pub policies: BTreeMap<(Tier, String, String), Policy>,
-    /// The queues that reject publishes at a length limit, with the name of their regular policy.
-    pub rejecting_queues: BTreeMap<u64, Option<String>>,
-    /// The queues whose deliveries an operator has paused.
-    pub paused_queues: BTreeSet<u64>,
-    /// The virtual host, name and error of each shovel that has failed.
-    pub failed_shovels: Vec<(String, String, String)>,
-    /// The virtual host, name, reason and waiting messages of each shovel that is blocked.
-    pub blocked_shovels: Vec<(String, String, String, u64)>,
-    /// The virtual host, name and dropped messages of each shovel that the finalize makes keep them.
-    pub dropping_shovels: Vec<(String, String, u64)>,
-    /// The nodes that run, and do not answer before they have finished starting.
-    pub starting_nodes: Vec<String>,
-    /// Where the node that gathered the facts runs.
-    pub deployment: crate::Deployment,
-    pub(crate) later: crate::later::LaterFacts,
+/// A stream's `max-length-bytes` or a virtual host's `max-bytes`, before it counts whole messages.
+#[derive(Debug, Clone)]
+pub struct TighteningLimit {
+    /// The virtual host.
+    pub vhost: String,
+    /// The stream, unless the limit is that of the virtual host.
+    pub stream: Option<String>,
+    /// The limit.
+    pub max_bytes: u64,
+    /// The size of the bodies of the sampled queues, which is 0 without a sample.
+    pub body_bytes: u64,
+    /// The estimated overhead of the same messages.
+    pub overhead_bytes: u64,
 }
 
-impl MoreFacts {
-    /// The notable sessions of all nodes, by [`Connection::pid`].
-    pub fn sessions(&self) -> BTreeMap<&str, &Session> {
-        let all = self.services.values().flat_map(|it| &it.sessions);
-        all.map(|session| (&*session.pid, session)).collect()
-    }
+/// An argument that has no effect, and that resembles one which has.
+#[derive(Debug, Clone)]
+pub struct UnknownArgument {
+    /// The virtual host.
+    pub vhost: String,
+    /// The argument's name.
+    pub name: String,
+    /// The name that was probably meant.
+    pub meant: &'static str,
+    /// Whether `objects` are exchanges and not queues.
+    pub is_of_exchanges: bool,
+    /// The names of the queues or exchanges that were declared with it.
+    pub objects: Vec<String>,
+}
 
-    /// The facts that programs cannot set.
-    pub fn later_mut(&mut self) -> &mut crate::later::LaterFacts {
-        &mut self.later
-    }
+/// A reason for not starting that other nodes' starts do not remove.
+#[derive(Debug, Clone)]
+pub enum StartObstacle {
+    /// The cluster knows the node, which has this name, with another disk.
+    Wiped(String),
+    /// `stop_app` keeps the node from joining.
+    Stopped,
+    /// The node's settings or data do not fit the cluster. Its reason has the steps.
+    Mismatch,
+}
+
+/// The signs of trouble that only a queue's leader sees. Nodes exchange this as JSON, so the field
+/// names are part of the cluster protocol.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Symptoms {
+    /// The time since the queue last had a consumer, a get or a declare.
+    pub unused_ms: Option<u64>,
+    /// Its run of discards, if that reaches into the window.
+    pub discards: Option<Discards>,
+}
+
+/// Messages that left a queue without a consumer's decision.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Discards {
+    /// Messages that expired.
+    pub expired: u64,
+    /// Messages that a length limit dropped.
+    pub dropped: u64,
+    /// The time since the first.
+    pub age_ms: u64,
+}
+
+/// The connection that publishes most to a queue.
+#[derive(Debug, Clone)]
+pub struct TopPublisher {
+    /// `peer -> local`.
+    pub connection: String,
+    /// The name that the client gave to itself.
+    pub client: Option<String>,
+    /// Its user.
+    pub user: String,
+    /// Its messages.
+    pub messages: u64,
 }

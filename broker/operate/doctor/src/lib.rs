@@ -12,7 +12,6 @@ mod checks;
 mod deployment;
 mod diagnosis;
 pub mod facts;
-mod later;
 #[cfg(test)]
 mod outages;
 mod rank;
@@ -21,34 +20,23 @@ mod shell;
 #[cfg(test)]
 mod tests;
 mod text;
-mod tls;
 
 pub use deployment::{Deployment, Launcher};
 pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
-pub use later::{
-    Discards, LaterFacts, StartObstacle, Symptoms, TighteningLimit, TopPublisher, UnknownArgument,
-};
-pub use tls::TlsFacts;
 
 /// Lists what is wrong, worst first, with each effect under its cause. The result reveals nothing outside `scope`.
-pub fn diagnose(facts: Facts, scope: &Scope) -> Diagnosis {
-    diagnose_with(facts, &facts::MoreFacts::default(), scope)
-}
-
-/// Like [`diagnose`], with further facts.
-pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -> Diagnosis {
+pub fn diagnose(mut facts: Facts, scope: &Scope) -> Diagnosis {
     facts.restrict(scope);
-    let mut findings = checks::run(&facts, more, scope);
-    tls::check(&more.tls, scope, &mut findings);
-    let notes = checks::notes(&facts, more, scope);
-    let findings = rank::arrange(causes::nest(findings, &facts, more));
+    let findings = checks::run(&facts, scope);
+    let notes = checks::notes(&facts, scope);
+    let findings = rank::arrange(causes::nest(findings, &facts));
     let mut diagnosis = Diagnosis::new(findings, facts.window_s, notes);
     // Paths are facts about a node.
     let unknown = Deployment::default();
     for finding in &mut diagnosis.findings {
         finding.locate(if scope.nodes {
-            &more.deployment
+            &facts.deployment
         } else {
             &unknown
         });

@@ -6,10 +6,9 @@ use leveret_calls::{Client, ServiceTrouble};
 
 use crate::Severity::{Notice, Serious};
 use crate::facts::*;
-use crate::later::{Discards, Symptoms};
 use crate::service::{Refusal, Session, Step};
 use crate::tests::{node, queue};
-use crate::{Diagnosis, Finding, diagnose_with};
+use crate::{Diagnosis, Finding, diagnose};
 
 const COMPUTES: [&str; 3] = ["compute.host1", "compute.host2", "compute.host3"];
 /// The notices of a healthy day: notifications, the queues of former processes, casts without a
@@ -18,7 +17,6 @@ const NOISE: usize = 4;
 
 struct Cloud {
     facts: Facts,
-    more: MoreFacts,
 }
 
 impl Cloud {
@@ -32,14 +30,9 @@ impl Cloud {
                 nodes: ["a@h", "b@h", "c@h"].map(node).into(),
                 ..Facts::default()
             },
-            more: MoreFacts::default(),
         };
         let topics = ["compute", "conductor", "scheduler"].map(str::to_owned);
-        cloud
-            .more
-            .later
-            .rpc_topics
-            .insert("/".to_owned(), topics.into());
+        cloud.facts.rpc_topics.insert("/".to_owned(), topics.into());
         let served = "compute conductor conductor.ctl1 conductor.ctl2 scheduler scheduler.ctl1";
         for name in served.split(' ').chain(COMPUTES) {
             cloud.set(queue(name, [0; 3], 100));
@@ -61,8 +54,7 @@ impl Cloud {
             returned: 3,
         });
         cloud
-            .more
-            .later
+            .facts
             .drops_only_broadcasts
             .insert("/".to_owned(), true);
         cloud.refuse(
@@ -85,11 +77,7 @@ impl Cloud {
 
     fn symptoms(&mut self, name: &str) -> &mut Symptoms {
         let found = self.facts.queues.iter().find(|queue| queue.name == name);
-        self.more
-            .later
-            .symptoms
-            .entry(found.unwrap().id)
-            .or_default()
+        self.facts.symptoms.entry(found.unwrap().id).or_default()
     }
 
     fn abandon(&mut self, name: &str, ready: [u64; 3], unused_ms: u64) -> &mut Queue {
@@ -110,7 +98,7 @@ impl Cloud {
     fn refuse(&mut self, step: Step, reason: &str) {
         let mut refusal = Refusal::new(step, 900, 90_000, reason.to_owned());
         refusal.vhost = "/".to_owned();
-        let service = self.more.services.entry("a@h".to_owned()).or_default();
+        let service = self.facts.services.entry("a@h".to_owned()).or_default();
         service.refusals.push(refusal);
     }
 
@@ -123,7 +111,7 @@ impl Cloud {
             consumers: consumer.into_iter().collect(),
             ..ServiceTrouble::default()
         };
-        let all = &mut self.more.later.troubled_services;
+        let all = &mut self.facts.troubled_services;
         all.push(("/".into(), trouble));
         &mut all.last_mut().unwrap().1
     }
@@ -161,7 +149,7 @@ impl Cloud {
             node: "a@h".to_owned(),
             ..Connection::default()
         });
-        let service = self.more.services.entry("a@h".to_owned()).or_default();
+        let service = self.facts.services.entry("a@h".to_owned()).or_default();
         service.sessions.push(Session {
             pid: "waits".to_owned(),
             wait: Some((9000, what.to_owned())),
@@ -172,7 +160,7 @@ impl Cloud {
     fn lose(&mut self, at: usize, presence: Presence, absent_ms: u64) {
         self.facts.nodes[at].presence = presence;
         let name = self.facts.nodes[at].name.clone();
-        self.more.later.absent_ms.insert(name, absent_ms);
+        self.facts.absent_ms.insert(name, absent_ms);
     }
 
     fn lose_the_majority(&mut self, presence: Presence) {
@@ -192,7 +180,7 @@ impl Cloud {
     }
 
     fn diagnose(self) -> Diagnosis {
-        diagnose_with(self.facts, &self.more, &Scope::ALL)
+        diagnose(self.facts, &Scope::ALL)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind};
+use crate::diagnosis::{Finding, Kind};
 use crate::text::some_of;
 
 /// Limit on the findings of one kind that are listed in full. One more finding stands for the rest.
@@ -26,25 +26,18 @@ pub(crate) enum Harm {
 
 impl Harm {
     /// The usual harm of a kind of finding.
-    pub(crate) fn of(kind: AnyKind) -> Harm {
+    pub(crate) fn of(kind: Kind) -> Harm {
         use Kind::*;
-        use LaterKind::*;
         match kind {
-            AnyKind::Released(NotStarted | PeerRejected) => Harm::Majority,
-            AnyKind::Released(
-                NoMajority | QueuesUnavailable | PublishersBlocked | DataLost | NodeDrained
-                | RestoreUnfinished,
-            ) => Harm::AllClients,
-            AnyKind::Released(
-                NodeDown | NodeRefusesClients | AuthBackendFailing | ClientsWaiting
-                | ClientsRefused | LimitReached | SlowDisk | ConsumerStuck | QueueStalled
-                | QueuePaused | QueueFull | KeyBlocked | RedeliveryLoop | DeadLettersStuck
-                | FederationLinkDown | ShovelDown | ShovelBlocked,
-            )
-            | AnyKind::Later(CallsUnanswered | CallsFailing | MessagesDiscarded) => {
-                Harm::SomeClients
-            }
-            AnyKind::Released(StaleQueue | UnreadNotifications) => Harm::Routine,
+            NotStarted | PeerRejected => Harm::Majority,
+            NoMajority | QueuesUnavailable | PublishersBlocked | DataLost | NodeDrained
+            | RestoreUnfinished => Harm::AllClients,
+            NodeDown | NodeRefusesClients | AuthBackendFailing | ClientsWaiting
+            | ClientsRefused | LimitReached | SlowDisk | ConsumerStuck | QueueStalled
+            | QueuePaused | QueueFull | KeyBlocked | RedeliveryLoop | DeadLettersStuck
+            | FederationLinkDown | ShovelDown | ShovelBlocked | CallsUnanswered | CallsFailing
+            | MessagesDiscarded => Harm::SomeClients,
+            StaleQueue | UnreadNotifications => Harm::Routine,
             _ => Harm::Risk,
         }
     }
@@ -53,13 +46,11 @@ impl Harm {
 /// Sorts findings worst first.
 pub(crate) fn sort(findings: &mut [Finding]) {
     let rank = |f: &Finding| {
-        // A rejected peer keeps a node from starting, but released kinds keep their numbers.
-        let kind = (!f.is(Kind::PeerRejected), f.exact_kind);
         (
             Reverse(f.severity),
             f.harm,
             Reverse(f.calls),
-            kind,
+            f.kind,
             Reverse(f.weight),
         )
     };
@@ -69,9 +60,9 @@ pub(crate) fn sort(findings: &mut [Finding]) {
 /// Sorts findings and their effects, and limits the number of each kind.
 pub(crate) fn arrange(mut all: Vec<Finding>) -> Vec<Finding> {
     sort(&mut all);
-    let mut positions = BTreeMap::<AnyKind, Vec<usize>>::new();
+    let mut positions = BTreeMap::<Kind, Vec<usize>>::new();
     for (at, finding) in all.iter().enumerate() {
-        positions.entry(finding.exact_kind).or_default().push(at);
+        positions.entry(finding.kind).or_default().push(at);
     }
     let mut all = Vec::from_iter(all.into_iter().map(Some));
     // A group of one would hide a finding and save nothing.
@@ -94,9 +85,7 @@ fn group(rest: &[Finding]) -> Option<Finding> {
     let worst = rest.first()?;
     let subjects = rest.iter().map(|finding| finding.subject.clone());
     // These need no fix that would bring the next ones into view.
-    let is_announcement = [Kind::QueueWillKeep, Kind::ShovelDrops]
-        .map(AnyKind::from)
-        .contains(&worst.exact_kind);
+    let is_announcement = matches!(worst.kind, Kind::QueueWillKeep | Kind::ShovelDrops);
     let (subjects, advice) = if is_announcement {
         (
             Vec::from_iter(subjects).join(", "),
@@ -113,7 +102,7 @@ fn group(rest: &[Finding]) -> Option<Finding> {
         .command
         .as_ref()
         .map(|_| "leveret ctl doctor".to_owned());
-    let mut group = Finding::new(worst.exact_kind, worst.severity, more, "of the same kind")
+    let mut group = Finding::new(worst.kind, worst.severity, more, "of the same kind")
         .because(subjects)
         .fix(advice, command);
     group.count = rest.len();

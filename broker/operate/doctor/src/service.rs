@@ -145,22 +145,14 @@ pub enum Limited {
 /// A limit of a virtual host or a user.
 #[derive(Debug, Clone)]
 pub struct Limit {
-    pub(crate) what: Limited,
-    pub(crate) owner: String,
-    pub(crate) used: u64,
-    pub(crate) max: u64,
-}
-
-impl Limit {
-    /// The virtual host or user `owner` uses `used` of `max`.
-    pub fn new(what: Limited, owner: &str, used: u64, max: u64) -> Limit {
-        Limit {
-            what,
-            owner: owner.to_owned(),
-            used,
-            max,
-        }
-    }
+    /// What it counts.
+    pub what: Limited,
+    /// The name of the virtual host or user.
+    pub owner: String,
+    /// The amount in use.
+    pub used: u64,
+    /// The limit.
+    pub max: u64,
 }
 
 /// The two sets of policies. One of each applies to a queue.

@@ -4,7 +4,7 @@ use crate::Severity::{Notice, Serious, Warning};
 use crate::facts::*;
 use crate::rank::LISTED_MAX;
 use crate::service::{Refusal, Step, Tier};
-use crate::{Finding, Kind, Severity, diagnose, diagnose_with};
+use crate::{Finding, Kind, Severity, diagnose};
 
 const GIB: u64 = 1 << 30;
 const DAY_MS: u64 = 86_400_000;
@@ -197,13 +197,13 @@ fn slow_growth_gets_no_forecast() {
 
 #[test]
 fn forecast_counts_the_messages_of_a_fanout_once() {
-    let (mut facts, mut more) = (healthy(), MoreFacts::default());
+    let mut facts = healthy();
     facts.queues = vec![abandoned("in", [0, 3000, 6000]); 100];
     for node in &facts.nodes {
-        let service = more.services.entry(node.name.clone()).or_default();
+        let service = facts.services.entry(node.name.clone()).or_default();
         service.written_bytes_per_s = Some(100 << 10);
     }
-    let found = &diagnose_with(facts, &more, &Scope::ALL).findings[0];
+    let found = &diagnose(facts, &Scope::ALL).findings[0];
     assert_eq!(found.severity, Warning);
     assert!(found.evidence[1].ends_with("full in 12 days."), "{found:?}");
 }
@@ -238,24 +238,24 @@ fn bursts_backlogs_that_shrink_and_streams_are_no_growth() {
 
 #[test]
 fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
-    let (mut facts, mut more) = (healthy(), MoreFacts::default());
+    let mut facts = healthy();
     facts.queues = vec![queue("in", [0, 30, 60], 5)];
     facts.queues[0].operator_policy = Some("caps".to_owned());
-    let caps = more
+    let caps = facts
         .policies
         .entry((Tier::Operator, "/".to_owned(), "caps".to_owned()))
         .or_default();
     (caps.priority, caps.definition) = (7, [("expires".to_owned(), "9".to_owned())].into());
-    let text = diagnose_with(facts.clone(), &more, &Scope::ALL).to_string();
+    let text = diagnose(facts.clone(), &Scope::ALL).to_string();
     for part in [
         "--priority 8",
         r#"{"expires":9,"max-length-bytes":67108864}"#,
     ] {
         assert!(text.contains(part), "{text}");
     }
-    more.rejecting_queues.insert(1, None);
+    facts.rejecting_queues.insert(1, None);
     assert!(
-        diagnose_with(facts, &more, &Scope::ALL).findings[0]
+        diagnose(facts, &Scope::ALL).findings[0]
             .last_resort
             .is_none()
     );
@@ -264,15 +264,16 @@ fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
 #[test]
 fn refusals_are_serious_once_they_last_and_private_to_their_user() {
     let result = |count, lasted_ms, user: &str| {
-        let (mut more, mut scope) = (MoreFacts::default(), Scope::ALL);
+        let (mut facts, mut scope) = (healthy(), Scope::ALL);
         let mut refusal = Refusal::new(Step::Open, count, lasted_ms, "no".to_owned());
         (refusal.user, scope.user) = ("ann".to_owned(), Some(user.to_owned()));
-        more.services
+        facts
+            .services
             .entry("a@h".to_owned())
             .or_default()
             .refusals
             .push(refusal);
-        diagnose_with(healthy(), &more, &scope).result
+        diagnose(facts, &scope).result
     };
     assert_eq!(result(2, 9000, "ann"), "ok");
     assert_eq!(result(3, 100, "ann"), "warning");
@@ -485,22 +486,20 @@ fn blocked_publishers_come_with_the_reason() {
 
 #[test]
 fn figures_of_an_alarm_explain_each_of_its_conditions() {
-    let text = |change: &dyn Fn(&mut Facts, &mut MoreFacts)| {
-        let (mut facts, mut more) = (healthy(), MoreFacts::default());
-        change(&mut facts, &mut more);
-        diagnose_with(facts, &more, &Scope::ALL).to_string()
+    let text = |change: &dyn Fn(&mut Facts)| {
+        let mut facts = healthy();
+        change(&mut facts);
+        diagnose(facts, &Scope::ALL).to_string()
     };
-    let starved = text(&|facts, more| {
+    let starved = text(&|facts| {
         facts.nodes[0].disk_free.alarm = true;
-        more.later
-            .starved_journals
-            .insert("a@h".to_owned(), 64 << 20);
+        facts.nodes[0].probe.as_mut().unwrap().starved_of_bytes = Some(64 << 20);
     });
     assert!(starved.contains("next segment of 64.0 MiB"), "{starved}");
     assert!(starved.contains("cluster.alarm_scope"), "{starved}");
     assert!(!starved.contains("set_disk_free_limit"), "{starved}");
     for (limit, part) in [(0, "watermark of 0"), (4 * GIB, "at the node's last check")] {
-        let found = text(&|facts, _| {
+        let found = text(&|facts| {
             facts.nodes[0].memory = Level {
                 alarm: true,
                 ..level(GIB, limit)
@@ -512,7 +511,7 @@ fn figures_of_an_alarm_explain_each_of_its_conditions() {
             "{found}"
         );
     }
-    let of_five = text(&|facts, _| {
+    let of_five = text(&|facts| {
         facts.nodes.extend(["d@h", "e@h"].map(node));
         facts.nodes[0].disk_free = Level {
             alarm: true,

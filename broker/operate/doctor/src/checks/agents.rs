@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use super::queues::{has_publishes, within};
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
-use crate::diagnosis::{Finding, LaterKind};
-use crate::facts::{Facts, MoreFacts, Queue};
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Queue};
 use crate::rank::Harm;
 use crate::service::LONG_MS;
 use crate::text::{counted, duration, quoted, some_of};
@@ -25,9 +25,9 @@ pub(super) struct Departure<'a> {
 }
 
 /// The departure of this queue's server, if it has left.
-pub(super) fn departure<'a>(more: &MoreFacts, queue: &'a Queue) -> Option<Departure<'a>> {
-    let unused_ms = more.later.symptoms.get(&queue.id)?.unused_ms?;
-    let (topics, name) = (more.later.rpc_topics.get(&queue.vhost)?, &queue.name);
+pub(super) fn departure<'a>(facts: &Facts, queue: &'a Queue) -> Option<Departure<'a>> {
+    let unused_ms = facts.symptoms.get(&queue.id)?.unused_ms?;
+    let (topics, name) = (facts.rpc_topics.get(&queue.vhost)?, &queue.name);
     if unused_ms < LONG_MS || name.contains("_fanout") {
         return None;
     }
@@ -43,23 +43,23 @@ pub(super) fn departure<'a>(more: &MoreFacts, queue: &'a Queue) -> Option<Depart
 }
 
 /// Whether all servers of an RPC topic share this queue.
-pub(super) fn is_topic(more: &MoreFacts, queue: &Queue) -> bool {
-    let topics = more.later.rpc_topics.get(&queue.vhost);
+pub(super) fn is_topic(facts: &Facts, queue: &Queue) -> bool {
+    let topics = facts.rpc_topics.get(&queue.vhost);
     topics.is_some_and(|topics| topics.contains(&queue.name))
 }
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut hosts = BTreeMap::<(&str, &str), Vec<(&Queue, Departure<'_>)>>::new();
     // The topics that have no server left, with the number of their departed hosts.
     let mut dead_topics = BTreeMap::<(&str, &str), usize>::new();
     for queue in &facts.queues {
-        if queue.consumers == 0 && is_topic(more, queue) {
+        if queue.consumers == 0 && is_topic(facts, queue) {
             dead_topics.insert((&queue.vhost, &queue.name), 0);
         }
     }
     for queue in &facts.queues {
-        if !more.held_vhosts.contains(&queue.vhost)
-            && let Some(departure) = departure(more, queue)
+        if !facts.held_vhosts.contains(&queue.vhost)
+            && let Some(departure) = departure(facts, queue)
         {
             let topic = dead_topics.entry((&queue.vhost, departure.topic));
             topic.and_modify(|hosts| *hosts += 1);
@@ -118,7 +118,7 @@ fn departed(facts: &Facts, host: &str, unused_s: u64, queues: &[&Queue]) -> Opti
     let delete = |queue: &&Queue| within(queue, "delete_queue --if-unused", &[&queue.name]);
     let mut deletes = queues.iter().filter_map(delete).take(DELETED_MAX);
     let mut finding = Finding::new(
-        LaterKind::AgentDeparted,
+        Kind::AgentDeparted,
         severity,
         subject,
         "has left its queues",

@@ -1,14 +1,13 @@
 //! Findings about misspelled arguments of queues and exchanges.
 
 use crate::diagnosis::Severity::Notice;
-use crate::diagnosis::{Finding, LaterKind};
-use crate::facts::{MoreFacts, Scope};
-use crate::later::UnknownArgument;
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Scope, UnknownArgument};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
-pub(super) fn check(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    let all = more.later.unknown_arguments.iter();
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    let all = facts.unknown_arguments.iter();
     findings.extend(
         all.filter(|argument| scope.has(&argument.vhost))
             .map(misspelled),
@@ -40,7 +39,7 @@ fn misspelled(argument: &UnknownArgument) -> Finding {
          after deleting it. A policy can give most settings to an existing {noun}."
     );
     let list = format!("list_{noun}s name arguments");
-    let mut finding = Finding::new(LaterKind::UnknownArgument, Notice, subject, "has no effect")
+    let mut finding = Finding::new(Kind::UnknownArgument, Notice, subject, "has no effect")
         .because(format!(
             "It was declared for {}: {names}.",
             counted(count, noun)

@@ -6,8 +6,8 @@ use leveret_calls::ServiceTrouble;
 
 use crate::causes::{self, Suspect};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
-use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
-use crate::facts::{Facts, MoreFacts, Queue, Scope};
+use crate::diagnosis::{Finding, Kind, Severity};
+use crate::facts::{Facts, Queue, Scope};
 use crate::rank::Harm;
 use crate::shell::ctl;
 use crate::text::{counted, duration, host_of, quoted, some_of};
@@ -17,9 +17,9 @@ const SERIOUS_CALLS: u64 = 3;
 
 /// Adds a finding for each troubled service, or adds its calls to the finding that explains them.
 /// The findings about queues and consumers must exist.
-pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     // As in the view, only a user who may monitor the virtual host sees its calls.
-    let troubles = more.later.troubled_services.iter();
+    let troubles = facts.troubled_services.iter();
     let troubles = Vec::from_iter(troubles.filter(|(vhost, _)| scope.nodes && scope.has(vhost)));
     if troubles.is_empty() {
         return;
@@ -112,7 +112,7 @@ impl State {
 
     /// Whether a finding about the service's queue already says why its calls are not taken.
     fn is_explained_by(self, finding: &Finding) -> bool {
-        let is_absent = finding.is(Kind::NoConsumer) || finding.is(LaterKind::AgentDeparted);
+        let is_absent = finding.is(Kind::NoConsumer) || finding.is(Kind::AgentDeparted);
         let held_up = [Kind::ConsumerStuck, Kind::QueueStalled, Kind::QueuePaused];
         match self {
             State::Absent => is_absent,
@@ -172,12 +172,12 @@ fn about(vhost: &str, trouble: &ServiceTrouble, state: State) -> Finding {
         State::Returned => ("missed calls, and takes them again", "No action is needed."),
     };
     let has_timeouts = trouble.unanswered + trouble.unread + trouble.slow > 0;
-    let kind: AnyKind = match state {
-        State::Unrouted => Kind::Unroutable.into(),
-        State::Absent => Kind::NoConsumer.into(),
-        State::Failing => LaterKind::CallsFailing.into(),
-        State::Waiting if !has_timeouts => LaterKind::CallsFailing.into(),
-        _ => LaterKind::CallsUnanswered.into(),
+    let kind = match state {
+        State::Unrouted => Kind::Unroutable,
+        State::Absent => Kind::NoConsumer,
+        State::Failing => Kind::CallsFailing,
+        State::Waiting if !has_timeouts => Kind::CallsFailing,
+        _ => Kind::CallsUnanswered,
     };
     let queue = &trouble.queue;
     let subject = format!(

@@ -6,19 +6,19 @@ use super::nodes::{about, can_store};
 use super::resources::{low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, MoreFacts, Node, Publishing, Scope, Unroutable};
+use crate::facts::{Connection, Facts, Node, Publishing, Scope, Unroutable};
 use crate::rank::Harm;
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    blocked(facts, more, scope, findings);
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    blocked(facts, scope, findings);
     findings.extend(throttled(facts));
     findings.extend(
         facts
             .unroutable
             .iter()
-            .filter_map(|sum| unroutable(facts, more, sum)),
+            .filter_map(|sum| unroutable(facts, sum)),
     );
 }
 
@@ -37,7 +37,7 @@ fn publishers(facts: &Facts, state: Publishing) -> Option<String> {
 
 /// An alarm blocks the publishers of all nodes, unless its node's replicas are paused. Then only a
 /// memory alarm blocks any, and only on that node.
-fn blocked(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     let waiting = publishers(facts, Publishing::Blocked);
     let kind = Kind::PublishersBlocked;
     if !scope.nodes {
@@ -64,13 +64,13 @@ fn blocked(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Fi
                 false => "is low on memory and blocks all publishers",
             };
             let finding = about(node, kind, Serious, predicate);
-            let finding = low_on_memory(finding, more, node).because(waiting.clone());
+            let finding = low_on_memory(finding, facts, node).because(waiting.clone());
             findings.push(finding.because(why_uncontained(facts, node)));
         }
         if node.disk_free.alarm && !node.replicas_paused {
             let predicate = "is low on disk space and blocks all publishers";
             let finding = about(node, kind, Serious, predicate);
-            let finding = low_on_disk(finding, facts, more, node).because(waiting.clone());
+            let finding = low_on_disk(finding, facts, node).because(waiting.clone());
             findings.push(finding.because(why_uncontained(facts, node)));
         }
     }
@@ -106,7 +106,7 @@ fn throttled(facts: &Facts) -> Option<Finding> {
     Some(finding)
 }
 
-fn unroutable(facts: &Facts, more: &MoreFacts, sum: &Unroutable) -> Option<Finding> {
+fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
     if sum.dropped == 0 && sum.returned == 0 {
         return None;
     }
@@ -117,7 +117,7 @@ fn unroutable(facts: &Facts, more: &MoreFacts, sum: &Unroutable) -> Option<Findi
     // oslo.messaging casts to `TOPIC_fanout` whether or not any service listens to the topic.
     let mut exchanges = sources.iter().map(|(_, (exchange, _))| exchange);
     let is_broadcast = !sources.is_empty() && exchanges.all(|name| name.ends_with("_fanout"));
-    let measured = more.later.drops_only_broadcasts.get(&sum.vhost).copied();
+    let measured = facts.drops_only_broadcasts.get(&sum.vhost).copied();
     let is_broadcast = sum.dropped > 0 && measured.unwrap_or(is_broadcast);
     let is_expected = sum.dropped == 0 || is_broadcast;
     let severity = if is_expected { Notice } else { Warning };

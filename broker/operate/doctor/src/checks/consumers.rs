@@ -7,14 +7,14 @@ use super::queues::{about, within};
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, MoreFacts, Publishing, Queue};
+use crate::facts::{Connection, Facts, Publishing, Queue};
 use crate::service::Session;
 use crate::shell::{ctl, leveret};
 use crate::text::{counted, host_of, quoted, some_of};
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     let queues: HashMap<u64, &Queue> = facts.queues.iter().map(|q| (q.id, q)).collect();
-    let sessions = more.sessions();
+    let sessions = facts.sessions();
     let (mut explained, mut not_reading) = (BTreeSet::new(), HashMap::new());
     for client in &facts.connections {
         let session = sessions.get(&*client.pid).copied();
@@ -25,7 +25,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
                     .iter()
                     .flat_map(|it| it.queues.iter().copied()),
             );
-            if !super::federation::is_of_blocked_shovel(more, client) {
+            if !super::federation::is_of_blocked_shovel(facts, client) {
                 findings.push(close(finding, client, session, "no acknowledgements"));
             }
         }
@@ -33,10 +33,10 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
         not_reading.extend(unsent.map(|queue| (*queue, (client, session))));
     }
     for queue in &facts.queues {
-        if more.paused_queues.contains(&queue.id) {
+        if facts.paused_queues.contains(&queue.id) {
             findings.push(paused(queue));
         } else if !explained.contains(&queue.id)
-            && !super::message_keys::explains_stall(facts, more, queue)
+            && !super::message_keys::explains_stall(facts, queue)
             && let Some(finding) = stalled(facts, queue)
         {
             findings.push(match not_reading.get(&queue.id) {

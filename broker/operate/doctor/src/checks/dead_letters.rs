@@ -3,14 +3,14 @@
 use super::queues::{about, within};
 use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Dropped, Facts, MoreFacts, Queue};
+use crate::facts::{Dropped, Facts, Queue};
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
-        if let Some((count, cause)) = more.stuck_dead_letters.get(&queue.id) {
+        if let Some((count, cause)) = facts.stuck_dead_letters.get(&queue.id) {
             findings.push(stuck(queue, *count, cause));
         }
-        if let Some(dropped) = more.will_keep.get(&queue.id) {
+        if let Some(dropped) = facts.will_keep.get(&queue.id) {
             findings.push(will_keep(queue, *dropped));
         }
     }

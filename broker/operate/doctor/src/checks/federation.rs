@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::diagnosis::Severity::{Notice, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, FailedLink, MoreFacts, Scope};
+use crate::facts::{Connection, Facts, FailedLink, Scope};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
@@ -35,7 +35,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     }
 }
 
-pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+pub(super) fn check_shovels(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     let subject =
         |vhost: &str, name: &str| format!("Shovel {} in vhost {}", quoted(name), quoted(vhost));
     let mut add = |vhost: &String, mut finding: Finding| {
@@ -44,7 +44,7 @@ pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<
             findings.push(finding);
         }
     };
-    for (vhost, name, error) in &more.failed_shovels {
+    for (vhost, name, error) in &facts.failed_shovels {
         let finding = Finding::new(
             Kind::ShovelDown,
             Warning,
@@ -58,7 +58,7 @@ pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<
         );
         add(vhost, finding);
     }
-    for (vhost, name, reason, waiting) in &more.blocked_shovels {
+    for (vhost, name, reason, waiting) in &facts.blocked_shovels {
         let predicate = format!("keeps {} at its source", counted(*waiting, "message"));
         let finding = Finding::new(
             Kind::ShovelBlocked,
@@ -74,7 +74,7 @@ pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<
         );
         add(vhost, finding.weighing(*waiting));
     }
-    for (vhost, name, dropped) in &more.dropping_shovels {
+    for (vhost, name, dropped) in &facts.dropping_shovels {
         let severity = if *dropped > 0 { Warning } else { Notice };
         let predicate =
             "drops messages that match no binding, and will keep them after the finalize";
@@ -93,10 +93,10 @@ pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<
 }
 
 /// Whether a connection belongs to a shovel that has a finding for the messages that it holds.
-pub(super) fn is_of_blocked_shovel(more: &MoreFacts, client: &Connection) -> bool {
+pub(super) fn is_of_blocked_shovel(facts: &Facts, client: &Connection) -> bool {
     let name = client.client_name.as_deref();
     let name = name.and_then(|name| name.strip_prefix("Shovel "));
-    let mut blocked = more.blocked_shovels.iter();
+    let mut blocked = facts.blocked_shovels.iter();
     name.is_some_and(|name| blocked.any(|shovel| shovel.1 == name))
 }
 

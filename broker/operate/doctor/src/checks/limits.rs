@@ -4,7 +4,7 @@ use leveret_topology::RefusalCause;
 
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{MoreFacts, Scope};
+use crate::facts::{Facts, Scope};
 use crate::service::{Limit, Limited, Refusal};
 use crate::shell::ctl;
 use crate::text::quoted;
@@ -12,18 +12,18 @@ use crate::text::quoted;
 /// No advice sets a lower limit than this.
 const RAISED_MIN: u64 = 10;
 
-pub(super) fn check(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     let is_visible = |it: &&Limit| match it.is_of_vhost() {
         true => scope.has(&it.owner),
         false => scope.user.as_ref().is_none_or(|user| *user == it.owner),
     };
-    let reached = more
+    let reached = facts
         .limits
         .iter()
         .filter(is_visible)
         .filter(|it| it.used > it.max || it.used == it.max && it.what != Limited::VhostBytes);
-    findings.extend(reached.map(|limit| at_limit(more, limit)));
-    for vhost in more.held_vhosts.iter().filter(|it| scope.has(it)) {
+    findings.extend(reached.map(|limit| at_limit(facts, limit)));
+    for vhost in facts.held_vhosts.iter().filter(|it| scope.has(it)) {
         let subject = format!("Virtual host {}", quoted(vhost));
         let mut finding = Finding::new(
             Kind::RestoreUnfinished,
@@ -71,18 +71,18 @@ impl Limit {
     }
 }
 
-fn at_limit(more: &MoreFacts, limit: &Limit) -> Finding {
+fn at_limit(facts: &Facts, limit: &Limit) -> Finding {
     let Limit {
         owner, used, max, ..
     } = limit;
-    let refusals = more.services.values().flat_map(|it| &it.refusals);
+    let refusals = facts.services.values().flat_map(|it| &it.refusals);
     let refused: u64 = refusals
         .filter(|it| limit.has_caused(it))
         .map(|it| it.count)
         .sum();
     let raised = used.saturating_mul(2).max(RAISED_MIN);
     // set_vhost_limits replaces all limits, so the command repeats the others.
-    let all = more
+    let all = facts
         .limits
         .iter()
         .filter(|it| it.owner == *owner && it.is_of_vhost() == limit.is_of_vhost());

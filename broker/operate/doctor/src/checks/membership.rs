@@ -1,34 +1,33 @@
 //! Findings about a cluster's size, and about nodes that cannot join it without an operator.
 
 use crate::diagnosis::Severity::{Serious, Warning};
-use crate::diagnosis::{Finding, Kind, LaterKind};
-use crate::facts::{Facts, MoreFacts, Presence};
-use crate::later::StartObstacle;
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Presence, StartObstacle};
 use crate::shell::ctl;
 
 const REMOUNT: &str = "If its old data directory still exists, restart it with that.";
 
 /// The advice for a node that lacks its peers.
-pub(super) fn peers_advice(more: &MoreFacts) -> &'static str {
-    let mut services = more.services.values();
-    if !more.later.wiped_nodes.is_empty() {
+pub(super) fn peers_advice(facts: &Facts) -> &'static str {
+    let mut services = facts.services.values();
+    if !facts.wiped_nodes.is_empty() {
         "Follow the advice for the nodes that have lost their data, and start those that are down."
     } else if services.any(|service| !service.rejected_peers.is_empty()) {
         "Fix the handshakes with the other nodes first."
-    } else if !more.starting_nodes.is_empty() {
+    } else if !facts.starting_nodes.is_empty() {
         "Wait for the nodes that are starting, and start those that are down."
     } else {
         "Start the nodes that are down, or repair the network between the nodes."
     }
 }
 
-pub(super) fn not_started(facts: &Facts, more: &MoreFacts) -> Option<Finding> {
+pub(super) fn not_started(facts: &Facts) -> Option<Finding> {
     let subject = "This node".to_owned();
     let finding = Finding::new(Kind::NotStarted, Serious, subject, "serves no clients yet")
         .because(format!("Reason: {}.", facts.not_started.as_ref()?));
     let wait = ctl("await_startup", None, &[]);
-    Some(match &more.later.start_obstacle {
-        None => finding.fix(peers_advice(more), wait),
+    Some(match &facts.start_obstacle {
+        None => finding.fix(peers_advice(facts), wait),
         Some(StartObstacle::Wiped(name)) => {
             let forget = ctl("forget_cluster_node", None, &[name]).unwrap_or_default();
             let advice = format!(
@@ -48,14 +47,14 @@ pub(super) fn not_started(facts: &Facts, more: &MoreFacts) -> Option<Finding> {
     })
 }
 
-pub(super) fn wiped(facts: &Facts, more: &MoreFacts, name: &str) -> Finding {
+pub(super) fn wiped(facts: &Facts, name: &str) -> Finding {
     let predicate = "has lost its data and cannot rejoin by itself";
     let mut finding = Finding::new(Kind::NodeDown, Serious, format!("Node {name}"), predicate)
         .because("It runs with another data directory than the cluster knows.".to_owned());
     finding.node = Some(name.to_owned());
     let status = ctl("cluster_status", None, &[]);
     // A node that is starting may not know its peers from the metadata yet.
-    let (members, lost) = (facts.nodes.len(), more.later.wiped_nodes.len());
+    let (members, lost) = (facts.nodes.len(), facts.wiped_nodes.len());
     if members > 1 && lost * 2 >= members {
         let advice = format!(
             "{REMOUNT} Otherwise too few nodes have data to form a majority. Run \
@@ -92,7 +91,7 @@ pub(super) fn two_nodes(facts: &Facts) -> Option<Finding> {
         .all(|node| node.presence == Presence::Running);
     (facts.nodes.len() == 2 && is_whole).then(|| {
         Finding::new(
-            LaterKind::TwoNodes,
+            Kind::TwoNodes,
             Warning,
             "The cluster".to_owned(),
             "has only two nodes",

@@ -3,24 +3,24 @@
 use super::queues::{about, or_limit_deliveries, within};
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Facts, FailingKey, MoreFacts, Queue};
+use crate::facts::{Facts, FailingKey, Queue};
 use crate::text::{counted, duration, quoted};
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
-        if let Some(key) = more.failing_keys.get(&queue.id) {
-            findings.push(or_limit_deliveries(blocked(queue, key), more, queue));
+        if let Some(key) = facts.failing_keys.get(&queue.id) {
+            findings.push(or_limit_deliveries(blocked(queue, key), facts, queue));
         }
-        if let Some(&(keys, unindexed)) = more.full_key_indexes.get(&queue.id) {
+        if let Some(&(keys, unindexed)) = facts.full_key_indexes.get(&queue.id) {
             findings.push(index_full(queue, keys, unindexed));
         }
     }
 }
 
 /// Whether a failing key or a low rate explains a window without deliveries.
-pub(super) fn explains_stall(facts: &Facts, more: &MoreFacts, queue: &Queue) -> bool {
-    let rate = more.delivery_rates.get(&queue.id);
-    more.failing_keys.contains_key(&queue.id)
+pub(super) fn explains_stall(facts: &Facts, queue: &Queue) -> bool {
+    let rate = facts.delivery_rates.get(&queue.id);
+    facts.failing_keys.contains_key(&queue.id)
         || rate.is_some_and(|rate| rate * (facts.window_s as f64) < 2.0)
 }
 

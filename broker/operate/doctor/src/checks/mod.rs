@@ -19,38 +19,40 @@ mod queues;
 mod refusals;
 mod resources;
 mod stored_sizes;
+mod tls;
 
 use crate::diagnosis::Finding;
-use crate::facts::{Facts, MoreFacts, Presence, Scope};
+use crate::facts::{Facts, Presence, Scope};
 use crate::text::{counted, some_of};
 
 /// All findings, in no particular order. The facts must be restricted to `scope`.
-pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding> {
+pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     let mut findings = Vec::new();
     if scope.nodes {
-        nodes::check(facts, more, &mut findings);
-        moves::check(facts, &more.later, &mut findings);
+        nodes::check(facts, &mut findings);
+        moves::check(facts, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
     federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
-    queues::check(facts, more, scope, &mut findings);
-    agents::check(facts, more, &mut findings);
-    arguments::check(more, scope, &mut findings);
-    clients::check(facts, more, scope, &mut findings);
-    consumers::check(facts, more, &mut findings);
-    dead_letters::check(facts, more, &mut findings);
-    message_keys::check(facts, more, &mut findings);
-    calls::check(facts, more, scope, &mut findings);
-    federation::check_shovels(more, scope, &mut findings);
-    limits::check(more, scope, &mut findings);
-    stored_sizes::check(&more.later, scope, &mut findings);
-    refusals::check(facts, more, scope, &mut findings);
+    queues::check(facts, scope, &mut findings);
+    agents::check(facts, &mut findings);
+    arguments::check(facts, scope, &mut findings);
+    clients::check(facts, scope, &mut findings);
+    consumers::check(facts, &mut findings);
+    dead_letters::check(facts, &mut findings);
+    message_keys::check(facts, &mut findings);
+    calls::check(facts, scope, &mut findings);
+    federation::check_shovels(facts, scope, &mut findings);
+    limits::check(facts, scope, &mut findings);
+    stored_sizes::check(facts, scope, &mut findings);
+    refusals::check(facts, scope, &mut findings);
+    tls::check(facts, scope, &mut findings);
     findings
 }
 
 /// What could not be checked, and why.
-pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<String> {
+pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
     let mut notes = Vec::new();
     if facts.past_age_ms.is_none() {
         notes.push(format!(
@@ -87,12 +89,12 @@ pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Strin
             ));
         }
     }
-    if scope.nodes && !more.services.is_empty() {
+    if scope.nodes && !facts.services.is_empty() {
         let running = facts
             .nodes
             .iter()
             .filter(|it| it.presence == Presence::Running);
-        let silent = running.filter(|it| !more.services.contains_key(&it.name));
+        let silent = running.filter(|it| !facts.services.contains_key(&it.name));
         let silent = some_of(silent.map(|node| node.name.clone()));
         if !silent.is_empty() {
             notes.push(format!(
@@ -101,7 +103,7 @@ pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Strin
             ));
         }
     }
-    if more.later.lacks_peer_symptoms {
+    if facts.lacks_peer_symptoms {
         notes.push(
             "discards and departed agents of the queues that other nodes lead, until the upgrade \
              is finalized."

@@ -6,13 +6,12 @@ use super::queues::name;
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Facts, Queue};
-use crate::later::LaterFacts;
 use crate::shell::ctl;
 use crate::text::{counted, some_of};
 
-pub(super) fn check(facts: &Facts, later: &LaterFacts, findings: &mut Vec<Finding>) {
-    findings.extend(misplaced(facts, later));
-    findings.extend(held_up(facts, later));
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    findings.extend(misplaced(facts));
+    findings.extend(held_up(facts));
 }
 
 fn about(facts: &Facts, predicate: &str, is_affected: impl Fn(u64) -> bool) -> Option<Finding> {
@@ -27,16 +26,16 @@ fn about(facts: &Facts, predicate: &str, is_affected: impl Fn(u64) -> bool) -> O
         .then(|| Finding::new(Kind::TooFewReplicas, Warning, subject, predicate).because(names))
 }
 
-fn misplaced(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
+fn misplaced(facts: &Facts) -> Option<Finding> {
     let finding = about(facts, "did not get the requested replicas", |id| {
-        later.misplaced_queues.contains(&id)
+        facts.misplaced_queues.contains(&id)
     })?;
     let cause =
         "A policy changed under a release up to 0.4.0, or cluster.default_replicas has changed.";
     let oversized = facts
         .queues
         .iter()
-        .filter(|queue| later.oversized_queues.contains(&queue.id));
+        .filter(|queue| facts.oversized_queues.contains(&queue.id));
     let oversized = some_of(oversized.map(name));
     let loss = (!oversized.is_empty()).then(|| {
         format!(
@@ -49,8 +48,8 @@ fn misplaced(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
     ))
 }
 
-fn held_up(facts: &Facts, later: &LaterFacts) -> Option<Finding> {
-    let obstacles = &later.move_obstacles;
+fn held_up(facts: &Facts) -> Option<Finding> {
+    let obstacles = &facts.move_obstacles;
     let finding = about(facts, "cannot move to the requested replicas", |id| {
         obstacles.contains_key(&id)
     })?;

@@ -7,7 +7,7 @@ use super::resources::{low_on_descriptors, low_on_disk, low_on_memory};
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
-use crate::facts::{Facts, Guest, Level, MoreFacts, Node, Presence, Probe};
+use crate::facts::{Facts, Guest, Level, Node, Presence, Probe};
 use crate::service::Barrier;
 use crate::shell::ctl;
 use crate::text::{counted, duration, quoted, some_of};
@@ -29,8 +29,8 @@ const EXPIRY_WARNING_S: u64 = 30 * 86_400;
 /// The remaining validity from which a certificate is serious.
 const EXPIRY_SERIOUS_S: u64 = 7 * 86_400;
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
-    findings.extend(not_started(facts, more));
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    findings.extend(not_started(facts));
     findings.extend(two_nodes(facts));
     if facts.finalize_due {
         let subject = "The upgrade".to_owned();
@@ -43,29 +43,29 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
     }
     // A node that is starting dials peers that its metadata do not list yet.
     let mut rejected = BTreeMap::new();
-    for (by, service) in &more.services {
+    for (by, service) in &facts.services {
         for (peer, reason) in &service.rejected_peers {
             rejected.insert(peer, rejection(peer, by, reason));
         }
     }
     // The latest probe can be older than the node's return.
-    let answers = |name: &String| more.services.contains_key(name);
-    for name in more.later.wiped_nodes.iter().filter(|name| !answers(name)) {
-        rejected.insert(name, wiped(facts, more, name));
+    let answers = |name: &String| facts.services.contains_key(name);
+    for name in facts.wiped_nodes.iter().filter(|name| !answers(name)) {
+        rejected.insert(name, wiped(facts, name));
     }
     findings.extend(rejected.values().cloned());
     for node in &facts.nodes {
         if node.presence != Presence::Running {
-            findings.extend((!rejected.contains_key(&node.name)).then(|| down(facts, more, node)));
+            findings.extend((!rejected.contains_key(&node.name)).then(|| down(facts, node)));
             continue;
         }
-        findings.extend(minority(facts, more, node));
+        findings.extend(minority(facts, node));
         findings.extend(drained(facts, node));
-        findings.extend(near_limits(facts, more, node));
-        findings.extend(paused(facts, more, node).or_else(|| lagging(facts, node)));
+        findings.extend(near_limits(facts, node));
+        findings.extend(paused(facts, node).or_else(|| lagging(facts, node)));
         findings.extend(slow_node(facts, node));
         findings.extend(skewed(node));
-        findings.extend(open_websockets(more, node));
+        findings.extend(open_websockets(facts, node));
         if let Some(probe) = &node.probe {
             findings.extend(slow_disk(facts, node, probe));
             findings.extend(certificates(facts, node, probe));
@@ -118,10 +118,10 @@ fn answering(facts: &Facts) -> String {
     format!("Nodes that answer: {running} of {}.", facts.nodes.len())
 }
 
-fn down(facts: &Facts, more: &MoreFacts, node: &Node) -> Finding {
-    let (start, command) = more.deployment.start(&node.name);
+fn down(facts: &Facts, node: &Node) -> Finding {
+    let (start, command) = facts.deployment.start(&node.name);
     let (predicate, advice, command) = match node.presence {
-        _ if more.starting_nodes.contains(&node.name) => (
+        _ if facts.starting_nodes.contains(&node.name) => (
             "is starting",
             "Wait for it, and stop no other node. If this lasts, its log says what it waits for."
                 .to_owned(),
@@ -142,7 +142,7 @@ fn down(facts: &Facts, more: &MoreFacts, node: &Node) -> Finding {
         ),
     };
     let severity = if node.drained { Warning } else { Serious };
-    let is_stopped = !more.starting_nodes.contains(&node.name);
+    let is_stopped = !facts.starting_nodes.contains(&node.name);
     let lost = "It counts as a member until it returns, or until forget_cluster_node removes it.";
     let planned = "It was drained before it stopped.";
     about(node, Kind::NodeDown, severity, predicate)
@@ -170,17 +170,17 @@ fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
         .fix(advice, ctl("erlang_cookie_hash", None, &[]))
 }
 
-fn minority(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
+fn minority(facts: &Facts, node: &Node) -> Option<Finding> {
     let effect = "It confirms no publishes, and its queues' lengths are unknown. Stored messages \
                   are kept.";
     let missing = some_of(absent(facts).map(|node| node.name.clone()));
-    let advice = if is_cut_off(facts) && more.starting_nodes.is_empty() {
+    let advice = if is_cut_off(facts) && facts.starting_nodes.is_empty() {
         "The other nodes may be healthy. Run doctor on one of them: if it answers, repair this \
          node's network. Otherwise check their hosts."
     } else {
-        peers_advice(more)
+        peers_advice(facts)
     };
-    (node.minority && more.later.start_obstacle.is_none()).then(|| {
+    (node.minority && facts.start_obstacle.is_none()).then(|| {
         about(node, Kind::NoMajority, Serious, "cannot reach a majority")
             .because(answering(facts))
             .because((!missing.is_empty()).then(|| format!("It does not reach {missing}.")))
@@ -204,25 +204,25 @@ fn drained(facts: &Facts, node: &Node) -> Option<Finding> {
     })
 }
 
-fn near_limits(facts: &Facts, more: &MoreFacts, node: &Node) -> impl Iterator<Item = Finding> {
+fn near_limits(facts: &Facts, node: &Node) -> impl Iterator<Item = Finding> {
     let is_high = |of: Level| !of.alarm && of.limit > 0 && of.now >= of.limit - of.limit / 10;
     let near = |predicate| about(node, Kind::NearLimit, Warning, predicate);
     let memory = is_high(node.memory)
-        .then(|| low_on_memory(near("is close to its memory limit"), more, node));
+        .then(|| low_on_memory(near("is close to its memory limit"), facts, node));
     let free = node.disk_free;
     let disk = (!free.alarm && free.now < free.limit.saturating_mul(2))
-        .then(|| low_on_disk(near("is low on disk space"), facts, more, node));
+        .then(|| low_on_disk(near("is low on disk space"), facts, node));
     let mut open = node.descriptors;
-    if let Some(service) = more.services.get(&node.name) {
+    if let Some(service) = facts.services.get(&node.name) {
         open.limit = service.client_descriptors;
         open.alarm = service.barriers.contains(&Barrier::Descriptors);
     }
     let descriptors = is_high(open)
-        .then(|| low_on_descriptors(near("is running out of file descriptors"), more, node));
+        .then(|| low_on_descriptors(near("is running out of file descriptors"), facts, node));
     [memory, disk, descriptors].into_iter().flatten()
 }
 
-fn paused(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
+fn paused(facts: &Facts, node: &Node) -> Option<Finding> {
     let finding = |resource| {
         let predicate = format!("is low on {resource} and has paused its replicas");
         about(node, Kind::ReplicasPaused, Serious, &predicate)
@@ -231,10 +231,10 @@ fn paused(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
         return None;
     }
     let finding = if node.disk_free.alarm {
-        low_on_disk(finding("disk space"), facts, more, node)
+        low_on_disk(finding("disk space"), facts, node)
     } else {
         let alarm = Suspect::OnNode(Kind::PublishersBlocked, node.name.clone());
-        low_on_memory(finding("memory"), more, node).suspecting(alarm)
+        low_on_memory(finding("memory"), facts, node).suspecting(alarm)
     };
     let healthy = facts.nodes.iter().filter(|node| can_store(node)).count();
     let failures = match healthy.saturating_sub(facts.nodes.len() / 2) {
@@ -401,8 +401,8 @@ fn failing_backend(node: &Node, (backend, reason): &(String, String)) -> Finding
         )
 }
 
-fn open_websockets(more: &MoreFacts, node: &Node) -> Option<Finding> {
-    let open = &more.services.get(&node.name)?.open_websockets;
+fn open_websockets(facts: &Facts, node: &Node) -> Option<Finding> {
+    let open = &facts.services.get(&node.name)?.open_websockets;
     let mut keys: Vec<_> = open
         .iter()
         .map(|it| format!("{}.allow_origins.1", it.0))

@@ -1,7 +1,7 @@
 //! Builds the command that changes one policy key for one queue, and keeps its other keys.
 
 use super::queues::within;
-use crate::facts::{MoreFacts, Queue};
+use crate::facts::{Facts, Queue};
 use crate::service::{Policy, Tier};
 use crate::shell::exact_pattern;
 
@@ -11,13 +11,13 @@ pub(super) fn name_for(queue: &Queue) -> String {
 }
 
 /// The queue's policy of a tier, which is empty if none applies. `None` if it is unknown.
-fn current(more: &MoreFacts, queue: &Queue, tier: Tier) -> Option<Policy> {
+fn current(facts: &Facts, queue: &Queue, tier: Tier) -> Option<Policy> {
     let name = match tier {
         Tier::Operator => &queue.operator_policy,
-        Tier::Regular => more.rejecting_queues.get(&queue.id)?,
+        Tier::Regular => facts.rejecting_queues.get(&queue.id)?,
     };
     match name {
-        Some(name) => more
+        Some(name) => facts
             .policies
             .get(&(tier, queue.vhost.clone(), name.clone()))
             .cloned(),
@@ -27,13 +27,13 @@ fn current(more: &MoreFacts, queue: &Queue, tier: Tier) -> Option<Policy> {
 
 /// Only one policy of a tier applies to a queue, so the new one copies and outranks the current one.
 pub(super) fn set(
-    more: &MoreFacts,
+    facts: &Facts,
     queue: &Queue,
     tier: Tier,
     key: &str,
     value: u64,
 ) -> Option<String> {
-    let mut policy = current(more, queue, tier)?;
+    let mut policy = current(facts, queue, tier)?;
     policy.definition.insert(key.to_owned(), value.to_string());
     let pairs = policy
         .definition
@@ -54,17 +54,11 @@ pub(super) fn set(
 }
 
 /// Raises a limit from `from` to `to`. `None` unless a policy sets it.
-pub(super) fn raise(
-    more: &MoreFacts,
-    queue: &Queue,
-    key: &str,
-    from: u64,
-    to: u64,
-) -> Option<String> {
+pub(super) fn raise(facts: &Facts, queue: &Queue, key: &str, from: u64, to: u64) -> Option<String> {
     let sets_it = |tier: &Tier| {
-        current(more, queue, *tier)
+        current(facts, queue, *tier)
             .is_some_and(|it| it.definition.get(key) == Some(&from.to_string()))
     };
     let tier = [Tier::Operator, Tier::Regular].into_iter().find(sets_it)?;
-    set(more, queue, tier, key, to)
+    set(facts, queue, tier, key, to)
 }

@@ -4,8 +4,8 @@ use leveret_topology::setting::{DELIVERY_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES};
 
 use super::{agents, policy};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
-use crate::diagnosis::{AnyKind, Finding, Kind, LaterKind, Severity};
-use crate::facts::{Facts, MoreFacts, Node, Presence, Queue, Sample, Scope};
+use crate::diagnosis::{Finding, Kind, Severity};
+use crate::facts::{Facts, Node, Presence, Queue, Sample, Scope};
 use crate::rank::{Harm, per_hour};
 use crate::service::{Step, Tier};
 use crate::shell::ctl;
@@ -25,15 +25,15 @@ const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 const NOTIFICATIONS_ADVICE: &str = "Start their listener, such as Ceilometer. If none is wanted, \
     set driver = noop in the services' [oslo_messaging_notifications].";
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     findings.extend(unavailable(facts, scope));
     // A forecast reveals a node's free space.
-    let forecast = Forecast::of(facts, more).filter(|_| scope.nodes);
+    let forecast = Forecast::of(facts).filter(|_| scope.nodes);
     for queue in &facts.queues {
         let Some(now) = &queue.now else { continue };
-        findings.extend(looping(facts, more, queue, now));
-        let blame = |finding: Finding| finding.because(top_publisher(more, scope, queue));
-        if let Some(full) = full(more, queue, now) {
+        findings.extend(looping(facts, queue, now));
+        let blame = |finding: Finding| finding.because(top_publisher(facts, scope, queue));
+        if let Some(full) = full(facts, queue, now) {
             findings.push(blame(full));
             continue;
         }
@@ -45,21 +45,21 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &m
                 .as_ref()
                 .is_some_and(|it| *it == policy::name_for(queue));
         // Another finding has the cause of the backlog.
-        let is_explained = more.stuck_dead_letters.contains_key(&queue.id)
-            || more.held_vhosts.contains(&queue.vhost);
+        let is_explained = facts.stuck_dead_letters.contains_key(&queue.id)
+            || facts.held_vhosts.contains(&queue.vhost);
         if is_capped || is_explained {
             continue;
         }
-        let growing = growing(facts, more, queue, forecast.as_ref());
-        findings.extend(discarding(more, queue).map(blame));
-        let unread = unread(facts, more, queue, now);
-        let unread = unread.filter(|_| agents::departure(more, queue).is_none());
+        let growing = growing(facts, queue, forecast.as_ref());
+        findings.extend(discarding(facts, queue).map(blame));
+        let unread = unread(facts, queue, now);
+        let unread = unread.filter(|_| agents::departure(facts, queue).is_none());
         // Every restart of an OpenStack service leaves queues that grow until they expire.
         let is_stale = unread.as_ref().is_some_and(|f| f.kind == Kind::StaleQueue);
         let growing = growing.filter(|_| !(is_stale && queue.bounded));
         // The finding about growth already says that the queue has no consumer. The absence of an
         // RPC service is more than growth.
-        let is_said = growing.is_some() && !agents::is_topic(more, queue);
+        let is_said = growing.is_some() && !agents::is_topic(facts, queue);
         findings.extend(unread.filter(|f| !is_said || f.kind != Kind::NoConsumer));
         findings.extend(growing.map(blame));
     }
@@ -80,12 +80,7 @@ pub(super) fn name(queue: &Queue) -> String {
     format!("{} in vhost {}", quoted(&queue.name), quoted(&queue.vhost))
 }
 
-pub(super) fn about(
-    queue: &Queue,
-    kind: impl Into<AnyKind>,
-    severity: Severity,
-    predicate: &str,
-) -> Finding {
+pub(super) fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Finding {
     let mut finding = Finding::new(kind, severity, format!("Queue {}", name(queue)), predicate);
     finding.vhost = Some(queue.vhost.clone());
     finding.queue = Some(queue.name.clone());
@@ -97,8 +92,8 @@ pub(super) fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<Stri
     ctl(command, Some(("vhost", &queue.vhost)), args)
 }
 
-fn top_publisher(more: &MoreFacts, scope: &Scope, queue: &Queue) -> Option<String> {
-    let top = more.later.top_publishers.get(&queue.id)?;
+fn top_publisher(facts: &Facts, scope: &Scope, queue: &Queue) -> Option<String> {
+    let top = facts.top_publishers.get(&queue.id)?;
     let client = top
         .client
         .as_deref()
@@ -119,30 +114,30 @@ fn top_publisher(more: &MoreFacts, scope: &Scope, queue: &Queue) -> Option<Strin
 }
 
 /// The advice for a queue that further consumers would not drain faster.
-fn bottleneck(more: &MoreFacts, queue: &Queue) -> Option<&'static str> {
+fn bottleneck(facts: &Facts, queue: &Queue) -> Option<&'static str> {
     let id = &queue.id;
     Some(match () {
-        () if more.paused_queues.contains(id) => "Resume its deliveries, which are paused.",
+        () if facts.paused_queues.contains(id) => "Resume its deliveries, which are paused.",
         () if queue.consumers == 0 => return None,
-        () if more.failing_keys.contains_key(id) => "Fix the message that blocks one of its keys.",
-        () if more.delivery_rates.contains_key(id) => {
+        () if facts.failing_keys.contains_key(id) => "Fix the message that blocks one of its keys.",
+        () if facts.delivery_rates.contains_key(id) => {
             "Raise its delivery rate. More consumers help only below that rate."
         }
-        () if more.later.single_consumer_queues.contains(id) => {
+        () if facts.single_consumer_queues.contains(id) => {
             "Speed up its single active consumer, or spread the messages over several queues."
         }
         () => return None,
     })
 }
 
-fn discarding(more: &MoreFacts, queue: &Queue) -> Option<Finding> {
-    let discards = more.later.symptoms.get(&queue.id)?.discards?;
+fn discarding(facts: &Facts, queue: &Queue) -> Option<Finding> {
+    let discards = facts.symptoms.get(&queue.id)?.discards?;
     // Every restart of an OpenStack service leaves such queues, and no process wants their messages.
     let is_abandoned = queue.consumers == 0 && is_per_process(&queue.name);
-    if queue.stream || is_abandoned || more.later.dead_lettering_queues.contains(&queue.id) {
+    if queue.stream || is_abandoned || facts.dead_lettering_queues.contains(&queue.id) {
         return None;
     }
-    let advice = bottleneck(more, queue).unwrap_or(match queue.consumers {
+    let advice = bottleneck(facts, queue).unwrap_or(match queue.consumers {
         0 if is_for_notifications(&queue.name) => NOTIFICATIONS_ADVICE,
         0 => "Start its consumer.",
         _ => "Check its consumers, add more, or raise the TTL or the length limit.",
@@ -158,7 +153,7 @@ fn discarding(more: &MoreFacts, queue: &Queue) -> Option<Finding> {
     let is_routine = is_routinely_unread(queue);
     let mut finding = about(
         queue,
-        LaterKind::MessagesDiscarded,
+        Kind::MessagesDiscarded,
         if is_routine { Notice } else { Warning },
         "discards messages unread",
     )
@@ -234,7 +229,7 @@ struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    fn of(facts: &'a Facts, more: &MoreFacts) -> Option<Forecast<'a>> {
+    fn of(facts: &'a Facts) -> Option<Forecast<'a>> {
         let unbounded = facts.queues.iter().filter(|queue| !queue.bounded);
         let growth = |queue: &'a Queue| Some((queue, Growth::of(facts, queue)?.bytes_per_s));
         let growing: Vec<(&Queue, f64)> = unbounded.filter_map(growth).collect();
@@ -246,7 +241,7 @@ impl<'a> Forecast<'a> {
             let stored = growing.iter().filter(|(queue, _)| stores(queue));
             let bytes_per_s: f64 = stored.map(|(_, bytes_per_s)| bytes_per_s).sum();
             // The sum counts a message once for each queue, but the disk stores it once.
-            let service = more.services.get(&node.name);
+            let service = facts.services.get(&node.name);
             let written = service.and_then(|it| it.written_bytes_per_s);
             let bytes_per_s = written.map_or(bytes_per_s, |it| bytes_per_s.min(it as f64));
             let spare = node.disk_free.now.saturating_sub(node.disk_free.limit);
@@ -262,12 +257,7 @@ impl<'a> Forecast<'a> {
     }
 }
 
-fn growing(
-    facts: &Facts,
-    more: &MoreFacts,
-    queue: &Queue,
-    forecast: Option<&Forecast<'_>>,
-) -> Option<Finding> {
+fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Option<Finding> {
     let Growth {
         start,
         now,
@@ -312,7 +302,7 @@ fn growing(
         .weighing(bytes_per_s as u64);
     // A length limit does not count unacknowledged messages.
     let is_unacked = now.ready <= start.ready;
-    let advice = match bottleneck(more, queue) {
+    let advice = match bottleneck(facts, queue) {
         _ if queue.stream => "Add disk space, or give the stream a retention.",
         _ if is_unacked => {
             "Its consumers hold these messages. Make them acknowledge, and set a prefetch count."
@@ -324,7 +314,7 @@ fn growing(
     };
     let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
     // oslo.messaging repeats a nacked publish without end, so no advice makes a queue reject.
-    if queue.bounded || is_unacked || more.rejecting_queues.contains_key(&queue.id) {
+    if queue.bounded || is_unacked || facts.rejecting_queues.contains_key(&queue.id) {
         return Some(finding);
     }
     let size = (queue.ready_bytes + queue.unacked_bytes).saturating_mul(2);
@@ -335,7 +325,7 @@ fn growing(
     );
     Some(finding.or_destroy(
         &loss,
-        policy::set(more, queue, Tier::Operator, MAX_LENGTH_BYTES.key, size),
+        policy::set(facts, queue, Tier::Operator, MAX_LENGTH_BYTES.key, size),
     ))
 }
 
@@ -353,7 +343,7 @@ fn is_for_notifications(name: &str) -> bool {
     parts.is_some_and(|(topic, end)| topic.contains("notifications") && PRIORITIES.contains(&end))
 }
 
-fn unread(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
+fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     if queue.stream || queue.consumers > 0 || now.ready == 0 {
         return None;
     }
@@ -366,7 +356,7 @@ fn unread(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Optio
     let is_wanted = has_publishes(queue) && !is_routinely_unread(queue);
     let severity = if !has_lasted || is_routinely_unread(queue) {
         Notice
-    } else if is_wanted && agents::is_topic(more, queue) {
+    } else if is_wanted && agents::is_topic(facts, queue) {
         Serious
     } else {
         Warning
@@ -417,7 +407,7 @@ fn unread(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Optio
     Some(finding.because(waiting).because(idle).weighing(now.ready))
 }
 
-fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
+fn full(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     // A publish is rejected if it would exceed the limit, so the bytes stop short of it.
     let next_bytes = queue.ready_bytes + queue.ready_bytes / now.ready.max(1);
     let (limit, key, most, used) = match queue.rejects_at {
@@ -429,7 +419,7 @@ fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
         }
         _ => return None,
     };
-    let mut refusals = more.services.values().flat_map(|it| &it.refusals);
+    let mut refusals = facts.services.values().flat_map(|it| &it.refusals);
     let has_nacks = refusals.any(|it| it.step == Step::Publish && it.vhost == queue.vhost);
     let severity = if has_nacks { Serious } else { Warning };
     let finding = about(
@@ -445,9 +435,9 @@ fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
         counted(queue.consumers.into(), "consumer")
     ))
     .weighing(now.ready);
-    let advice = bottleneck(more, queue).unwrap_or("Add consumers.");
+    let advice = bottleneck(facts, queue).unwrap_or("Add consumers.");
     Some(
-        match policy::raise(more, queue, key, most, used.max(1).saturating_mul(2)) {
+        match policy::raise(facts, queue, key, most, used.max(1).saturating_mul(2)) {
             raise @ Some(_) => finding.fix(
                 format!("{advice} Meanwhile, this doubles the queue's limit."),
                 raise,
@@ -462,7 +452,7 @@ fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
     )
 }
 
-fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
+fn looping(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     let [start, middle] = queue.past?;
     let is_steady = start.redelivered < middle.redelivered && middle.redelivered < now.redelivered;
     let redelivered = now.redelivered.saturating_sub(start.redelivered);
@@ -482,13 +472,13 @@ fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Opti
     let advice = "Fix its consumer, or make it reject such a message without requeueing it. \
                   If the log shows consumer timeouts, raise the timeout.";
     let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
-    Some(or_limit_deliveries(finding, more, queue))
+    Some(or_limit_deliveries(finding, facts, queue))
 }
 
 /// Adds the last resort against a failing message, which only a quorum queue has.
-pub(super) fn or_limit_deliveries(finding: Finding, more: &MoreFacts, queue: &Queue) -> Finding {
+pub(super) fn or_limit_deliveries(finding: Finding, facts: &Facts, queue: &Queue) -> Finding {
     let loss =
         "discards a message after 20 deliveries, unless the queue has a dead-letter exchange";
-    let limit = policy::set(more, queue, Tier::Operator, DELIVERY_LIMIT.key, 20);
+    let limit = policy::set(facts, queue, Tier::Operator, DELIVERY_LIMIT.key, 20);
     finding.or_destroy(loss, limit.filter(|_| queue.quorum))
 }

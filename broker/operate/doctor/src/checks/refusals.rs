@@ -8,7 +8,7 @@ use super::resources::low_on_descriptors;
 use crate::causes::Suspect;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, MoreFacts, Node, Scope};
+use crate::facts::{Connection, Facts, Node, Scope};
 use crate::rank::{Harm, per_hour};
 use crate::service::{Barrier, LONG_MS, Refusal, Step};
 use crate::shell::ctl;
@@ -19,29 +19,29 @@ const REFUSALS_MIN: u64 = 3;
 const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
 
-pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     for node in facts.nodes.iter().filter(|_| scope.nodes) {
-        let barriers = more
+        let barriers = facts
             .services
             .get(&node.name)
             .into_iter()
             .flat_map(|it| &it.barriers);
-        findings.extend(barriers.filter_map(|barrier| barred(facts, more, node, barrier)));
+        findings.extend(barriers.filter_map(|barrier| barred(facts, node, barrier)));
     }
     let mut runs: BTreeMap<_, Vec<&Refusal>> = BTreeMap::new();
-    for it in more.services.values().flat_map(|it| &it.refusals) {
+    for it in facts.services.values().flat_map(|it| &it.refusals) {
         let is_visible = match it.step {
             Step::Handshake | Step::Login => scope.nodes,
             _ => scope.has(&it.vhost) && scope.user.as_ref().is_none_or(|user| *user == it.user),
         };
-        if is_visible && !more.limits.iter().any(|limit| limit.has_caused(it)) {
+        if is_visible && !facts.limits.iter().any(|limit| limit.has_caused(it)) {
             runs.entry((it.step, &it.user, &it.vhost))
                 .or_default()
                 .push(it);
         }
     }
     findings.extend(runs.values().filter_map(|runs| refused(facts, runs)));
-    waiting(facts, more, findings);
+    waiting(facts, findings);
 }
 
 /// Names the user and the host with the most connections to a node.
@@ -60,7 +60,7 @@ fn busiest(facts: &Facts, node: &Node) -> Option<String> {
     ))
 }
 
-fn barred(facts: &Facts, more: &MoreFacts, node: &Node, barrier: &Barrier) -> Option<Finding> {
+fn barred(facts: &Facts, node: &Node, barrier: &Barrier) -> Option<Finding> {
     let finding = |evidence: &str| {
         about(
             node,
@@ -105,7 +105,7 @@ fn barred(facts: &Facts, more: &MoreFacts, node: &Node, barrier: &Barrier) -> Op
         )),
         Barrier::Channels => at_limit("Its channels have reached channel_max_per_node."),
         Barrier::Descriptors => {
-            low_on_descriptors(finding("It is out of file descriptors."), more, node)
+            low_on_descriptors(finding("It is out of file descriptors."), facts, node)
                 .because(busiest(facts, node))
         }
     })
@@ -240,8 +240,8 @@ fn delays(node: &str, what: &str) -> Vec<Suspect> {
     Vec::from_iter(causes.map(Suspect::Any))
 }
 
-fn waiting(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
-    let sessions = more.sessions();
+fn waiting(facts: &Facts, findings: &mut Vec<Finding>) {
+    let sessions = facts.sessions();
     let mut waits: BTreeMap<(&str, &str), (u64, Vec<&Connection>)> = BTreeMap::new();
     for client in &facts.connections {
         let wait = sessions.get(&*client.pid).and_then(|it| it.wait.as_ref());

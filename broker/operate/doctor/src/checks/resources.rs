@@ -2,7 +2,7 @@
 
 use super::nodes::on;
 use crate::diagnosis::Finding;
-use crate::facts::{Facts, Level, MoreFacts, Node};
+use crate::facts::{Facts, Level, Node};
 use crate::shell::ctl;
 use crate::text::bytes;
 
@@ -11,7 +11,7 @@ const DISK_LIMIT_MIN: u64 = 256 << 20;
 /// No advice sets a lower memory limit than this.
 const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
-pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> Finding {
+pub(super) fn low_on_memory(finding: Finding, facts: &Facts, node: &Node) -> Finding {
     let (used, limit) = (bytes(node.memory.now), bytes(node.memory.limit));
     let Level {
         now,
@@ -30,7 +30,7 @@ pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> 
             "Memory in use: {used}. Publishers are blocked above {limit}."
         ))
         .because(reason.map(str::to_owned));
-    let machine = more
+    let machine = facts
         .services
         .get(&node.name)
         .map_or(0, |it| it.machine_bytes);
@@ -54,23 +54,18 @@ pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> 
     )
 }
 
-pub(super) fn low_on_disk(
-    finding: Finding,
-    facts: &Facts,
-    more: &MoreFacts,
-    node: &Node,
-) -> Finding {
+pub(super) fn low_on_disk(finding: Finding, facts: &Facts, node: &Node) -> Finding {
     let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
     let finding = finding.because(format!(
         "Free disk space: {free}. The alarm is raised below {limit}."
     ));
-    let starved = more.later.starved_journals.get(&node.name);
+    let starved = node.probe.as_ref().and_then(|probe| probe.starved_of_bytes);
     let reason = match starved {
         Some(segment_bytes) => Some(format!(
             "It is also raised while the journal cannot allocate its next segment of {}, or has \
              used its reserve. That is the case now. The node's log has the file system's error, \
              which can also be a quota or a lack of inodes.",
-            bytes(*segment_bytes)
+            bytes(segment_bytes)
         )),
         None if !node.disk_free.alarm => Some("This warning begins at twice that.".to_owned()),
         None if node.disk_free.now >= node.disk_free.limit => Some(
@@ -108,21 +103,21 @@ pub(super) fn low_on_disk(
     }
 }
 
-pub(super) fn low_on_descriptors(finding: Finding, more: &MoreFacts, node: &Node) -> Finding {
+pub(super) fn low_on_descriptors(finding: Finding, facts: &Facts, node: &Node) -> Finding {
     let Level { now, limit, .. } = node.descriptors;
     let finding = finding.because(format!(
         "Open: {now} of {limit}, of which some are reserved."
     ));
-    let service = more.services.get(&node.name);
+    let service = facts.services.get(&node.name);
     let refusing = service
         .map(|service| service.client_descriptors)
         .filter(|count| *count > 0);
     let finding =
         finding.because(refusing.map(|count| format!("New clients are refused from {count} on.")));
-    let setting = more.deployment.descriptor_setting();
+    let setting = facts.deployment.descriptor_setting();
     let advice = format!("Look for a client that leaks connections, or raise {setting}.");
     let raised = limit.max(now).max(512).saturating_mul(2);
-    match service.filter(|_| !more.deployment.is_in_container()) {
+    match service.filter(|_| !facts.deployment.is_in_container()) {
         Some(service) => finding.fix(
             format!("{advice} To raise the limit at once, run this as root where the node runs."),
             Some(format!(

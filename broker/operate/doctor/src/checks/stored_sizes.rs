@@ -1,17 +1,16 @@
 //! Findings about the size limits that will count whole messages once the upgrade is finalized.
 
 use crate::diagnosis::Severity::{Notice, Warning};
-use crate::diagnosis::{Finding, LaterKind};
-use crate::facts::Scope;
-use crate::later::{LaterFacts, TighteningLimit};
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, Scope, TighteningLimit};
 use crate::shell::ctl;
 use crate::text::{bytes, quoted};
 
 /// A limit that will hold less than this share of today's messages is a warning.
 const KEPT_PERCENT_MIN: u64 = 90;
 
-pub(super) fn check(later: &LaterFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    let limits = later.tightening_limits.iter();
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    let limits = facts.tightening_limits.iter();
     findings.extend(limits.filter(|limit| scope.has(&limit.vhost)).map(tightens));
 }
 
@@ -59,7 +58,7 @@ fn tightens(limit: &TighteningLimit) -> Finding {
         None => format!("If its messages are mostly headers, raise {key} first."),
     };
     let listing = "list_queues name messages message_bytes effective_policy_definition";
-    let mut finding = Finding::new(LaterKind::LimitTightens, severity, subject, predicate)
+    let mut finding = Finding::new(Kind::LimitTightens, severity, subject, predicate)
         .because(cause)
         .because(estimate)
         .fix(

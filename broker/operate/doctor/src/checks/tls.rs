@@ -1,23 +1,17 @@
-//! Facts and findings about certificate files, and about links that do not verify their server.
+//! Findings about certificate files, and about links that do not verify their server.
 
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::Scope;
+use crate::facts::{Facts, Scope};
 use crate::shell::ctl;
 use crate::text::{is_printable, quoted};
 
-/// The facts about TLS that [`crate::Facts`] has no field for.
-#[derive(Debug, Clone, Default)]
-pub struct TlsFacts {
-    /// A node's name, and what is wrong with one of its certificate or cookie files.
-    pub file_problems: Vec<(String, String)>,
-    /// The virtual host, component and name of each link that does not verify its server only
-    /// because an earlier release stored it.
-    pub unverified_links: Vec<(String, String, String)>,
-}
-
-pub(crate) fn check(facts: &TlsFacts, scope: &Scope, findings: &mut Vec<Finding>) {
-    for (node, problem) in facts.file_problems.iter().filter(|_| scope.nodes) {
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    let problems = facts.nodes.iter().flat_map(|node| {
+        let problems = node.probe.iter().flat_map(|probe| &probe.file_problems);
+        problems.map(move |problem| (&node.name, problem))
+    });
+    for (node, problem) in problems.filter(|_| scope.nodes) {
         let predicate = "has a certificate, revocation list or cookie file that must be replaced";
         let problem = problem.replace(|c| !is_printable(c), "?");
         let mut finding = Finding::new(
