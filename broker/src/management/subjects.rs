@@ -26,7 +26,7 @@ use leveret_stats::{
 };
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
 };
 use parking_lot::{Mutex, RwLockReadGuard};
 use rustc_hash::FxHashMap;
@@ -86,8 +86,8 @@ impl Metadata for NodeSubjects {
         self.wait(imported.durable).map_err(|refusal| refusal.text)
     }
 
-    fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal> {
-        crate::shovels::check(&self.node, command, Some(user))
+    fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal> {
+        crate::shovels::check(&self.node, command, Some(actor))
     }
 
     fn check_password(&self, password: &str) -> Result<(), String> {

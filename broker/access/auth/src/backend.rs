@@ -47,24 +47,10 @@ pub struct Login {
     pub peer: IpAddr,
     /// The virtual host, if the client names it with its login: over MQTT, STOMP or HTTP.
     pub vhost: Option<String>,
+    /// The id of an MQTT client. The backends get it with the login and with each check.
+    pub client_id: Option<String>,
     /// The attempt came from a socket, so the login throttle applies.
     pub is_remote: bool,
-}
-
-/// A login, with the details that the released [`Login`] has no field for.
-#[derive(Clone)]
-pub(crate) struct Attempt {
-    pub(crate) login: Login,
-    /// The id of an MQTT client.
-    pub(crate) client_id: Option<String>,
-}
-
-impl std::ops::Deref for Attempt {
-    type Target = Login;
-
-    fn deref(&self) -> &Login {
-        &self.login
-    }
 }
 
 /// Why a login or a request was not allowed.
@@ -136,13 +122,13 @@ impl Grant {
 /// A source of users.
 pub(crate) trait Backend: Send + Sync {
     /// Checks the credentials.
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant>;
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant>;
 
     /// Looks up the permissions and further tags of a user whom another backend has authenticated.
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant>;
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant>;
 
     /// Looks up the permissions of a user who has logged in earlier. `login` has no secret.
-    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         self.authorize(login)
     }
 
@@ -156,14 +142,14 @@ pub(crate) trait Backend: Send + Sync {
 pub(crate) struct Incomplete(pub(crate) &'static str);
 
 impl Backend for Incomplete {
-    fn authenticate<'a>(&'a self, _: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, _: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(std::future::ready(Err(refused(format!(
             "`{}` is not set",
             self.0
         )))))
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         self.authenticate(login)
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::SystemRandom;
 
-use crate::backend::{Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject};
+use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject};
 use crate::guard::Guard;
 
 /// Limit on the cached logins, which may each hold a token's scopes.
@@ -123,7 +123,7 @@ impl<T: ?Sized> Cached<T> {
 }
 
 impl Cached<dyn Backend> {
-    async fn grant(&self, login: &Attempt, is_authn: bool) -> Result<Grant, Denial> {
+    async fn grant(&self, login: &Login, is_authn: bool) -> Result<Grant, Denial> {
         let cache = &self.cache;
         let key = cache.key((
             self.kind,
@@ -149,7 +149,7 @@ impl Cached<dyn Backend> {
 }
 
 impl Backend for Cached<dyn Backend> {
-    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         self.inner.resume(login)
     }
 
@@ -157,11 +157,11 @@ impl Backend for Cached<dyn Backend> {
         self.inner.needs_secret()
     }
 
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, true))
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, false))
     }
 }

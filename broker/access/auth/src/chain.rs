@@ -8,9 +8,7 @@ use leveret_config::{BackendKind, BackendPair, Config};
 use leveret_topology::INTERNAL_USER;
 use tokio::sync::{Semaphore, watch};
 
-use crate::backend::{
-    Attempt, Backend, Denial, Grant, Incomplete, Login, Protocol, failed, refused,
-};
+use crate::backend::{Backend, Denial, Grant, Incomplete, Login, Protocol, failed, refused};
 use crate::cache::{Cache, Cached};
 use crate::guard::{BackendStatus, Guard};
 use crate::http::Http;
@@ -135,7 +133,7 @@ impl Builder<'_> {
 }
 
 impl Step {
-    async fn log_in(&self, login: &Attempt) -> Result<Identity, Denial> {
+    async fn log_in(&self, login: &Login) -> Result<Identity, Denial> {
         let Step(authn, authz, permits, _) = self;
         let first = authn.authenticate(login).await?.unexpired()?;
         // The broker's own name passes every permission check.
@@ -153,7 +151,7 @@ impl Step {
             ));
         }
         let mut login = login.clone();
-        login.login.user.clone_from(&first.user);
+        login.user.clone_from(&first.user);
         let second = authz.authorize(&login).await?.unexpired()?;
         Ok(Identity::new(
             &login,
@@ -218,21 +216,8 @@ impl Auth {
     ///
     /// # Errors
     /// The reasons of all steps, for the log.
-    pub async fn log_in(self: Arc<Self>, login: Login) -> Result<Identity, Denial> {
-        self.log_in_client(login, None).await
-    }
-
-    /// Like [`Auth::log_in`]. The backends also get `client_id`, with the login and with each check.
-    ///
-    /// # Errors
-    /// As [`Auth::log_in`].
-    pub async fn log_in_client(
-        self: Arc<Self>,
-        mut login: Login,
-        client_id: Option<String>,
-    ) -> Result<Identity, Denial> {
+    pub async fn log_in(self: Arc<Self>, mut login: Login) -> Result<Identity, Denial> {
         login.user = printable_name(&login.user).to_owned();
-        let login = Attempt { login, client_id };
         // A signature cannot be guessed, and the clients behind one address have different tokens.
         let is_token = |secret: &[u8]| self.accepts_tokens && looks_like_token(secret);
         let guess = login.secret.as_deref();
@@ -279,7 +264,7 @@ impl Auth {
         }
     }
 
-    async fn try_steps(&self, login: &Attempt) -> Result<Identity, Denial> {
+    async fn try_steps(&self, login: &Login) -> Result<Identity, Denial> {
         let mut reasons = Vec::new();
         for step in self.steps(login.protocol) {
             match step.log_in(login).await {
@@ -298,18 +283,6 @@ impl Auth {
     /// `backend` decides. Returns `None` if that backend cannot be asked without the user's secret,
     /// has failed or is not configured. Run it with [`Auth::spawn`].
     pub async fn resume(&self, backend: &str, login: Login, tags: Vec<String>) -> Option<Identity> {
-        self.resume_client(backend, login, None, tags).await
-    }
-
-    /// Like [`Auth::resume`], for a client that had this id.
-    pub async fn resume_client(
-        &self,
-        backend: &str,
-        login: Login,
-        client_id: Option<String>,
-        tags: Vec<String>,
-    ) -> Option<Identity> {
-        let login = Attempt { login, client_id };
         let Step(_, authz, permits, _) = self
             .steps(login.protocol)
             .iter()

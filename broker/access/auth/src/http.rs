@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use leveret_config::HttpAuthSettings;
 
-use crate::backend::{
-    Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject, refused,
-};
+use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, refused};
 use crate::guard::{self, Guard};
 use crate::web::{self, Call, Endpoint, Pool};
 
@@ -80,12 +78,12 @@ impl Service {
 }
 
 impl Backend for Http {
-    fn resume<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         let grant = Grant::new(&login.user, Vec::new(), Some(self.0.clone()));
         Box::pin(std::future::ready(Ok(grant)))
     }
 
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             if login.user.is_empty() {
                 return Err(refused("the HTTP backend needs a user name"));
@@ -105,7 +103,7 @@ impl Backend for Http {
         })
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             let grant = self.authenticate(login).await?;
             Ok(Grant {

@@ -4,13 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_topology::{AccessRequest, ExternalPermissions, with_external_permissions};
+use leveret_topology::{AccessRequest, ExternalPermissions};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::backend::{
-    Attempt, Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused,
-};
+use crate::backend::{Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused};
 use crate::decisions::{Decisions, explanation};
 
 /// A logged-in user.
@@ -36,7 +34,7 @@ impl std::fmt::Debug for Identity {
 impl Identity {
     /// `grant` is the answer of `backend`. `authn` is that of another authenticating backend.
     pub(crate) fn new(
-        login: &Attempt,
+        login: &Login,
         authn: Option<Grant>,
         backend: Arc<dyn Backend>,
         grant: Grant,
@@ -88,11 +86,14 @@ impl Identity {
 
     /// Runs a check that has passed earlier, with fresh decisions. If the backend fails, the earlier
     /// result stands. Run it with [`crate::Auth::spawn`].
-    pub async fn still_allows(&self, check: impl Fn() -> bool) -> bool {
+    pub async fn still_allows(
+        &self,
+        check: impl Fn(Option<&dyn ExternalPermissions>) -> bool,
+    ) -> bool {
         if self.time_left() == Some(Duration::ZERO) {
             return false;
         }
-        let fresh = Arc::new(Identity {
+        let fresh = Identity {
             subject: self.subject.clone(),
             authn_tags: None,
             backend: Arc::clone(&self.backend),
@@ -100,9 +101,9 @@ impl Identity {
             decisions: Mutex::default(),
             recheck_permits: Arc::clone(&self.recheck_permits),
             ..*self
-        });
+        };
         loop {
-            let is_allowed = fresh.scope(&check);
+            let is_allowed = check(fresh.permissions());
             if !fresh.has_unresolved() {
                 return is_allowed;
             }
@@ -143,15 +144,15 @@ impl Identity {
         Some(Duration::from_millis(left_ms))
     }
 
-    /// Runs `work`, in which the topology's checks of this user follow the authorizing backend.
+    /// The permissions for the user's [`Actor`](leveret_topology::Actor); `None` if they are stored.
     ///
-    /// If [`Identity::has_unresolved`] is true afterwards, a check was refused only for lack of an
-    /// answer.
-    pub fn scope<R>(self: &Arc<Self>, work: impl FnOnce() -> R) -> R {
-        match self.grant.authorizer {
-            Some(_) => with_external_permissions(self.clone(), work),
-            None => work(),
+    /// If [`Identity::has_unresolved`] is true after a check, that check was refused only for lack
+    /// of an answer.
+    pub fn permissions(&self) -> Option<&dyn ExternalPermissions> {
+        if self.has_stored_permissions() {
+            return None;
         }
+        Some(self)
     }
 
     /// Whether checks wait for [`Identity::resolve`].
@@ -231,8 +232,6 @@ impl Identity {
     /// # Errors
     /// The new token is not valid, or belongs to another user.
     pub async fn renew(&self, login: Login) -> Result<Identity, Denial> {
-        let client_id = self.subject.client_id.clone();
-        let login = Attempt { login, client_id };
         let grant = match self.authn_tags {
             Some(_) => self.backend.authorize(&login).await?,
             None => self.backend.authenticate(&login).await?,
@@ -278,10 +277,6 @@ pub fn request_key(request: AccessRequest<'_>) -> String {
 }
 
 impl ExternalPermissions for Identity {
-    fn user(&self) -> &str {
-        self.name()
-    }
-
     fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
         let (request, mut decisions) = (Request::from(request), self.decisions.lock());
         if let Some(known) = decisions.get(&request) {

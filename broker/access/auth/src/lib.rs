@@ -1,9 +1,9 @@
 //! External logins: OAuth 2, LDAP and HTTP backends and their cache, chained by `auth_backends`.
 //!
-//! [`Auth::log_in`] tries the chain and returns an [`Identity`]. Permission checks run inside
-//! [`Identity::scope`], under the topology lock, so they cannot wait for a backend. A check whose
-//! answer is unknown is refused and recorded. The caller then awaits [`Identity::resolve`] and runs
-//! its checks again. [`Rechecks`] keeps the decisions of an open connection current.
+//! [`Auth::log_in`] tries the chain and returns an [`Identity`]. Checks consult
+//! [`Identity::permissions`] under the topology lock, so they cannot wait for a backend. A check
+//! whose answer is unknown is refused and recorded. The caller then awaits [`Identity::resolve`] and
+//! runs its checks again. [`Rechecks`] keeps the decisions of an open connection current.
 //!
 //! All backends run on one thread of their own, and each request has a timeout. A node that uses
 //! only stored users has no [`Auth`]. No error text contains a password or a token.

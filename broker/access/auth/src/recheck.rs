@@ -19,7 +19,6 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// The refusals of one round. As a source of permissions it allows everything else.
 #[derive(Debug)]
 pub struct Revoked {
-    user: String,
     refusals: HashMap<Request, String>,
 }
 
@@ -31,10 +30,6 @@ impl Revoked {
 }
 
 impl ExternalPermissions for Revoked {
-    fn user(&self) -> &str {
-        &self.user
-    }
-
     fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
         let refusal = self.refusals.get(&request.into());
         refusal.cloned().map_or(Ok(()), Err)
@@ -81,9 +76,8 @@ impl Rechecks {
                 let mut held: Vec<Request> = queues.await.ok()?.iter().map(read).collect();
                 held.push(AccessRequest::Vhost(&vhost).into());
                 let refusals = identity.recheck(held).await;
-                let user = identity.name().to_owned();
                 sender
-                    .send(Progress::Done(Box::new(Revoked { user, refusals })))
+                    .send(Progress::Done(Box::new(Revoked { refusals })))
                     .await
                     .ok()?;
                 wake();

@@ -2,12 +2,12 @@
 
 use std::future::ready;
 
-use crate::backend::{Attempt, Backend, Boxed, Denial, Grant, refused};
+use crate::backend::{Backend, Boxed, Denial, Grant, Login, refused};
 
 pub(crate) struct Internal;
 
 /// Finds the user, and checks the password if there is one.
-fn grant(login: &Attempt, password: Option<&[u8]>) -> Result<Grant, Denial> {
+fn grant(login: &Login, password: Option<&[u8]>) -> Result<Grant, Denial> {
     let topology = login.host.topology();
     let user = match password {
         Some(password) => topology.authenticate(&login.user, password).ok(),
@@ -19,11 +19,11 @@ fn grant(login: &Attempt, password: Option<&[u8]>) -> Result<Grant, Denial> {
 }
 
 impl Backend for Internal {
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(ready(grant(login, login.secret.as_deref())))
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(ready(grant(login, None)))
     }
 }

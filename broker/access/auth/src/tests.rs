@@ -148,6 +148,7 @@ impl Broker {
             secret: Some(secret.into()),
             peer: [127, 0, 0, 1].into(),
             vhost: None,
+            client_id: None,
             is_remote: true,
         }
     }

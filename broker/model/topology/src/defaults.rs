@@ -104,7 +104,10 @@ mod tests {
         assert!(state.authenticate("guest", b"Guest").is_err());
         assert!(state.authenticate("nobody", b"guest").is_err());
         assert!(state.authenticate("guest", b"").is_err());
-        assert_eq!(state.check_vhost_access("guest", "/"), Ok(()));
+        assert_eq!(
+            state.check_vhost_access(&Actor::named("guest", None), "/"),
+            Ok(())
+        );
         let guest = Actor::new("guest", OwnerId(1));
         for permission in [Permission::Configure, Permission::Write, Permission::Read] {
             let queue = Resource::queue("/", "q");
@@ -121,7 +124,12 @@ mod tests {
                 topology.apply(index, command).unwrap();
             }
             let is_empty = topology.vhosts().next().is_none();
-            assert!(is_empty || topology.check_vhost_access("guest", "/").is_ok());
+            assert!(
+                is_empty
+                    || topology
+                        .check_vhost_access(&Actor::named("guest", None), "/")
+                        .is_ok()
+            );
         }
     }
 

@@ -66,7 +66,6 @@ pub mod wording;
 pub use access::{
     AccessRequest, Actor, ExternalPermissions, HashingAlgorithm, INTERNAL_USER, PasswordHash,
     Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
-    with_external_permissions,
 };
 pub use budget::{Budget, Interruption};
 pub use codec::parameters::{SHOVEL_POSITION, ShovelId, is_reserved_parameter};

@@ -49,6 +49,7 @@ impl Api {
             secret: Some(secret.into()),
             peer: Ipv4Addr::LOCALHOST.into(),
             vhost: None,
+            client_id: None,
             is_remote: false,
         };
         auth.log_in_blocking(login)
@@ -102,6 +103,7 @@ pub(crate) async fn log_in(
         secret: Some(password.clone().into_bytes()),
         peer: peer.ip().to_canonical(),
         vhost,
+        client_id: None,
         is_remote: true,
     };
     let caller = match on_backends(auth, Arc::clone(auth).log_in(login)).await {

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_auth::Identity;
-use leveret_topology::{Topology, User};
+use leveret_topology::{Actor, Topology, User};
 
 use crate::api::Api;
 use crate::reply::{Failure, Result};
@@ -52,12 +52,10 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Runs `work`, in which the user's permissions are those of its backend.
-    pub fn scope<R>(&self, work: impl FnOnce() -> R) -> R {
-        match &self.identity {
-            Some(identity) => identity.scope(work),
-            None => work(),
-        }
+    /// The user's identity for permission checks.
+    pub fn actor(&self) -> Actor<'_> {
+        let external = self.identity.as_deref().and_then(Identity::permissions);
+        Actor::named(&self.name, external)
     }
 
     /// Whether a check was refused only because the backend has not been asked yet.
@@ -92,8 +90,7 @@ impl Caller {
 
     /// Whether the user may enter a virtual host.
     pub fn enters(&self, topology: &Topology, vhost: &str) -> bool {
-        // A streamed reply is written outside of the handler's scope.
-        self.scope(|| topology.check_vhost_access(&self.name, vhost).is_ok())
+        topology.check_vhost_access(&self.actor(), vhost).is_ok()
     }
 
     /// Whether a monitoring user sees the methods and ids of calls. These come from messages, so

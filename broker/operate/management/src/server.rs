@@ -464,7 +464,7 @@ async fn handle(
         // Rendering a long list is blocking work too.
         let work = move || {
             let attempt = || {
-                let reply = shared.caller.scope(|| handler(&shared));
+                let reply = handler(&shared);
                 let runs_again =
                     shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err());
                 (!runs_again).then_some(reply)
@@ -520,9 +520,7 @@ async fn enter(
     user.clone_from(&caller.name);
     loop {
         let (shared, user, vhost) = (Arc::clone(api), caller.clone(), vhost.clone());
-        let work = move || {
-            user.scope(|| check(&user, access, vhost.as_deref(), &shared.metadata.topology()))
-        };
+        let work = move || check(&user, access, vhost.as_deref(), &shared.metadata.topology());
         let checked = blocking(work).await;
         if !caller.has_unresolved() {
             return checked.map(|()| caller);

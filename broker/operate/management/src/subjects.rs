@@ -20,7 +20,7 @@ use leveret_stats::{
     WaitReport, Window,
 };
 use leveret_topology::{
-    Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
+    Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
 };
 use parking_lot::RwLockReadGuard;
 use rustc_hash::FxHashMap;
@@ -70,7 +70,7 @@ pub trait Metadata: Send + Sync {
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;
     /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
     /// access to the virtual hosts that it names.
-    fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal>;
+    fn check_parameter(&self, command: &Command, actor: &Actor<'_>) -> Result<(), Refusal>;
     /// Fails with the configured rule that a new password breaks.
     fn check_password(&self, password: &str) -> Result<(), String>;
     /// The hash function of new passwords.

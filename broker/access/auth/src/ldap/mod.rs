@@ -15,7 +15,7 @@ use std::sync::Arc;
 use leveret_config::{LdapBind, LdapSettings, Term};
 
 use crate::backend::{
-    Attempt, Authorizer, Backend, Boxed, Denial, Grant, Request, Subject, allow_if, refused,
+    Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, allow_if, refused,
 };
 use crate::guard::{self, Guard};
 use account::{Account, QueryAccount, QueryAccounts};
@@ -149,7 +149,7 @@ impl Ldap {
     }
 
     /// Binds with `password` if there is one, and evaluates the tags.
-    async fn log_in(&self, login: &Attempt, password: Option<&[u8]>) -> Result<Grant, Denial> {
+    async fn log_in(&self, login: &Login, password: Option<&[u8]>) -> Result<Grant, Denial> {
         let directory = &self.0;
         // A bind without a password is anonymous, and succeeds for any name (RFC 4513, 5.1.2).
         if login.user.is_empty() || password.is_some_and(<[u8]>::is_empty) {
@@ -247,11 +247,11 @@ impl Directory {
 }
 
 impl Backend for Ldap {
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(self.log_in(login, login.secret.as_deref()))
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         // The password is another backend's. It is tried only if queries need the user's bind.
         let password = login.secret.as_deref();
         Box::pin(self.log_in(login, password.filter(|_| self.needs_secret())))

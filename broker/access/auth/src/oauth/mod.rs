@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use leveret_config::{OAuthSettings, ProviderSettings, ResourceServerSettings};
 
-use crate::backend::{Attempt, Backend, Boxed, Denial, Grant, refused};
+use crate::backend::{Backend, Boxed, Denial, Grant, Login, refused};
 use crate::guard::{self, Guard};
 use claims::ResourceServer;
 use jwt::Jwt;
@@ -109,7 +109,7 @@ impl OAuth {
 }
 
 impl Backend for OAuth {
-    fn authenticate<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             let token = login.secret.as_deref().and_then(Jwt::parse);
             let token = token.ok_or_else(|| refused("the password is not a signed token"))?;
@@ -122,7 +122,7 @@ impl Backend for OAuth {
         })
     }
 
-    fn authorize<'a>(&'a self, login: &'a Attempt) -> Boxed<'a, Grant> {
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             let grant = self.authenticate(login).await?;
             Ok(Grant {

@@ -421,17 +421,19 @@ impl ClientSession {
         purged
     }
 
-    /// The client's identity for permission checks.
+    /// The client's identity for permission checks. Outside [`ClientSession::authorized`], a check
+    /// that an external backend has not decided yet is refused.
     pub(super) fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
         Actor {
             user: &self.session.user,
             connection: Some(self.id),
             variables,
+            external: self.external_permissions(&self.session.user),
         }
     }
 
     /// The connection's variables of topic permissions.
-    fn variables(&self) -> Vec<(&str, &str)> {
+    pub(super) fn variables(&self) -> Vec<(&str, &str)> {
         let client_id = self.session.client_id.as_deref();
         Vec::from_iter(client_id.map(|id| ("client_id", id)))
     }

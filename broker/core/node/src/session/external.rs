@@ -8,16 +8,14 @@ use std::sync::Arc;
 
 use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Refusal, with_external_permissions};
+use leveret_topology::{Actor, ExternalPermissions, Refusal};
 use parking_lot::Mutex;
 
 use super::channels::each;
 use super::fault::CREDENTIAL_EXPIRED;
 use super::{Channels, ClientSession, Fault, Peer, SessionChannel};
-use crate::Base;
 use crate::clients::outbox::Event;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::session::principal::Principal;
 
 /// The state of a connection on a node with external backends.
 #[derive(Debug)]
@@ -38,7 +36,7 @@ pub(crate) struct External {
     expiry: Option<Task<()>>,
     rechecks: Option<Rechecks>,
     /// Refusals whose consumers have not been stopped yet.
-    revoked: Option<Arc<Revoked>>,
+    revoked: Option<Revoked>,
 }
 
 impl External {
@@ -115,14 +113,14 @@ impl ClientSession {
             secret: secret.map(<[u8]>::to_vec),
             peer: external.peer.peer.ip(),
             vhost: external.vhost.clone(),
+            client_id: external.client_id.clone(),
             is_remote: !external.peer.within,
         };
-        let client_id = external.client_id.clone();
         let (auth, slot) = (Arc::clone(&external.auth), Arc::clone(&external.outcome));
         Err(self.wait_for(async move {
             let outcome = match current {
                 Some(current) => current.renew(login).await,
-                None => auth.log_in_client(login, client_id).await,
+                None => auth.log_in(login).await,
             };
             *slot.lock() = Some(outcome);
         }))
@@ -140,12 +138,14 @@ impl ClientSession {
         })
     }
 
-    /// Runs `check` with the decisions that the connection already has. It never waits.
-    pub(super) fn with_known_decisions<R>(&self, check: impl FnOnce() -> R) -> R {
-        match self.identity() {
-            Some(identity) => identity.scope(check),
-            None => check(),
+    /// The permissions of `user`, who has logged in on this connection; `None` if they are stored.
+    pub(super) fn external_permissions(&self, user: &str) -> Option<&dyn ExternalPermissions> {
+        let identity = self.external.as_ref()?.identity.as_deref()?;
+        // A repeated login can leave the identity of another user, until the connection has closed.
+        if identity.name() != user {
+            return None;
         }
+        identity.permissions()
     }
 
     /// Runs permission checks against the metadata. `check` must be safe to repeat.
@@ -159,7 +159,7 @@ impl ClientSession {
         let Some(identity) = self.identity() else {
             return Ok(check(self)?);
         };
-        let result = identity.scope(|| check(self));
+        let result = check(self);
         if identity.has_unresolved() {
             // A failure is logged, and the rerun finds the last decision or a refusal.
             return Err(self.wait_for(async move { drop(identity.resolve().await) }));
@@ -260,20 +260,18 @@ impl ClientSession {
             // A cached route skips the check, which also marks its permission as in use.
             self.routes.clear();
             if !revoked.is_empty() {
-                let revoked = Arc::clone(external.revoked.insert(Arc::new(revoked)));
-                with_external_permissions(revoked, || check_vhost(&self.base, &self.session))?;
+                let revoked: &Revoked = external.revoked.insert(revoked);
+                let actor = Actor::named(&self.session.user, Some(revoked));
+                let topology = self.base.topology();
+                topology.check_vhost_access(&actor, &self.session.vhost)?;
             }
         }
         // A suspended request needs its channel to finish.
         let Some(revoked) = external.revoked.take_if(|_| !is_suspended) else {
             return Ok(Vec::new());
         };
-        let check = || self.refused_consumers(&self.base.topology(), channels);
-        Ok(self.report_refused_consumers(with_external_permissions(revoked, check)))
+        let actor = Actor::named(&self.session.user, Some(&revoked));
+        let refused = self.refused_consumers(&self.base.topology(), &actor, channels);
+        Ok(self.report_refused_consumers(refused))
     }
-}
-
-fn check_vhost(base: &Base, principal: &Principal) -> Result<(), Refusal> {
-    base.topology()
-        .check_vhost_access(&principal.user, &principal.vhost)
 }

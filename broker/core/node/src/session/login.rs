@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_net::ConnectionSlot;
 use leveret_protocol::ReplyCode;
 use leveret_stats::ProtocolName;
-use leveret_topology::{INTERNAL_USER, Name, Topology};
+use leveret_topology::{Actor, INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
 use crate::clients::connections::{Fact, Traffic, service_of};
@@ -430,16 +430,20 @@ impl ClientSession {
                 OpenError::Unavailable(fault)
             }
         };
+        // The session has no user yet.
+        let may_enter = |client: &ClientSession, topology: &Topology| {
+            let actor = Actor::named(user, client.external_permissions(user));
+            topology.check_vhost_access(&actor, vhost)
+        };
         if self.external.is_some() {
-            self.authorized(|client| client.base.topology().check_vhost_access(user, vhost))
+            self.authorized(|client| may_enter(client, &client.base.topology()))
                 .map_err(denied)?;
         }
         // Use one read guard for both checks. A second guard could deadlock behind a writer that
         // waits for the first.
         let (topology, connections) = (self.base.topology(), self.base.connections());
         // The virtual host or a stored user may have been deleted since a backend's decision.
-        self.with_known_decisions(|| topology.check_vhost_access(user, vhost))
-            .map_err(|refusal| denied(refusal.into()))?;
+        may_enter(self, &topology).map_err(|refusal| denied(refusal.into()))?;
         crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
         let tenant = self.tenant(&topology, info);
         connections.insert_if(Arc::clone(info), |tally| {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use leveret_bytes::ClusterFeature;
-use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
+use leveret_topology::{Binding, Destination, Permission, QueueInfo, Refusal, Resource};
 
 use super::{ClientSession, Fault};
 use crate::QueueReports;
@@ -49,7 +49,7 @@ impl ClientSession {
         self.await_metadata()?;
         self.authorized(|client| {
             let (topology, vhost) = (client.base.topology(), &client.session.vhost);
-            let actor = Actor::new(&client.session.user, client.id);
+            let actor = client.actor(&[]);
             let exchange = Resource::exchange(vhost, name);
             topology.check_permission(&actor, exchange, Permission::Write)?;
             match topology.expect_exchange(vhost, name)?.internal {

@@ -40,8 +40,9 @@ impl ClientSession {
             self.replace_token(secret)?;
             self.adopt_login();
         }
-        let refused =
-            self.check_renewed(|client, topology| client.refused_consumers(topology, channels))?;
+        let refused = self.check_renewed(|client, topology| {
+            client.refused_consumers(topology, &client.actor(&[]), channels)
+        })?;
         Ok(self.report_refused_consumers(refused))
     }
 
@@ -66,7 +67,7 @@ impl ClientSession {
         }
         let checked = self.authorized(|client| {
             let topology = client.base.topology();
-            topology.check_vhost_access(&client.session.user, &client.session.vhost)?;
+            topology.check_vhost_access(&client.actor(&[]), &client.session.vhost)?;
             Ok(check(client, &topology))
         })?;
         self.has_renewed = false;
@@ -81,15 +82,15 @@ impl ClientSession {
     pub(super) fn refused_consumers<C: BorrowMut<SessionChannel>>(
         &self,
         topology: &Topology,
+        actor: &Actor<'_>,
         channels: &Channels<C>,
     ) -> Vec<(u16, Refusal)> {
-        let actor = Actor::new(&self.session.user, self.id);
         let refused = |channel: &SessionChannel| {
             // An external backend learns of every undecided queue in one run.
             let mut checked = Ok(());
             for name in channel.read_names() {
                 let queue = Resource::queue(&self.session.vhost, name);
-                checked = checked.and(topology.check_permission(&actor, queue, Permission::Read));
+                checked = checked.and(topology.check_permission(actor, queue, Permission::Read));
             }
             Some((channel.number(), checked.err()?))
         };
@@ -164,7 +165,7 @@ impl ClientSession {
             self.adopt_login();
         }
         let refused = self.check_renewed(|client, topology| {
-            let actor = Actor::new(&client.session.user, client.id);
+            let actor = client.actor(&[]);
             let refused = used.iter().filter(|(name, needed)| {
                 let queue = Resource::queue(&client.session.vhost, name);
                 topology.check_permission(&actor, queue, *needed).is_err()

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use leveret_topology::{
-    Actor, Budget, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, Routing,
-    check_exclusive_access,
+    Budget, Name, Permission, Publication, QueueInfo, Refusal, Routing, check_exclusive_access,
 };
 
-use crate::session::principal::Principal;
-use crate::{Attributes, Base, DuplicateChecks, Route};
+use super::ClientSession;
+use crate::{Attributes, DuplicateChecks, Route};
 
 /// Looks up a queue to consume from. It must exist, be readable by the user, and not be
 /// exclusive to another connection.
@@ -16,17 +15,14 @@ use crate::{Attributes, Base, DuplicateChecks, Route};
 /// # Errors
 /// Refuses with 403, 404 or 405, as RabbitMQ does.
 pub(crate) fn queue_to_consume(
-    base: &Base,
-    principal: &Principal,
-    connection: OwnerId,
+    client: &ClientSession,
     name: &Name,
 ) -> Result<Arc<QueueInfo>, Refusal> {
-    let topology = base.topology();
-    let actor = Actor::new(&principal.user, connection);
-    let resource = leveret_topology::Resource::queue(&principal.vhost, name);
-    topology.check_permission(&actor, resource, Permission::Read)?;
-    let queue = topology.expect_queue(&principal.vhost, name)?;
-    check_exclusive_access(queue, Some(connection))?;
+    let topology = client.base.topology();
+    let resource = leveret_topology::Resource::queue(&client.session.vhost, name);
+    topology.check_permission(&client.actor(&[]), resource, Permission::Read)?;
+    let queue = topology.expect_queue(&client.session.vhost, name)?;
+    check_exclusive_access(queue, Some(client.id))?;
     queue.check_consumable()?;
     Ok(queue.clone())
 }
@@ -37,8 +33,7 @@ pub(crate) fn queue_to_consume(
 /// # Errors
 /// Refuses with 403 or 404, as RabbitMQ does, and with 406 if the work exceeds `budget`.
 pub(crate) fn route(
-    base: &Base,
-    principal: &Principal,
+    client: &ClientSession,
     exchange: &[u8],
     routing_key: &[u8],
     extra_keys: &[&[u8]],
@@ -46,16 +41,9 @@ pub(crate) fn route(
     budget: &mut Budget,
 ) -> Result<(Route, Option<Arc<DuplicateChecks>>, bool), Refusal> {
     let exchange = String::from_utf8_lossy(exchange);
-    let variables: Vec<(&str, &str)> = principal
-        .client_id
-        .iter()
-        .map(|id| ("client_id", id.as_str()))
-        .collect();
-    let actor = Actor {
-        user: &principal.user,
-        connection: None,
-        variables: &variables,
-    };
+    let base = &client.base;
+    let variables = client.variables();
+    let actor = client.actor(&variables);
     let mut keys = Vec::with_capacity(1 + extra_keys.len());
     keys.push(routing_key);
     keys.extend_from_slice(extra_keys);
@@ -63,7 +51,7 @@ pub(crate) fn route(
         routing_keys: &keys,
         attributes,
     };
-    let vhost = principal.vhost.as_str();
+    let vhost = client.session.vhost.as_str();
     let mut routing = Routing::new(vhost, &exchange, publication);
     let mut unchecked = extra_keys;
     let mut checked = Ok(());

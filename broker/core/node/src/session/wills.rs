@@ -15,7 +15,8 @@ use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{
-    Actor, Command, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will,
+    Actor, Command, ExternalPermissions, Name, OwnerId, Resource, RetainedLimits, SessionChange,
+    Will,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -62,17 +63,18 @@ fn check_of(
     user: &Name,
     (vhost, client_id, _): WillId,
     will: &Will,
-) -> impl Fn() -> bool + Send + Sync + use<> {
+) -> impl Fn(Option<&dyn ExternalPermissions>) -> bool + Send + Sync + use<> {
     let (base, user) = (Arc::clone(base), user.clone());
     let (exchange, key) = (will.exchange.clone(), will.message.key.clone());
-    move || {
+    move |external: Option<&dyn ExternalPermissions>| {
         let actor = Actor {
             user: &user,
             connection: None,
             variables: &[("client_id", &client_id)],
+            external,
         };
         let (topology, exchange) = (base.topology(), Resource::exchange(&vhost, &exchange));
-        topology.check_vhost_access(&user, &vhost).is_ok()
+        topology.check_vhost_access(&actor, &vhost).is_ok()
             && (topology.check_routing_key(&actor, exchange, key.as_bytes())).is_ok()
     }
 }
@@ -174,7 +176,7 @@ impl ClientSession {
                 });
                 releases.insert(owner, release);
             }
-            (check, _) => propose(check.is_none_or(|check| check())),
+            (check, _) => propose(check.is_none_or(|check| check(None))),
         }
     }
 }
@@ -246,7 +248,7 @@ fn start(parts: &Arc<Sessions>, id: WillId, stored: Arc<Will>) -> Arc<OnceLock<V
 async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will) -> bool {
     let check = check_of(&parts.base, &author.user, id.clone(), will);
     let (backend, tags, peer) = match &author.permissions {
-        Permissions::Stored => return check(),
+        Permissions::Stored => return check(None),
         Permissions::Token { expires_ms } => {
             return expires_ms.is_none_or(|at_ms| crate::wall_ms() < at_ms);
         }
@@ -262,11 +264,12 @@ async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will)
         secret: None,
         peer,
         vhost: None,
+        client_id: Some(id.1.to_string()),
         is_remote: false,
     };
-    let (shared, client_id) = (Arc::clone(auth), Some(id.1.to_string()));
+    let shared = Arc::clone(auth);
     let asked = auth.spawn(async move {
-        match shared.resume_client(&backend, login, client_id, tags).await {
+        match shared.resume(&backend, login, tags).await {
             Some(identity) => identity.still_allows(check).await,
             None => true,
         }

@@ -2,7 +2,7 @@
 
 use leveret_protocol::ReplyCode;
 
-use super::external::{self, AccessRequest};
+use super::external::{self, AccessRequest, ExternalPermissions};
 use super::{HashingAlgorithm, PasswordHash, User};
 use crate::model::{ExchangeInfo, ExchangeType, OwnerId, Resource};
 use crate::refusal::Refusal;
@@ -22,15 +22,27 @@ pub struct Actor<'a> {
     /// Variables for topic permissions besides `username` and `vhost`, such as
     /// `client_id`.
     pub variables: &'a [(&'a str, &'a str)],
+    /// Decides every check in place of the stored permissions.
+    pub external: Option<&'a dyn ExternalPermissions>,
 }
 
 impl<'a> Actor<'a> {
-    /// Creates the actor of an AMQP 0-9-1 connection, without extra variables.
-    pub fn new(user: &'a str, connection: OwnerId) -> Actor<'a> {
+    /// An actor without a connection and without extra variables.
+    pub fn named(user: &'a str, external: Option<&'a dyn ExternalPermissions>) -> Actor<'a> {
         Actor {
             user,
-            connection: Some(connection),
+            connection: None,
             variables: &[],
+            external,
+        }
+    }
+
+    /// The actor of a connection whose user has stored permissions.
+    #[cfg(test)]
+    pub(crate) fn new(user: &'a str, connection: OwnerId) -> Actor<'a> {
+        Actor {
+            connection: Some(connection),
+            ..Actor::named(user, None)
         }
     }
 }
@@ -78,14 +90,15 @@ impl Topology {
     ///
     /// # Errors
     /// 530 NOT_ALLOWED, the reply to connection.open.
-    pub fn check_vhost_access(&self, user: &str, vhost: &str) -> Result<(), Refusal> {
+    pub fn check_vhost_access(&self, actor: &Actor<'_>, vhost: &str) -> Result<(), Refusal> {
         let entry = self
             .vhosts
             .get(vhost)
             .ok_or_else(|| Refusal::no_vhost(vhost))?;
-        if let Some(decided) = external::check(user, AccessRequest::Vhost(vhost)) {
+        if let Some(decided) = external::check(actor, AccessRequest::Vhost(vhost)) {
             return decided;
         }
+        let user = actor.user;
         let known = self.users.contains_key(user) && entry.permissions.contains_key(user);
         match known || user == INTERNAL_USER {
             true => Ok(()),
@@ -118,7 +131,7 @@ impl Topology {
             false => resource,
         };
         let request = AccessRequest::Resource(resource, permission);
-        if let Some(decided) = external::check(actor.user, request) {
+        if let Some(decided) = external::check(actor, request) {
             return decided;
         }
         let permissions = self
@@ -156,7 +169,7 @@ impl Topology {
             return Ok(());
         }
         let request = AccessRequest::Topic(exchange.resource(), permission, key);
-        if let Some(decided) = external::check(actor.user, request) {
+        if let Some(decided) = external::check(actor, request) {
             return decided;
         }
         let Some(vhost) = self.vhosts.get(&exchange.vhost) else {

@@ -1,16 +1,13 @@
 //! Lets an external backend decide one user's permissions in place of the stored ones.
 //!
 //! Every permission check consults this module, so a backend sees exactly the checks that a stored
-//! user meets. The backend is set for a scope on the calling thread, because [`super::Actor`] is
-//! built by literal outside this workspace and cannot gain a field. Applying a command checks no
-//! permission, so the state machine does not depend on it.
+//! user meets. Applying a command checks no permission, so the state machine does not depend on it.
 
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::fmt::Debug;
 
 use leveret_protocol::ReplyCode;
 
-use super::Permission;
+use super::{Actor, Permission};
 use crate::model::Resource;
 use crate::refusal::Refusal;
 
@@ -26,10 +23,7 @@ pub enum AccessRequest<'a> {
 }
 
 /// The permissions of one user that the broker does not store.
-pub trait ExternalPermissions {
-    /// The user's name.
-    fn user(&self) -> &str;
-
+pub trait ExternalPermissions: Debug + Sync {
     /// Decides a request. Must not block, because the caller holds the topology lock.
     ///
     /// # Errors
@@ -37,36 +31,9 @@ pub trait ExternalPermissions {
     fn check(&self, request: AccessRequest<'_>) -> Result<(), String>;
 }
 
-type Current = Option<Arc<dyn ExternalPermissions>>;
-
-thread_local! {
-    static CURRENT: RefCell<Current> = const { RefCell::new(None) };
-}
-
-/// Restores the thread's previous value on drop.
-struct Restore(Current);
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        CURRENT.set(self.0.take());
-    }
-}
-
-/// Runs `work`, in which `permissions` decides every check of its user.
-pub fn with_external_permissions<R>(
-    permissions: Arc<dyn ExternalPermissions>,
-    work: impl FnOnce() -> R,
-) -> R {
-    let _restore = Restore(CURRENT.replace(Some(permissions)));
-    work()
-}
-
-/// The external decision, or `None` if the stored permissions apply to `user`.
-pub(super) fn check(user: &str, request: AccessRequest<'_>) -> Option<Result<(), Refusal>> {
-    let decided = CURRENT.with_borrow(|current| {
-        let permissions = current.as_ref().filter(|granted| granted.user() == user)?;
-        Some(permissions.check(request))
-    })?;
+/// The external decision, or `None` if the stored permissions apply to `actor`.
+pub(super) fn check(actor: &Actor<'_>, request: AccessRequest<'_>) -> Option<Result<(), Refusal>> {
+    let decided = actor.external?.check(request);
     Some(decided.map_err(|detail| {
         let (code, subject) = match request {
             AccessRequest::Vhost(vhost) => (ReplyCode::NotAllowed, format!("vhost '{vhost}'")),
@@ -89,7 +56,48 @@ pub(super) fn check(user: &str, request: AccessRequest<'_>) -> Option<Result<(),
         };
         Refusal::new(
             code,
-            format!("{access} to {subject} refused for user '{user}'{detail}"),
+            format!(
+                "{access} to {subject} refused for user '{}'{detail}",
+                actor.user
+            ),
         )
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::State;
+
+    #[derive(Debug)]
+    struct Always(Result<(), String>);
+
+    impl ExternalPermissions for Always {
+        fn check(&self, _: AccessRequest<'_>) -> Result<(), String> {
+            self.0.clone()
+        }
+    }
+
+    #[test]
+    fn external_permissions_replace_the_stored_ones() {
+        let topology = State::new().topology;
+        let queue = Resource::queue("/", "q");
+        let allowed = Always(Ok(()));
+        let stranger = Actor::named("stranger", Some(&allowed));
+        assert!(topology.check_vhost_access(&stranger, "/").is_ok());
+        assert!(
+            topology
+                .check_permission(&stranger, queue, Permission::Read)
+                .is_ok()
+        );
+        let refused = Always(Err(": no".to_owned()));
+        let guest = Actor::named("guest", Some(&refused));
+        let refusal = topology.check_vhost_access(&guest, "/").unwrap_err();
+        assert!(refusal.text.ends_with("refused for user 'guest': no"));
+        assert!(
+            topology
+                .check_permission(&guest, queue, Permission::Read)
+                .is_err()
+        );
+    }
 }

@@ -7,7 +7,7 @@ mod permission;
 mod user;
 
 pub use checks::{Actor, INTERNAL_USER, Permission};
-pub use external::{AccessRequest, ExternalPermissions, with_external_permissions};
+pub use external::{AccessRequest, ExternalPermissions};
 pub use password::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 pub use permission::{TopicPermissions, UserPermissions};
 pub use user::{User, UserLimits};

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ImportOptions, ImportPlan};
-use crate::access::{HashingAlgorithm, PasswordHash};
+use crate::access::{Actor, HashingAlgorithm, PasswordHash};
 use crate::model::QueueType;
 use crate::testing::State;
 
@@ -114,7 +114,11 @@ fn a_user_may_carry_its_permissions_and_the_administrator_flag() {
     assert!(user.has_tag("administrator"));
     assert_eq!(user.password.algorithm(), HashingAlgorithm::Sha512);
     assert_eq!(user.limits.max_channels, Some(2));
-    assert!(topology.check_vhost_access("ann", "v").is_ok());
+    assert!(
+        topology
+            .check_vhost_access(&Actor::named("ann", None), "v")
+            .is_ok()
+    );
 }
 
 #[test]

@@ -281,7 +281,7 @@ impl Op {
                 check_exclusive_access(queue, actor.connection)?;
                 check_consume_arguments(queue, &self.arguments())
             }
-            "open" => topology.check_vhost_access(actor.user, &self.vhost),
+            "open" => topology.check_vhost_access(actor, &self.vhost),
             other => panic!("unknown operation {other}"),
         }
     }

@@ -47,7 +47,10 @@ fn refusals_of_permissions_durability_and_limits_have_their_causes() {
     );
     let read = topology.check_permission(&stranger, resource, Permission::Read);
     assert_eq!(cause(read), Some(MissingPermission));
-    assert_eq!(cause(topology.check_vhost_access("stranger", "/")), None);
+    assert_eq!(
+        cause(topology.check_vhost_access(&Actor::named("stranger", None), "/")),
+        None
+    );
 }
 
 #[test]

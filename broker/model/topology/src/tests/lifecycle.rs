@@ -332,7 +332,12 @@ fn vhost_deletion_removes_its_contents() {
     let mut state = State::new();
     let outcome = state.apply(Command::PutVhost(put_vhost("v")));
     assert_eq!(outcome.exchanges_created.len(), 7);
-    assert!(state.topology.check_vhost_access("guest", "v").is_ok());
+    assert!(
+        state
+            .topology
+            .check_vhost_access(&Actor::named("guest", None), "v")
+            .is_ok()
+    );
     assert!(
         state
             .apply(Command::PutVhost(put_vhost("v")))
@@ -572,7 +577,12 @@ fn user_deletion_removes_its_permissions() {
     assert!(may(&state, "b", Permission::Write) && !may(&state, "b", Permission::Read));
     let (user, vhost) = (Name::from("u"), Name::from("/"));
     state.apply(Command::ClearPermissions(ClearPermissions { user, vhost }));
-    assert!(state.topology.check_vhost_access("u", "/").is_err());
+    assert!(
+        state
+            .topology
+            .check_vhost_access(&Actor::named("u", None), "/")
+            .is_err()
+    );
     state.apply(set("^a"));
     let outcome = state.apply(Command::DeleteUser(DeleteUser {
         name: Name::from("u"),
@@ -580,7 +590,10 @@ fn user_deletion_removes_its_permissions() {
     assert_eq!(outcome.user_deleted.as_deref(), Some("u"));
     state.apply(put(true));
     assert!(
-        state.topology.check_vhost_access("u", "/").is_err(),
+        state
+            .topology
+            .check_vhost_access(&Actor::named("u", None), "/")
+            .is_err(),
         "a namesake has none of it"
     );
 }

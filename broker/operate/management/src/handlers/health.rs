@@ -5,7 +5,7 @@ use std::time::Duration;
 use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
-use leveret_topology::{Actor, Compatibility, Permission, Resource};
+use leveret_topology::{Compatibility, Permission, Resource};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
@@ -376,11 +376,7 @@ pub fn aliveness(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::missing());
     }
-    let actor = Actor {
-        user: &call.caller.name,
-        connection: None,
-        variables: &[],
-    };
+    let actor = call.caller.actor();
     let queue = Resource::queue(call.vhost(), QUEUE);
     // A refusal of a later step would leave the queue or the message behind.
     for (resource, permission) in [

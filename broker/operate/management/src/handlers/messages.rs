@@ -6,7 +6,7 @@ use leveret_protocol::method::{
     BasicAck, BasicGet, BasicNack, BasicPublish, BasicReject, ConfirmSelect, Method,
 };
 use leveret_protocol::{BasicProperties, ShortStr};
-use leveret_topology::{Actor, Permission, Resource};
+use leveret_topology::{Permission, Resource};
 use serde_json::{Value, json};
 
 use super::amqp::{refused_in_full, short};
@@ -245,11 +245,7 @@ pub fn peek(call: &Call) -> Result {
         }
         let queue = topology.queue(call.vhost(), call.param("queue"));
         let queue = queue.ok_or_else(|| Failure::not_found("queue_not_found"))?;
-        let actor = Actor {
-            user: &call.caller.name,
-            connection: None,
-            variables: &[],
-        };
+        let actor = call.caller.actor();
         let resource = Resource::queue(call.vhost(), &queue.name);
         topology
             .check_permission(&actor, resource, Permission::Read)

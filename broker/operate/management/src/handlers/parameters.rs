@@ -75,7 +75,7 @@ pub fn put(call: &Call) -> Result {
     };
     call.api
         .metadata
-        .check_parameter(&Command::SetParameter(set.clone()), &call.caller.name)?;
+        .check_parameter(&Command::SetParameter(set.clone()), &call.caller.actor())?;
     if !call.caller.is_admin() {
         super::link_users::confine(call, &mut set)?;
         if !exists {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_stats::{ConnectionReport, StreamEndpoint};
-use leveret_topology::{Actor, Permission, QueueInfo, QueueType, Resource};
+use leveret_topology::{Permission, QueueInfo, QueueType, Resource};
 use serde_json::{Map, Value, json};
 
 use super::connections;
@@ -106,19 +106,11 @@ pub(crate) fn consumers(call: &Call) -> Result {
     })
 }
 
-fn actor(call: &Call) -> Actor<'_> {
-    Actor {
-        user: &call.caller.name,
-        connection: None,
-        variables: &[],
-    }
-}
-
 /// Stored offsets and publisher sequences. As in RabbitMQ, a queue of another type gets 503.
 pub(crate) fn tracking(call: &Call) -> Result {
     let stream = find_queue(call)?;
     call.topology()
-        .check_permission(&actor(call), stream.resource(), Permission::Read)?;
+        .check_permission(&call.caller.actor(), stream.resource(), Permission::Read)?;
     let no_leader = || {
         Failure::new(
             503,
@@ -167,7 +159,7 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
     let (vhost, name) = (call.operations().vhost(call.vhost())?, call.param("name"));
     let exchange = Resource::exchange(call.vhost(), name);
     call.topology()
-        .check_permission(&actor(call), exchange, Permission::Configure)?;
+        .check_permission(&call.caller.actor(), exchange, Permission::Configure)?;
     let body = call.json()?;
     let streams = &call.api.streams;
     let limit = streams.partitions_max().ok_or_else(Failure::missing)?;
@@ -186,6 +178,6 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
         Some(_) => return Err(Failure::bad_request("arguments must be an object")),
     };
     let place = |order, declare: &mut _| streams.place_partition(name, order, declare);
-    vhost.add_super_stream(Some(&actor(call)), name, &keys, &arguments, &place)?;
+    vhost.add_super_stream(Some(&call.caller.actor()), name, &keys, &arguments, &place)?;
     Ok(Reply::Done)
 }

@@ -255,9 +255,7 @@ impl SessionChannel {
         let (index, queue) = match self.attaching.take() {
             Some(attaching) => attaching,
             None => {
-                let queue = client.authorized(|client| {
-                    queue_to_consume(&client.base, &client.session, client.id, name)
-                })?;
+                let queue = client.authorized(|client| queue_to_consume(client, name))?;
                 if is_automatic && let Some(fault) = automatic_acks::refusal(client, &queue) {
                     return Err(fault);
                 }
@@ -307,9 +305,7 @@ impl SessionChannel {
         }
         let Some(slot) = slot_of(attached?)? else {
             // Report 404 instead if the queue was deleted in the meantime.
-            client.authorized(|client| {
-                queue_to_consume(&client.base, &client.session, client.id, name)
-            })?;
+            client.authorized(|client| queue_to_consume(client, name))?;
             if inbox.is_some() {
                 return Err(Fault::precondition(
                     "the members of a consumer group must all name the same super stream, or none",

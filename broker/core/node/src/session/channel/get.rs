@@ -39,9 +39,7 @@ impl SessionChannel {
         // now.
         let queue = match &self.fetching {
             Some(queue) => Arc::clone(queue),
-            None => client.authorized(|client| {
-                queue_to_consume(&client.base, &client.session, client.id, name)
-            })?,
+            None => client.authorized(|client| queue_to_consume(client, name))?,
         };
         stream::refuse("basic.get", &queue)?;
         if no_ack

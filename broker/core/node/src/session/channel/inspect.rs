@@ -70,9 +70,7 @@ impl SessionChannel {
         name: &str,
         out: &mut dyn Encoder,
     ) -> Result<bool, Fault> {
-        let queue = client.authorized(|client| {
-            queue_to_consume(&client.base, &client.session, client.id, &name.into())
-        })?;
+        let queue = client.authorized(|client| queue_to_consume(client, &name.into()))?;
         client.parts.finder.check_version()?;
         let id = queue.id.0;
         let from = if self.peeked.0 == id {

@@ -655,8 +655,7 @@ impl ClientSession {
         let routed = self.authorized(|client| {
             let route = || {
                 crate::session::routing::route(
-                    &client.base,
-                    &client.session,
+                    client,
                     publish.exchange,
                     publish.routing_key,
                     extra_keys,

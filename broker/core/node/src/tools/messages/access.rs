@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use leveret_auth::Identity;
 use leveret_topology::{
-    Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology,
-    with_external_permissions,
+    Actor, ExternalPermissions, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology,
 };
 use serde::{Deserialize, Serialize};
 
@@ -198,25 +197,21 @@ impl Messages {
         vhost: &str,
         check: &dyn Fn(&Topology, &Actor<'_>) -> Result<()>,
     ) -> Result<()> {
+        let external = caller.external.as_deref();
+        let external = external.map(|user| user as &dyn ExternalPermissions);
+        let actor = Actor::named(&caller.name, external);
         let check = || {
             let topology = self.base.topology();
             topology
-                .check_vhost_access(&caller.name, vhost)
+                .check_vhost_access(&actor, vhost)
                 .map_err(|refusal| Refusal::access(refusal.text))?;
-            check(
-                &topology,
-                &Actor {
-                    user: &caller.name,
-                    connection: None,
-                    variables: &[],
-                },
-            )
+            check(&topology, &actor)
         };
         let Some(user) = &caller.external else {
             return check();
         };
         loop {
-            let result = with_external_permissions(user.clone(), check);
+            let result = check();
             let waiting = user
                 .identity
                 .get()

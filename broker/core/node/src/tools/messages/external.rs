@@ -112,6 +112,7 @@ impl ExternalUser {
             secret: None,
             peer,
             vhost: None,
+            client_id: None,
             is_remote: false,
         };
         let found = tools.rules.auth().and_then(|auth| {
@@ -132,10 +133,6 @@ impl ExternalUser {
 }
 
 impl ExternalPermissions for ExternalUser {
-    fn user(&self) -> &str {
-        &self.name
-    }
-
     fn check(&self, request: AccessRequest<'_>) -> std::result::Result<(), String> {
         match (self.identity.get(), &mut *self.saved.lock()) {
             (Some(identity), SavedLogin::Grants { requests, .. })
