@@ -160,16 +160,14 @@ impl Connection {
             return Ok(Connection::Stream(Box::new(stream)));
         }
         let given = server.tls.clone();
-        let mut options = TlsOptions {
+        let options = TlsOptions {
             ca_file: given.cacertfile,
             cert_file: given.certfile,
             key_file: given.keyfile,
+            key_password: given.files.password,
             verify: given.verify,
             server_name: None,
         };
-        if let Some(password) = given.files.password {
-            options.set_key_password(&password);
-        }
         let stream = tls::connect(stream, &server.host, &options).await;
         Ok(Connection::Stream(Box::new(
             stream.map_err(io::Error::other)?,

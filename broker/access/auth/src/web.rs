@@ -18,17 +18,15 @@ pub(crate) type Tls = Result<Connector, String>;
 /// Loads the TLS client that `options` describes. It verifies servers unless told otherwise.
 /// An error names `key`.
 pub fn load_tls(options: &ClientTls, key: &str) -> Tls {
-    let mut tls = TlsOptions {
+    let files = &options.files;
+    let tls = TlsOptions {
         ca_file: options.cacertfile.clone(),
         cert_file: options.certfile.clone(),
         key_file: options.keyfile.clone(),
+        key_password: files.password.clone(),
         verify: Some(options.verify.unwrap_or(true)),
         server_name: options.sni.clone().filter(|name| name != "none"),
     };
-    let files = &options.files;
-    if let Some(password) = &files.password {
-        tls.set_key_password(password);
-    }
     let check = CrlCheck::from_setting(files.crl_check.as_deref());
     Connector::with_revocation(&tls, check, files.crl_sources.clone())
         .inspect(Connector::watch)

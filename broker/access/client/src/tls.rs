@@ -33,9 +33,10 @@ pub struct TlsOptions {
     pub ca_file: Option<PathBuf>,
     /// `certfile`: the client certificate.
     pub cert_file: Option<PathBuf>,
-    /// `keyfile`: the client certificate's private key. After [`TlsOptions::set_key_password`] a
-    /// NUL byte and the password follow the path.
+    /// `keyfile`: the client certificate's private key.
     pub key_file: Option<PathBuf>,
+    /// `password`: the password of an encrypted key.
+    pub key_password: Option<String>,
     /// `verify`: `verify_peer` or `verify_none`. If it is absent, the server is verified.
     pub verify: Option<bool>,
     /// `server_name_indication`: the name to request and verify instead of the host. `disable`
@@ -49,23 +50,6 @@ impl TlsOptions {
         self.verify.is_none() && self.ca_file.is_none()
     }
 
-    /// Sets the password of an encrypted key; call it after setting `key_file`. The password is
-    /// kept in that field, because other programs build this struct and it cannot gain one.
-    pub fn set_key_password(&mut self, password: &str) {
-        let path = self.key().0.unwrap_or(Path::new("")).display();
-        self.key_file = Some(format!("{path}\0{password}").into());
-    }
-
-    /// The key's file and its password.
-    fn key(&self) -> (Option<&Path>, Option<&str>) {
-        let field = self.key_file.as_deref();
-        match field.and_then(|it| it.to_str()?.split_once('\0')) {
-            Some(("", password)) => (None, Some(password)),
-            Some((path, password)) => (Some(Path::new(path)), Some(password)),
-            None => (field, None),
-        }
-    }
-
     fn files(&self) -> Result<Files, String> {
         let mut files = Files::default();
         if verifies(self) {
@@ -73,10 +57,9 @@ impl TlsOptions {
             let ca = ca.ok_or_else(|| format!("the system has no CA certificates. {REMEDY}"))?;
             files.ca = Some(ca.to_owned());
         }
-        let (key, password) = self.key();
         files.certificate.clone_from(&self.cert_file);
-        files.key = key.map(Path::to_owned);
-        files.password = password.map(str::to_owned);
+        files.key.clone_from(&self.key_file);
+        files.password.clone_from(&self.key_password);
         files.complete_chain_from(self.ca_file.as_deref());
         Ok(files)
     }
@@ -88,10 +71,10 @@ impl fmt::Debug for TlsOptions {
         f.debug_struct("TlsOptions")
             .field("ca_file", &self.ca_file)
             .field("cert_file", &self.cert_file)
-            .field("key_file", &self.key().0)
+            .field("key_file", &self.key_file)
             .field("verify", &self.verify)
             .field("server_name", &self.server_name)
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 

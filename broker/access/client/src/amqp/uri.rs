@@ -169,17 +169,10 @@ impl Uri {
             mechanisms: Vec::new(),
             shown: format!("{scheme}://{host_and_port}{path}{shown_query}"),
         };
-        let mut key_password = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let decode = |part| uri::decode_leniently(part).map_err(decode_error);
-            match decode(name)?.as_str() {
-                "password" => key_password = Some(decode(value)?),
-                name => uri.set(name, decode(value)?)?,
-            }
-        }
-        if let (Some(tls), Some(password)) = (&mut uri.tls, key_password) {
-            tls.set_key_password(&password);
+            uri.set(&decode(name)?, decode(value)?)?;
         }
         Ok(uri)
     }
@@ -218,6 +211,7 @@ impl Uri {
             "cacertfile" => tls.ca_file = Some(value.into()),
             "certfile" => tls.cert_file = Some(value.into()),
             "keyfile" => tls.key_file = Some(value.into()),
+            "password" => tls.key_password = Some(value),
             "server_name_indication" => tls.server_name = Some(value),
             "verify" => {
                 tls.verify = Some(match value.as_str() {
