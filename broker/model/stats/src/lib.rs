@@ -45,7 +45,7 @@ pub use details::{
 pub use federation::{LinkReport, LinkState};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;
-pub use logins::{Attempts, LoginReport, Logins};
+pub use logins::{LoginReport, Logins};
 pub use message_keys::KeyTotals;
 pub use protocol::ProtocolName;
 pub use reports::{

@@ -14,6 +14,8 @@ use crate::login_throttle::Guesses;
 
 /// Limit on the tracked pairs of address and user. A full table is cleared.
 const SOURCES_MAX: usize = 10_000;
+/// The protocols that a report lists first, even without an attempt.
+const ALWAYS_LISTED: [&str; 2] = ["amqp091", "http"];
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Counts {
@@ -48,90 +50,57 @@ pub struct LoginReport {
 /// A node's login counters and its login throttle.
 #[derive(Debug, Default)]
 pub struct Logins {
-    /// Attempts over AMQP.
-    pub amqp: Attempts,
-    /// Attempts over HTTP.
-    pub http: Attempts,
-    /// The throttle, shared by both protocols.
+    by_protocol: Mutex<BTreeMap<&'static str, Attempts>>,
+    /// The throttle, shared by all protocols.
     pub guesses: Guesses,
 }
 
 impl Logins {
-    fn both(&self) -> [(&'static str, &Attempts); 2] {
-        [("amqp091", &self.amqp), ("http", &self.http)]
-    }
-
     /// Reports the counts per protocol: as totals, or by address and user.
     pub fn report(&self, by_source: bool) -> Vec<LoginReport> {
+        let by_protocol = self.by_protocol.lock();
+        let others = by_protocol.keys().copied();
+        let others = others.filter(|protocol| !ALWAYS_LISTED.contains(protocol));
+        let none = Attempts::default();
         let mut all = Vec::new();
-        let others = self.amqp.others.lock();
-        let others = others.iter().map(|(protocol, counts)| (*protocol, counts));
-        for (protocol, attempts) in self.both().into_iter().chain(others) {
-            match by_source {
-                true => attempts.add_sources(protocol, &mut all),
-                false => all.push(attempts.all.lock().report(protocol, None)),
+        for protocol in ALWAYS_LISTED.into_iter().chain(others) {
+            let attempts = by_protocol.get(protocol).unwrap_or(&none);
+            if by_source {
+                for (from, counts) in &attempts.sources {
+                    all.push(counts.report(protocol, Some(from.clone())));
+                }
+            } else {
+                all.push(attempts.all.report(protocol, None));
             }
         }
         all
     }
 
-    /// Counts the login attempt of a messaging client.
-    pub fn tried(&self, protocol: crate::ProtocolName, from: IpAddr, user: &str, ok: bool) {
-        match protocol.family() {
-            "amqp091" => self.amqp.tried(from, user, ok),
-            other => {
-                let mut others = self.amqp.others.lock();
-                others.entry(other).or_default().tried(from, user, ok);
-            }
+    /// Counts a login attempt. `protocol` is a name of [`LoginReport::protocol`].
+    pub fn tried(&self, protocol: &'static str, from: IpAddr, user: &str, ok: bool) {
+        let key = (from, crate::login_throttle::truncate_user(user).to_owned());
+        let mut by_protocol = self.by_protocol.lock();
+        let Attempts { sources, all } = by_protocol.entry(protocol).or_default();
+        if sources.len() >= SOURCES_MAX && !sources.contains_key(&key) {
+            sources.clear();
+        }
+        for counts in [all, sources.entry(key).or_default()] {
+            counts.succeeded += u64::from(ok);
+            counts.failed += u64::from(!ok);
         }
     }
 
     /// Resets all counts. The throttle is not reset.
     pub fn reset(&self) {
-        for (_, attempts) in self.both() {
-            attempts.reset();
-        }
+        self.by_protocol.lock().clear();
     }
 }
 
 /// The login counters of one protocol.
 #[derive(Debug, Default)]
-pub struct Attempts {
-    sources: Mutex<FxHashMap<(IpAddr, String), Counts>>,
-    all: Mutex<Counts>,
-    /// The counters of further protocols, for which [`Logins`] cannot gain a field.
-    others: Mutex<BTreeMap<&'static str, Attempts>>,
-}
-
-impl Attempts {
-    /// Counts a login attempt.
-    pub fn tried(&self, from: IpAddr, user: &str, ok: bool) {
-        let count = |counts: &mut Counts| {
-            counts.succeeded += u64::from(ok);
-            counts.failed += u64::from(!ok);
-        };
-        count(&mut self.all.lock());
-        let mut sources = self.sources.lock();
-        let key = (from, crate::login_throttle::truncate_user(user).to_owned());
-        if sources.len() >= SOURCES_MAX && !sources.contains_key(&key) {
-            sources.clear();
-        }
-        count(sources.entry(key).or_default());
-    }
-
-    fn add_sources(&self, protocol: &str, to: &mut Vec<LoginReport>) {
-        let sources = self.sources.lock();
-        let one = |(from, counts): (&(IpAddr, String), &Counts)| {
-            counts.report(protocol, Some(from.clone()))
-        };
-        to.extend(sources.iter().map(one));
-    }
-
-    fn reset(&self) {
-        *self.all.lock() = Counts::default();
-        self.sources.lock().clear();
-        self.others.lock().clear();
-    }
+struct Attempts {
+    sources: FxHashMap<(IpAddr, String), Counts>,
+    all: Counts,
 }
 
 #[cfg(test)]
@@ -142,9 +111,9 @@ mod tests {
     fn logins_are_counted_by_protocol_and_source_until_reset() {
         let logins = Logins::default();
         let here = IpAddr::from([127, 0, 0, 1]);
-        logins.amqp.tried(here, "a", true);
-        logins.http.tried(here, "a", false);
-        logins.http.tried(here, "b", false);
+        logins.tried("amqp091", here, "a", true);
+        logins.tried("http", here, "a", false);
+        logins.tried("http", here, "b", false);
         let all = logins.report(false);
         let numbers = all.iter().map(|l| (&*l.protocol, l.succeeded, l.failed));
         assert!(numbers.eq([("amqp091", 1, 0), ("http", 0, 2)]));
@@ -156,11 +125,11 @@ mod tests {
 
     #[test]
     fn table_of_sources_is_bounded() {
-        let attempts = Attempts::default();
+        let logins = Logins::default();
         let here = IpAddr::from([127, 0, 0, 1]);
         for n in 0..SOURCES_MAX + 10 {
-            attempts.tried(here, &n.to_string(), false);
+            logins.tried("http", here, &n.to_string(), false);
         }
-        assert!(attempts.sources.lock().len() <= SOURCES_MAX);
+        assert!(logins.report(true).len() <= SOURCES_MAX);
     }
 }

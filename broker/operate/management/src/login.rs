@@ -205,8 +205,8 @@ pub fn admit(
         }
         Ok(caller) => Ok(caller),
     };
-    let attempts = &api.security.logins().http;
-    attempts.tried(from, &name, caller.is_ok());
+    let logins = api.security.logins();
+    logins.tried("http", from, &name, caller.is_ok());
     caller
 }
 

@@ -238,7 +238,7 @@ impl ClientSession {
             self.note_outcome(RefusedStep::Login, (peer.peer.ip(), &user, ""), error);
             self.base
                 .logins()
-                .tried(protocol, peer.peer.ip(), &user, error.is_none());
+                .tried(protocol.family(), peer.peer.ip(), &user, error.is_none());
         }
         self.session.impersonator = outcome.map_err(|why| {
             tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
