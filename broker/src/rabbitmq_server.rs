@@ -15,9 +15,9 @@ use std::process::{Command, ExitCode, Stdio};
 use leveret_cluster::name::NodeAddress;
 use leveret_config::{Config, Consequence, Ignored, ListenAddr, ListenHost};
 
+use leveret_ctl::enabled_plugins::SWITCHED;
 pub use leveret_ctl::environment::Environment;
 use leveret_ctl::offline::BUILT_IN_PLUGINS;
-use leveret_ctl::switched_plugins;
 
 use crate::listeners::http::apply_plugin;
 use crate::listeners::plugin_list::PluginList;
@@ -189,7 +189,7 @@ fn settings(
         set("log.file", shown(log));
         has_log_file = true;
     }
-    for (plugin, key) in switched_plugins() {
+    for (plugin, key) in SWITCHED {
         if !is_given(key) && plugins.has(plugin) {
             set(key, "true".to_owned());
         }

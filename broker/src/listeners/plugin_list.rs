@@ -10,7 +10,6 @@ use leveret_config::{Config, Protocols, Service};
 use leveret_ctl::enabled_plugins::{self, implies};
 use leveret_ctl::environment::Environment;
 use leveret_ctl::protocol::Request;
-use leveret_ctl::switched_plugins;
 use parking_lot::Mutex;
 
 const MANAGEMENT: &str = "rabbitmq_management";
@@ -40,7 +39,7 @@ impl PluginList {
         let names = enabled_plugins::read(environment);
         let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;
         // A key such as `leveret.plugins.mqtt = false` takes precedence.
-        for (plugin, _) in switched_plugins() {
+        for (plugin, _) in enabled_plugins::SWITCHED {
             let is_switched_off = match Service::of_plugin(plugin) {
                 Some(protocol) => config.explicit.plugins.get(&protocol) == Some(&false),
                 None => config.explicit.event_exchange && !config.event_exchange.enabled,

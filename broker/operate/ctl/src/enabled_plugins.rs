@@ -8,17 +8,21 @@ use crate::args::Invocation;
 use crate::environment::Environment;
 use crate::offline::BUILT_IN_PLUGINS;
 use crate::protocol::{Failure, Request, exit};
-use crate::switched::{FURTHER, WEB_AMQP};
 use crate::transport::has_explicit_target;
 
 /// The built-in plugins that are off until they are enabled, each with the key that enables it.
-pub const SWITCHED: [(&str, &str); 5] = [
+pub const SWITCHED: [(&str, &str); 7] = [
     ("rabbitmq_event_exchange", "leveret.event_exchange"),
     ("rabbitmq_mqtt", "leveret.plugins.mqtt"),
     ("rabbitmq_stomp", "leveret.plugins.stomp"),
     ("rabbitmq_web_mqtt", "leveret.plugins.web_mqtt"),
     ("rabbitmq_web_stomp", "leveret.plugins.web_stomp"),
+    (WEB_AMQP, "leveret.plugins.web_amqp"),
+    ("rabbitmq_stream", "leveret.plugins.stream"),
 ];
+
+/// RabbitMQ's open-source releases lack this plugin, so `ALL` does not include it.
+const WEB_AMQP: &str = "rabbitmq_web_amqp";
 
 /// The variable whose comma-separated names, or `ALL`, replace those of the file.
 pub const VARIABLE: &str = "RABBITMQ_ENABLED_PLUGINS";
@@ -131,7 +135,6 @@ pub(crate) fn change_offline(
     };
     let named = SWITCHED
         .into_iter()
-        .chain(FURTHER)
         .filter(|(plugin, _)| request.args.iter().any(|name| name == plugin));
     let (plugins, keys): (Vec<_>, Vec<_>) = named.unzip();
     let (list, keys) = (plugins.join(", "), keys.join(" = true, "));

@@ -51,7 +51,6 @@ mod reply;
 mod report;
 mod stream_options;
 pub mod suggest;
-mod switched;
 pub mod table_cell;
 pub mod thresholds;
 mod timeouts;
@@ -75,11 +74,4 @@ pub use transport::{DATA_VARIABLE, local_cluster, short_socket_path};
 pub fn is_top_level_verb(name: &str) -> bool {
     crate::verbs::find(name).is_some()
         && crate::commands::describe(name).tools != [crate::Tool::Plugins]
-}
-
-/// The built-in plugins that are off until they are enabled, each with the key that enables it.
-pub fn switched_plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
-    crate::enabled_plugins::SWITCHED
-        .into_iter()
-        .chain(crate::switched::FURTHER)
 }

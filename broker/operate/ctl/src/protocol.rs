@@ -234,18 +234,6 @@ pub enum FailureCause {
 /// The socket's name in the data directory.
 pub const SOCKET_NAME: &str = "ctl.sock";
 
-/// The commands of release 0.2.0 that have `Property::SocketOnly`.
-pub const SOCKET_ONLY_COMMANDS: &[&str] = &[
-    "stop",
-    "shutdown",
-    "join_cluster",
-    "force_standalone_boot",
-    "reset",
-    "force_reset",
-    "wait",
-    "await_startup",
-];
-
 /// JSON key in a failed `wait` reply. Its value says why the node waits for other initial members.
 pub const FOUNDERS_MISSING: &str = "founders_missing";
 

@@ -117,7 +117,9 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
 }
 
 fn is_switched(name: &str) -> bool {
-    leveret_ctl::switched_plugins().any(|switched| enabled_plugins::implies(name, switched.0))
+    enabled_plugins::SWITCHED
+        .iter()
+        .any(|switched| enabled_plugins::implies(name, switched.0))
 }
 
 fn names_events(request: &Request) -> bool {

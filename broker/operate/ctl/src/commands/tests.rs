@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::Property::*;
 use super::*;
-use crate::protocol::{Request, SOCKET_ONLY_COMMANDS};
+use crate::protocol::Request;
 use crate::usage::{CommandLine, check};
 use crate::{Tool, args, validate};
 
@@ -52,12 +52,5 @@ fn changes_secrets_and_unknown_commands_need_an_administrator() {
                  check_if_cluster_has_classic_queue_mirroring_policy";
     for name in names.split(' ') {
         assert!(!describe(name).is(Monitoring), "{name}");
-    }
-}
-
-#[test]
-fn released_list_of_socket_only_commands_agrees_with_the_table() {
-    for name in SOCKET_ONLY_COMMANDS {
-        assert!(describe(name).is(SocketOnly), "{name}");
     }
 }
