@@ -1,10 +1,10 @@
 //! Finds the queues that need another group.
 
 use leveret_doctor::Facts;
-use leveret_topology::{MoveDestination, Moves, Topology};
+use leveret_topology::{MoveDestination, Topology};
 
 pub(super) fn gather(topology: &Topology, facts: &mut Facts) {
-    let wishes = &Moves::of(topology).wishes;
+    let wishes = &topology.moves().wishes;
     let nodes = topology.nodes().count();
     for queue in topology
         .queues()

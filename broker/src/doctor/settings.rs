@@ -53,7 +53,7 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], facts: &mut 
         let (name, limits) = (vhost.name(), vhost.limits());
         add_limit(Limited::VhostConnections, name, limits.max_connections);
         add_limit(Limited::VhostQueues, name, limits.max_queues);
-        let max_bytes = vhost.all_limits().max_bytes().map(u64::cast_signed);
+        let max_bytes = limits.max_bytes().map(u64::cast_signed);
         add_limit(Limited::VhostBytes, name, max_bytes);
         if leveret_node::backup::is_held(vhost) {
             facts.held_vhosts.push(name.to_string());

@@ -25,7 +25,7 @@ fn limits(
     };
     let (mut vhosts, mut streams) = (BTreeMap::new(), BTreeMap::new());
     for vhost in topology.vhosts() {
-        if let Some(max_bytes) = vhost.all_limits().max_bytes() {
+        if let Some(max_bytes) = vhost.limits().max_bytes() {
             let name = vhost.name();
             vhosts.insert(name.to_string(), limit(name, None, max_bytes));
         }

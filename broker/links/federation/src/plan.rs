@@ -158,7 +158,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use leveret_shovel::definition::AckMode;
-    use leveret_topology::{ImportOptions, plan_import};
+    use leveret_topology::{HashingAlgorithm, ImportOptions, ImportPlan};
     use serde_json::{Value, json};
 
     use super::*;
@@ -196,7 +196,9 @@ pub(crate) mod tests {
             user: None,
             salt: &mut Default::default,
         };
-        let steps = plan_import(definitions.to_string().as_bytes(), options).unwrap();
+        let file = definitions.to_string();
+        let imported = ImportPlan::new(file.as_bytes(), options, HashingAlgorithm::default());
+        let steps = imported.unwrap().steps;
         for (index, step) in (1..).zip(steps) {
             topology.apply(index, &step.command).unwrap();
         }

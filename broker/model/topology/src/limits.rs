@@ -13,7 +13,8 @@ use crate::term;
 
 const MAX_BYTES: &str = "max-bytes";
 
-/// The limits that a vhost also has in RabbitMQ. `None` or a negative number means no limit.
+/// The limits of a vhost. `None` or a negative number means no limit. They serialize as the value of
+/// the parameter `vhost-limits`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VhostLimits {
     /// The maximum number of open connections.
@@ -30,28 +31,14 @@ pub struct VhostLimits {
         skip_serializing_if = "Option::is_none"
     )]
     pub max_queues: Option<i64>,
+    #[serde(rename = "max-bytes", default, skip_serializing_if = "Option::is_none")]
+    max_bytes: Option<i64>,
 }
 
 impl VhostLimits {
     /// Whether there is no limit at all.
     pub fn is_empty(&self) -> bool {
         *self == VhostLimits::default()
-    }
-}
-
-/// All limits of a vhost. They serialize as the value of the parameter `vhost-limits`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct AllVhostLimits {
-    #[serde(flatten)]
-    pub(crate) counts: VhostLimits,
-    #[serde(rename = "max-bytes", default, skip_serializing_if = "Option::is_none")]
-    max_bytes: Option<i64>,
-}
-
-impl AllVhostLimits {
-    /// Whether there is no limit at all.
-    pub fn is_empty(&self) -> bool {
-        *self == AllVhostLimits::default()
     }
 
     /// The stored size of the vhost's messages above which its publishers are blocked.
@@ -60,12 +47,12 @@ impl AllVhostLimits {
     }
 
     /// Parses limits from a JSON object. Fails on an unknown key or a value that is not an integer.
-    pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<AllVhostLimits, String> {
-        let mut out = AllVhostLimits::default();
+    pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<VhostLimits, String> {
+        let mut out = VhostLimits::default();
         for (name, value) in limits {
             let slot = match name.as_str() {
-                "max-connections" => &mut out.counts.max_connections,
-                "max-queues" => &mut out.counts.max_queues,
+                "max-connections" => &mut out.max_connections,
+                "max-queues" => &mut out.max_queues,
                 MAX_BYTES => &mut out.max_bytes,
                 _ => {
                     let pair = format!(
@@ -210,11 +197,6 @@ impl Topology {
 }
 
 impl VHost {
-    /// Its limits, including `max-bytes`.
-    pub fn all_limits(&self) -> AllVhostLimits {
-        self.limits
-    }
-
     /// The number of exchanges, including the predeclared ones.
     pub fn exchange_count(&self) -> usize {
         self.exchanges.len()

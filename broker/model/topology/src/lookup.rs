@@ -148,9 +148,9 @@ impl VHost {
         self.protected_from_deletion
     }
 
-    /// Its limits on connections and queues.
+    /// Its limits.
     pub fn limits(&self) -> VhostLimits {
-        self.limits.counts
+        self.limits
     }
 
     /// Number of queues.

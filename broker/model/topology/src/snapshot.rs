@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::access::{TopicPermissions, User, UserPermissions};
-use crate::limits::AllVhostLimits;
+use crate::limits::VhostLimits;
 use crate::model::{
     Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Marks,
     Name, NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
@@ -71,7 +71,7 @@ struct VhostRecord {
     #[serde(default)]
     protected_from_deletion: bool,
     #[serde(default)]
-    limits: AllVhostLimits,
+    limits: VhostLimits,
     #[serde(default)]
     permissions: BTreeMap<Name, UserPermissions>,
     #[serde(default)]

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::incoming::Incoming;
-use crate::limits::AllVhostLimits;
+use crate::limits::VhostLimits;
 use crate::model::{
     Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode, Formed,
     Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
@@ -62,7 +62,7 @@ pub struct VHost {
     pub(crate) tracing: bool,
     pub(crate) call_view: bool,
     pub(crate) protected_from_deletion: bool,
-    pub(crate) limits: AllVhostLimits,
+    pub(crate) limits: VhostLimits,
     /// By user.
     pub(crate) permissions: BTreeMap<Name, UserPermissions>,
     /// By user and exchange.
@@ -129,7 +129,7 @@ impl VHost {
             tracing: false,
             call_view: false,
             protected_from_deletion: false,
-            limits: AllVhostLimits::default(),
+            limits: VhostLimits::default(),
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
             policies: PolicySet::default(),

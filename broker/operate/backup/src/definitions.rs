@@ -8,8 +8,8 @@ use std::sync::Arc;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
     Binding, ChangeBinding, ChangeTask, Command, DeclareExchange, DeclareQueue, Destination,
-    ExchangeInfo, Exported, Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, RestoreHold,
-    Topology, is_reserved_parameter, plan_import,
+    ExchangeInfo, Exported, Given, HashingAlgorithm, ImportOptions, ImportPlan, Name, PutVhost,
+    QueueInfo, Refusal, RestoreHold, Topology, is_reserved_parameter,
 };
 use serde_json::Value;
 
@@ -213,8 +213,13 @@ impl Definitions {
             // An export has only password hashes, so no salt is used.
             salt: &mut || [0; leveret_topology::SALT_SIZE],
         };
-        let steps = plan_import(json.to_string().as_bytes(), options).map_err(|e| e.to_string())?;
-        let mut commands: Vec<Command> = steps.into_iter().map(|step| step.command).collect();
+        let plan = ImportPlan::new(
+            json.to_string().as_bytes(),
+            options,
+            HashingAlgorithm::default(),
+        )
+        .map_err(|e| e.to_string())?;
+        let mut commands: Vec<Command> = plan.steps.into_iter().map(|step| step.command).collect();
         commands.extend(self.imports.map(|value| {
             let name = IMPORTS_PARAMETER.into();
             Command::SetGlobalParameter(leveret_topology::SetGlobalParameter { name, value })

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use leveret_config::{ApiRestrictions, HTTP_BODY_BYTES_MAX};
-use leveret_topology::{Command, ImportOptions, plan_import};
+use leveret_topology::{Command, HashingAlgorithm, ImportOptions, ImportPlan};
 
 use crate::reply::{Failure, Result};
 use crate::server::BODY_BYTES_MAX;
@@ -79,8 +79,9 @@ pub(crate) fn check_import(
         user: None,
         salt: &mut Default::default,
     };
-    let steps = plan_import(file, options).map_err(|e| Failure::bad_request(e.to_string()))?;
-    let mut commands = steps.iter().map(|step| &step.command);
+    let plan = ImportPlan::new(file, options, HashingAlgorithm::default())
+        .map_err(|e| Failure::bad_request(e.to_string()))?;
+    let mut commands = plan.steps.iter().map(|step| &step.command);
     let has_policy =
         commands.any(|command| matches!(command, Command::SetPolicy(set) if set.operator));
     refuse_if(has_policy, POLICIES_LOCKED)

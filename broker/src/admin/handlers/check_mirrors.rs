@@ -7,7 +7,6 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
 use leveret_node::{MirrorReport, Node};
-use leveret_topology::Moves;
 use serde_json::{Value, json};
 
 use super::checks::{queues_of, queues_where};
@@ -84,7 +83,7 @@ fn answer(node: &Node, request: &Request, report: &MirrorReport) -> Result {
     if !report.lacking.is_empty() {
         let (names, queues) =
             queues_where(node, request, &|queue| report.lacking.contains(&queue.id));
-        let is_moving = |id| Moves::of(&node.topology()).wishes.contains_key(id);
+        let is_moving = |id| node.topology().moves().wishes.contains_key(id);
         let (code, result, advice) = if report.lacking.iter().all(is_moving) {
             (
                 exit::TEMPORARY,

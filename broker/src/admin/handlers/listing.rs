@@ -209,11 +209,7 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
             .topology()
             .requested_replicas(queue)
             .map_or(json!(""), |r| r.to_json()),
-        "replica_move" => json!(
-            leveret_topology::Moves::of(&node.topology())
-                .status(queue.id)
-                .unwrap_or_default()
-        ),
+        "replica_move" => json!(node.topology().moves().status(queue.id).unwrap_or_default()),
         // Use the leader, not the stats: a queue that is being created briefly has no stats either.
         "state" => json!(match node.queue_reports().leader_of(queue) {
             Some(_) => "running",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{check_membership, grows_only_even};
 use leveret_node::{Node, PlannedMove, QueueMoves, name_queues};
-use leveret_topology::{MoveDestination, Moves, Pattern, QueueId, QueueInfo, ReplicaChoice};
+use leveret_topology::{MoveDestination, Pattern, QueueId, QueueInfo, ReplicaChoice};
 use serde_json::json;
 
 use super::operations::worded;
@@ -91,7 +91,7 @@ pub(super) fn naming_shrunk_queues(node: &Node, change: impl FnOnce() -> Result)
     let topology = node.topology();
     let shrinks = |(id, group): &(QueueId, u32)| {
         topology.queue_by_id(*id).is_some_and(|queue| {
-            (queue.group != *group || Moves::of(&topology).wishes.contains_key(id))
+            (queue.group != *group || topology.moves().wishes.contains_key(id))
                 && topology.replica_count(&topology.destination_of(queue))
                     < topology.replica_count(&MoveDestination::Group(*group))
         })
@@ -125,7 +125,7 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
     };
     let has_fewer = |queue: &QueueInfo| {
         let topology = node.topology();
-        let is_growing = Moves::of(&topology).wishes.contains_key(&queue.id)
+        let is_growing = topology.moves().wishes.contains_key(&queue.id)
             && match topology.destination_of(queue) {
                 MoveDestination::Everywhere => true,
                 MoveDestination::Class(class) => class.count > wanted,
@@ -148,7 +148,7 @@ pub fn grow_to_count(node: &Node, request: &Request) -> Result {
 pub fn apply_policies(node: &Node, request: &Request) -> Result {
     let differs = |queue: &QueueInfo| {
         let topology = node.topology();
-        topology.is_misplaced(queue) && !Moves::of(&topology).wishes.contains_key(&queue.id)
+        topology.is_misplaced(queue) && !topology.moves().wishes.contains_key(&queue.id)
     };
     choose(
         node,

@@ -94,16 +94,14 @@ pub fn clear_limits(node: &Node, request: &Request) -> Result {
 
 pub fn list_limits(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
-    let limits = |vhost: &VHost| json!(vhost.all_limits()).to_string();
+    let limits = |vhost: &VHost| json!(vhost.limits()).to_string();
     if request.flag("global") {
-        let limited = topology
-            .vhosts()
-            .filter(|vhost| !vhost.all_limits().is_empty());
+        let limited = topology.vhosts().filter(|vhost| !vhost.limits().is_empty());
         let limited = limited.map(|vhost| vec![json!(vhost.name()), json!(limits(vhost))]);
         return rows(&["vhost", "limits"], limited.collect());
     }
     let vhost = expect_vhost(&topology, request.vhost())?;
-    match vhost.all_limits().is_empty() {
+    match vhost.limits().is_empty() {
         true => rows(&["vhost", "limits"], Vec::new()),
         false => Ok(Output::Value(limits(vhost)).into()),
     }

@@ -10,8 +10,7 @@ use leveret_host::Age;
 use leveret_queue::QueueView;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, Moves, QueueId, QueueInfo, ReplicaChoice,
-    Topology,
+    Command, MOVE_QUEUES_MAX, MoveChange, MoveObstacle, QueueId, QueueInfo, ReplicaChoice, Topology,
 };
 
 use super::Admin;
@@ -95,7 +94,7 @@ impl QueueMoves<'_> {
         let mut moved_at = None;
         loop {
             let topology = base.topology();
-            let moves = Moves::of(&topology);
+            let moves = topology.moves();
             if moves.open.iter().any(|open| open.bytes > 0) {
                 moved_at = Some(leveret_host::now());
             }
@@ -199,7 +198,7 @@ impl QueueMoves<'_> {
         for (id, view) in &after {
             let topology = self.0.base.topology();
             if let Some(queue) = topology.queue_by_id(QueueId(*id))
-                && !Moves::of(&topology).wishes.contains_key(&queue.id)
+                && !topology.moves().wishes.contains_key(&queue.id)
             {
                 groups.entry(queue.group).or_default().push(view);
                 staying.insert(*id, Arc::clone(queue));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
-use leveret_topology::{Moves, QueueId};
+use leveret_topology::QueueId;
 
 use super::{Admin, GroupCheck, StopRisk, Verdict};
 
@@ -81,7 +81,7 @@ impl Admin {
                 let topology = self.base.topology();
                 let queues = slice.iter().filter_map(|id| topology.queue_by_id(*id));
                 for queue in queues.filter(|queue| topology.lacks_replicas(queue)) {
-                    is_moving |= Moves::of(&topology).wishes.contains_key(&queue.id);
+                    is_moving |= topology.moves().wishes.contains_key(&queue.id);
                     lacking.push(queue.id);
                 }
             }

@@ -181,7 +181,7 @@ impl GiveWay {
         for (name, all) in vhosts {
             let topology = self.base.topology();
             let vhost = topology.vhost(&name);
-            let max_bytes = vhost.and_then(|vhost| vhost.all_limits().max_bytes());
+            let max_bytes = vhost.and_then(|vhost| vhost.limits().max_bytes());
             drop(topology);
             let Some((max_bytes, used)) = max_bytes.zip(self.vhost_bytes.used(&name)) else {
                 continue;

@@ -1,6 +1,6 @@
 //! Gives the space of moved queues back promptly, because further moves may wait for it.
 
-use leveret_topology::{MoveObstacle, Moves};
+use leveret_topology::MoveObstacle;
 
 use crate::Base;
 
@@ -13,7 +13,7 @@ const RELEASED_SHARE: u64 = 4;
 /// starts during a round does not know what that round will write.
 pub(super) fn unreserved_bytes(base: &Base) -> u64 {
     let topology = base.topology();
-    let moves = Moves::of(&topology);
+    let moves = topology.moves();
     let mut obstacles = moves.wishes.values().map(|wish| &wish.obstacle);
     let may_start = obstacles.any(|obstacle| !matches!(obstacle, Some(MoveObstacle::NoRoom(_))));
     if may_start || !moves.open.is_empty() {
@@ -28,7 +28,7 @@ pub(super) fn unreserved_bytes(base: &Base) -> u64 {
 /// Watches the moves in the metadata.
 #[derive(Default)]
 pub(super) struct MoveWatch {
-    /// [`Moves::released_bytes`] when rounds were last asked for, and whether a move waited then.
+    /// `Moves::released_bytes` when rounds were last asked for, and whether a move waited then.
     settled: Option<(u64, bool)>,
     /// A move waits for space on some node, and on this node.
     is_waiting: bool,
@@ -39,7 +39,7 @@ impl MoveWatch {
     /// Returns the number of rounds that are due now.
     pub(super) fn poll(&mut self, base: &Base) -> u32 {
         let topology = base.topology();
-        let moves = Moves::of(&topology);
+        let moves = topology.moves();
         let mut full = moves
             .wishes
             .values()

@@ -5,7 +5,7 @@ use leveret_queue::SessionId;
 use leveret_replication::Tenants;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::Applied;
-use leveret_topology::{Moves, Refusal, Topology, Unfinished};
+use leveret_topology::{Refusal, Topology, Unfinished};
 
 use super::lost_groups::LostGroup;
 use super::slices::slice_objects;
@@ -100,7 +100,7 @@ impl MetadataLog {
             .is_some_and(|cluster| cluster.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
-        let revision = Moves::of(&topology).revision;
+        let revision = topology.moves().revision;
         let (mut result, rest) =
             match Unfinished::begin(&numbered.command, &mut topology, index, slice_objects()) {
                 Ok((outcome, rest)) => (Ok(outcome), rest),
@@ -108,7 +108,7 @@ impl MetadataLog {
             };
         let moving = self
             .cluster()
-            .filter(|_| Moves::of(&topology).revision != revision);
+            .filter(|_| topology.moves().revision != revision);
         let switches = moving.map(|cluster| {
             let changed = result.iter().flat_map(|outcome| &outcome.queues_changed);
             cluster

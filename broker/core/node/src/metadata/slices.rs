@@ -1,6 +1,6 @@
 //! Applies a command that visits many queues in slices, between which clients get the topology.
 
-use leveret_topology::{Command, Moves, Outcome, Unfinished};
+use leveret_topology::{Command, Outcome, Unfinished};
 use parking_lot::RwLockWriteGuard;
 
 use crate::{FollowUp, MetadataLog};
@@ -43,12 +43,12 @@ impl MetadataLog {
         follow_up: &mut FollowUp,
     ) -> Option<Outcome> {
         let mut topology = self.base.topology.write();
-        let revision = Moves::of(&topology).revision;
+        let revision = topology.moves().revision;
         let slice = rest.next_slice(&mut topology, slice_objects())?;
         // A policy can abort a move.
         let moving = self
             .cluster()
-            .filter(|_| Moves::of(&topology).revision != revision);
+            .filter(|_| topology.moves().revision != revision);
         let switches =
             moving.map(|cluster| cluster.groups.follow_moves(&topology, std::iter::empty()));
         self.set_version_after(command, &slice, &topology);

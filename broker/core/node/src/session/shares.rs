@@ -229,7 +229,7 @@ impl ClientSession {
         const ALLOWED_BYTES_MIN: u64 = 256 << 10;
         let topology = self.base.topology();
         if let Some(vhost) = topology.vhost(&self.session.vhost)
-            && let Some(max_bytes) = vhost.all_limits().max_bytes()
+            && let Some(max_bytes) = vhost.limits().max_bytes()
             && more > 0
             && vhost.stored().session_bytes() + more > max_bytes.max(ALLOWED_BYTES_MIN)
         {

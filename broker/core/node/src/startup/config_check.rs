@@ -6,7 +6,7 @@ use std::path::Path;
 
 use leveret_config::Config;
 use leveret_topology::{
-    Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
+    Command, HashingAlgorithm, ImportOptions, ImportPlan, Topology, definitions_text,
 };
 
 use crate::Rules;
@@ -48,7 +48,8 @@ fn check_definitions(path: &Path) -> Result<(), String> {
             user: None,
             salt: &mut Default::default,
         };
-        plan_import(&text, options).map_err(|e| format!("definitions {}: {e}", file.display()))?;
+        ImportPlan::new(&text, options, HashingAlgorithm::default())
+            .map_err(|e| format!("definitions {}: {e}", file.display()))?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::ImportStep;
 use crate::access::UserLimits;
 use crate::command::{Command, DeclareExchange, DeclareQueue, PutVhost};
-use crate::limits::AllVhostLimits;
+use crate::limits::VhostLimits;
 use crate::model::QueueType;
 use crate::ops::VHOST_LIMITS;
 use crate::refusal::Refusal;
@@ -55,7 +55,7 @@ impl ImportStep {
                 })
             }),
             Command::SetParameter(set) if set.component == VHOST_LIMITS => {
-                let limits = set.value.as_object().map(AllVhostLimits::from_json);
+                let limits = set.value.as_object().map(VhostLimits::from_json);
                 in_vhost(&set.vhost, &|vhost| limits == Some(Ok(vhost.limits)))
             }
             Command::SetParameter(set) => in_vhost(&set.vhost, &|vhost| {

@@ -320,8 +320,8 @@ fn parameters(vhost: &VHost) -> Vec<Value> {
         .collect();
     let kept = vhost.parameters();
     all.extend(kept.map(|(component, name, value)| parameter(component, name, value.clone())));
-    if !vhost.all_limits().is_empty() {
-        all.push(parameter(VHOST_LIMITS, "limits", json!(vhost.all_limits())));
+    if !vhost.limits().is_empty() {
+        all.push(parameter(VHOST_LIMITS, "limits", json!(vhost.limits())));
     }
     all
 }

@@ -121,25 +121,16 @@ pub struct DefinitionsError {
     pub reason: String,
 }
 
-/// Returns the commands that import a file, in order.
-///
-/// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
-/// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are skipped.
-///
-/// # Errors
-/// Names the first malformed object. A command may still be refused when it is applied.
-pub fn plan_import(
-    file: &[u8],
-    options: ImportOptions<'_>,
-) -> Result<Vec<ImportStep>, DefinitionsError> {
-    ImportPlan::new(file, options, HashingAlgorithm::default()).map(|plan| plan.steps)
-}
-
 impl ImportPlan {
-    /// Plans an import like [`plan_import`]. Clear-text passwords are hashed with `hashing`.
+    /// Plans the commands that import a file, in order. Clear-text passwords are hashed with
+    /// `hashing`.
+    ///
+    /// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
+    /// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are
+    /// skipped.
     ///
     /// # Errors
-    /// Names the first malformed object.
+    /// Names the first malformed object. A command may still be refused when it is applied.
     pub fn new(
         file: &[u8],
         options: ImportOptions<'_>,

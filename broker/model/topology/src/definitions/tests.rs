@@ -1,8 +1,8 @@
 use leveret_protocol::FieldValue;
 use serde_json::{Value, json};
 
-use super::{ImportOptions, ImportStep, RABBITMQ_VERSION, plan_import};
-use crate::access::{Actor, Permission};
+use super::{ImportOptions, ImportPlan, ImportStep, RABBITMQ_VERSION};
+use crate::access::{Actor, HashingAlgorithm, Permission};
 use crate::command::Command;
 use crate::model::{HaMode, Overflow, OwnerId, QueueType, Resource};
 use crate::state::Topology;
@@ -17,7 +17,8 @@ fn plan(file: &[u8], vhost: Option<&str>) -> Result<Vec<ImportStep>, String> {
         user: None,
         salt: &mut salt,
     };
-    plan_import(file, options).map_err(|error| error.to_string())
+    let plan = ImportPlan::new(file, options, HashingAlgorithm::default());
+    Ok(plan.map_err(|error| error.to_string())?.steps)
 }
 
 /// Imports as the server does.

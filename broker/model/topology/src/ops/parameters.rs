@@ -4,7 +4,7 @@ use leveret_protocol::ReplyCode;
 use serde_json::Value;
 
 use crate::command::{ClearGlobalParameter, ClearParameter, SetGlobalParameter, SetParameter};
-use crate::limits::AllVhostLimits;
+use crate::limits::VhostLimits;
 use crate::ops::vhosts::{no_such_vhost, parse_limits};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
@@ -30,7 +30,7 @@ impl Topology {
             vhost.limits = match &set.value {
                 Value::Object(limits) => parse_limits(limits)?,
                 // RabbitMQ exports an empty list after the last limit is cleared.
-                Value::Array(list) if list.is_empty() => AllVhostLimits::default(),
+                Value::Array(list) if list.is_empty() => VhostLimits::default(),
                 _ => return Err(validation_failed("limits not a list")),
             };
             return Ok(Outcome {
@@ -56,7 +56,7 @@ impl Topology {
             if vhost.limits.is_empty() {
                 return Err(no_such_parameter());
             }
-            vhost.limits = AllVhostLimits::default();
+            vhost.limits = VhostLimits::default();
             return Ok(Outcome {
                 access_changed: true,
                 ..changed()

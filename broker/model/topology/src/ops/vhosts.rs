@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::unfinished::{Unfinished, Work};
 use crate::access::UserPermissions;
 use crate::command::{DeleteVhost, PutVhost, SetVhostLimits};
-use crate::limits::AllVhostLimits;
+use crate::limits::VhostLimits;
 use crate::model::QueueType;
 use crate::ops::parameters::validation_failed;
 use crate::ops::policies::valid_policy;
@@ -121,8 +121,8 @@ impl Topology {
     }
 }
 
-pub(super) fn parse_limits(limits: &Map<String, Value>) -> Result<AllVhostLimits, Refusal> {
-    AllVhostLimits::from_json(limits).map_err(|error| validation_failed(&error))
+pub(super) fn parse_limits(limits: &Map<String, Value>) -> Result<VhostLimits, Refusal> {
+    VhostLimits::from_json(limits).map_err(|error| validation_failed(&error))
 }
 
 /// 404 for a missing vhost, in commands other than AMQP methods.

@@ -8,7 +8,6 @@ use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
 use leveret_node::{AdminRequest, GroupId, Node};
-use leveret_topology::Moves;
 
 use super::part::{Part, is_saved};
 use super::temporary;
@@ -89,7 +88,7 @@ impl Holder {
             let queues = holder.run(node, PartStep::Finish { vhost })?.queues;
             Ok((holder, queues))
         };
-        let (revision, begun) = (|| Moves::of(&node.topology()).revision, leveret_host::now());
+        let (revision, begun) = (|| node.topology().moves().revision, leveret_host::now());
         loop {
             let before = revision();
             let captured: Result<Vec<_>, _> = Holder::start_all(node, vhost, lease)

@@ -13,8 +13,8 @@ use crate::subjects::Metadata;
 fn vhost_item(call: &Call, vhost: &VHost) -> Value {
     let messages = &call.api.messages;
     let name = vhost.name();
-    let mut item = json!({"vhost": name, "value": vhost.all_limits()});
-    let limit = vhost.all_limits().max_bytes();
+    let mut item = json!({"vhost": name, "value": vhost.limits()});
+    let limit = vhost.limits().max_bytes();
     if let Some(bytes) = limit.and(messages.vhost_bytes(name)) {
         item["message_bytes"] = json!(bytes);
         item["stored_bytes"] = json!(messages.vhost_stored_bytes(name).unwrap_or(bytes));
@@ -32,7 +32,7 @@ pub fn list_of_vhosts(call: &Call) -> Result {
     let items = topology
         .vhosts()
         .filter(|vhost| one.is_none_or(|name| *vhost.name() == *name))
-        .filter(|vhost| !vhost.all_limits().is_empty() && call.caller.sees(&topology, vhost.name()))
+        .filter(|vhost| !vhost.limits().is_empty() && call.caller.sees(&topology, vhost.name()))
         .map(|vhost| vhost_item(call, vhost))
         .collect();
     drop(topology);

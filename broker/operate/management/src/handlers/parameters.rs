@@ -47,9 +47,7 @@ fn find(call: &Call) -> Result<Value> {
     let (component, name) = (call.param("component"), call.param("name"));
     let stored = vhost.parameter(component, name).cloned();
     let value = stored.or_else(|| match (component, name) {
-        (VHOST_LIMITS, "limits") if !vhost.all_limits().is_empty() => {
-            Some(json!(vhost.all_limits()))
-        }
+        (VHOST_LIMITS, "limits") if !vhost.limits().is_empty() => Some(json!(vhost.limits())),
         (OPERATOR_POLICY, _) => vhost.policy(name, true).map(policy_value),
         _ => None,
     });

@@ -98,7 +98,7 @@ fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, plac
     );
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
-    if let Some(status) = leveret_topology::Moves::of(&api.metadata.topology()).status(queue.id) {
+    if let Some(status) = api.metadata.topology().moves().status(queue.id) {
         set(out, "replica_move", status);
     }
     if let Some(requested) = api.metadata.topology().requested_replicas(queue) {

@@ -18,7 +18,7 @@ pub(crate) const OPERATOR_POLICY: &str = "operator_policy";
 
 /// The component, name and value of each parameter of a virtual host, including its limits.
 pub fn parameters_of(vhost: &VHost) -> impl Iterator<Item = (&str, &str, Value)> {
-    let limits = vhost.all_limits();
+    let limits = vhost.limits();
     let limits = (!limits.is_empty()).then(|| (VHOST_LIMITS, "limits", json!(limits)));
     let stored = vhost.parameters();
     stored

@@ -113,7 +113,7 @@ impl<B: Backend> VhostHandle<B> {
     }
 
     fn limits(&self) -> Result<Limits> {
-        self.read(|vhost| named_limits(vhost.all_limits()))
+        self.read(|vhost| named_limits(vhost.limits()))
     }
 
     /// Sets these limits, and removes the others.

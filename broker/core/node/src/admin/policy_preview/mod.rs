@@ -9,7 +9,7 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_topology::{Command, MoveDestination, Moves, Name, QueueInfo, Refusal, Topology};
+use leveret_topology::{Command, MoveDestination, Name, QueueInfo, Refusal, Topology};
 use serde::Serialize;
 
 use super::Admin;
@@ -88,7 +88,7 @@ pub struct PreviewTotals {
 type Earlier = (Arc<QueueInfo>, Option<MoveDestination>);
 
 fn pending_destination(topology: &Topology, queue: &QueueInfo) -> Option<MoveDestination> {
-    let is_moving = Moves::of(topology).wishes.contains_key(&queue.id);
+    let is_moving = topology.moves().wishes.contains_key(&queue.id);
     is_moving.then(|| topology.destination_of(queue))
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    Command, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, Name, QueueId,
-    QueueInfo, SHARING_QUEUES_MAX, Topology,
+    Command, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Name, QueueId, QueueInfo,
+    SHARING_QUEUES_MAX, Topology,
 };
 use litemap::LiteMap;
 
@@ -94,7 +94,7 @@ pub(super) fn predict(
 impl Rehearsal {
     fn run(&mut self, pending: &mut [Pending]) {
         // Running moves keep their reservations, but free their groups in time.
-        for open in Moves::of(&self.topology).open.clone() {
+        for open in self.topology.moves().open.clone() {
             self.apply(MoveChange::Abort(open.id, MoveObstacle::Interrupted));
         }
         let mut waits_for = None;
@@ -170,7 +170,7 @@ impl Rehearsal {
             plan: Some(plan),
         };
         self.apply(start);
-        let Some(open) = Moves::of(&self.topology).of_group(source).cloned() else {
+        let Some(open) = self.topology.moves().of_group(source).cloned() else {
             return false;
         };
         let target = Vec::from_iter(self.topology.holders_of(open.target));

@@ -217,7 +217,7 @@ fn delete_vhost(vhost: &VHost) -> Vec<Draft> {
     for (component, key, _) in vhost.parameters() {
         drafts.extend(parameter(Some(name), component, key, None));
     }
-    if !vhost.all_limits().is_empty() {
+    if !vhost.limits().is_empty() {
         drafts.extend(parameter(Some(name), "vhost-limits", "limits", None));
     }
     for policy in vhost.operator_policies() {

@@ -7,8 +7,8 @@ use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, QueueId,
-    QueueInfo, RestoreHold, SHARING_QUEUES_MAX, Topology,
+    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, MoveTarget, QueueId, QueueInfo,
+    RestoreHold, SHARING_QUEUES_MAX, Topology,
 };
 
 use super::QueueMover;
@@ -29,7 +29,7 @@ pub(super) enum Ending {
 
 /// The queues that are to move, unless a restore holds them.
 pub(super) fn wishing(topology: &Topology) -> impl Iterator<Item = &Arc<QueueInfo>> {
-    let ids = Moves::of(topology).wishes.keys();
+    let ids = topology.moves().wishes.keys();
     let queues = ids.filter_map(|id| topology.queue_by_id(*id));
     queues.filter(|queue| RestoreHold::of_queue(queue).is_none())
 }
@@ -78,7 +78,7 @@ impl Attempt<'_> {
         let mover = self.mover;
         let source = self.source;
         let base_groups = &mover.base_groups();
-        let revision = || Moves::of(&mover.base.topology()).revision;
+        let revision = || mover.base.topology().moves().revision;
         let decide = |bundles: Vec<Bundle>| {
             let (revision, space) = (revision(), &mover.space());
             let topology = &mover.base.topology();
@@ -192,7 +192,7 @@ impl Attempt<'_> {
     /// Records in the metadata why queues wait, unless they already say so.
     fn record(&self, blocked: &[(QueueId, MoveObstacle)]) {
         let topology = self.mover.base.topology();
-        let wishes = &Moves::of(&topology).wishes;
+        let wishes = &topology.moves().wishes;
         let changed = Vec::from_iter(blocked.iter().filter(|(id, obstacle)| {
             wishes
                 .get(id)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_replication::{Bundle, Outgoing, Step};
-use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
 
 use super::attempt::Ending;
 use super::pace::DutyCycle;
@@ -70,7 +70,10 @@ impl QueueMover {
         planned: Option<u64>,
     ) -> Option<Ending> {
         let is_accepted = self.commit(start);
-        let own = Moves::of(&self.base.topology())
+        let own = self
+            .base
+            .topology()
+            .moves()
             .open
             .iter()
             .find(|open| open.token == token)
@@ -111,7 +114,10 @@ impl QueueMover {
     ) -> Moved<T> {
         let begun = leveret_host::now();
         loop {
-            let is_open = Moves::of(&self.base.topology())
+            let is_open = self
+                .base
+                .topology()
+                .moves()
                 .open
                 .iter()
                 .any(|other| other.id == open.id);
@@ -423,7 +429,7 @@ impl<'a> Driver<'a> {
         }
         // A step travels to the target's leader and to its followers, which costs clients nothing.
         let worked = self.resumed_at.age().saturating_sub(2 * self.round_trip());
-        let open_moves = Moves::of(&self.mover.base.topology()).open.len();
+        let open_moves = self.mover.base.topology().moves().open.len();
         let rest = self.duty_cycle.rest(bytes, worked, open_moves);
         if !rest.is_zero() {
             leveret_host::thread::sleep(rest);

@@ -24,7 +24,7 @@ use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_host::Age;
 use leveret_replication::leader::DeadLetterPause;
-use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
+use leveret_topology::{Command, MoveChange, MoveObstacle, OpenMove};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 
@@ -99,7 +99,7 @@ impl QueueMover {
             let changed = self.base.topology.changed.notified();
             let (open, has_wishes) = {
                 let topology = self.base.topology();
-                let moves = Moves::of(&topology);
+                let moves = topology.moves();
                 (moves.open.clone(), !moves.wishes.is_empty())
             };
             let is_open = |id: u64| open.iter().any(|open| open.id == id);
@@ -115,7 +115,7 @@ impl QueueMover {
             self.pass_lost_moves().await;
             if has_wishes {
                 let index = self.base.topology.latest_command();
-                let latest = Some((index, Moves::of(&self.base.topology()).wishes.len()));
+                let latest = Some((index, self.base.topology().moves().wishes.len()));
                 if std::mem::replace(&mut listed_at, latest) != latest {
                     sources.clear();
                     sources.extend(wishing(&self.base.topology()).map(|queue| queue.group));
@@ -210,7 +210,7 @@ impl QueueMover {
     fn start_attempt(self: &Arc<Self>, source: GroupId) {
         let mirrored = self.groups.mirrored(source);
         if mirrored.is_none_or(|mirrored| mirrored.group.leader_term() == 0)
-            || Moves::of(&self.base.topology()).of_group(source).is_some()
+            || self.base.topology().moves().of_group(source).is_some()
             || self.groups.is_shutting_down()
         {
             return;

@@ -9,8 +9,8 @@ mod tests;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, Moves, QueueId,
-    QueueInfo, Topology,
+    MOVE_QUEUES_MAX, MoveDestination, MoveObstacle, MovePlan, MoveTarget, QueueId, QueueInfo,
+    Topology,
 };
 use litemap::LiteMap;
 
@@ -149,7 +149,7 @@ impl Planner<'_> {
             && let Ok(Some(target)) = self.target(bytes)
         {
             bundles.truncate(fitting);
-            let revision = Moves::of(self.topology).revision;
+            let revision = self.topology.moves().revision;
             let plan = MovePlan {
                 revision,
                 target,
@@ -167,7 +167,7 @@ impl Planner<'_> {
     pub(crate) fn target(&self, bytes: u64) -> Result<Option<MoveTarget>, MoveObstacle> {
         let topology = self.topology;
         let source = self.source;
-        let is_free = |group: &GroupId| Moves::of(topology).of_group(*group).is_none();
+        let is_free = |group: &GroupId| topology.moves().of_group(*group).is_none();
         let chosen = match self.destination {
             MoveDestination::Group(group) => Some(*group),
             MoveDestination::Everywhere | MoveDestination::Class(_) => None,

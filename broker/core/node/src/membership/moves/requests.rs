@@ -9,7 +9,7 @@ use leveret_host::Age;
 use leveret_queue::MoveMark;
 use leveret_replication::leader::DeadLetterPause;
 use leveret_replication::{Step, StepState};
-use leveret_topology::{Moves, SHARING_QUEUES_MAX};
+use leveret_topology::SHARING_QUEUES_MAX;
 
 use super::QueueMover;
 use crate::replicas::rpc::PeerRequest;
@@ -123,7 +123,7 @@ impl QueueMover {
         match request {
             Request::Stay(id) => {
                 let topology = self.base.topology();
-                let knows_move = Moves::of(&topology).open.iter().any(|open| open.id == *id);
+                let knows_move = topology.moves().open.iter().any(|open| open.id == *id);
                 let is_drained = topology.node(self.groups.id())?.maintenance;
                 (knows_move && !is_drained && !self.groups.is_shutting_down()).then_some(0)
             }

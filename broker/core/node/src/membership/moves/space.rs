@@ -7,7 +7,7 @@ use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_replication::Bundle;
-use leveret_topology::{Moves, QueueId, ReplicaState, SHARING_QUEUES_MAX};
+use leveret_topology::{QueueId, ReplicaState, SHARING_QUEUES_MAX};
 
 use super::QueueMover;
 use super::planner::Space;
@@ -51,7 +51,7 @@ impl QueueMover {
         let mut receivers = Vec::new();
         {
             let topology = self.base.topology();
-            for open in &Moves::of(&topology).open {
+            for open in &topology.moves().open {
                 let holders = topology.holders_of(open.target);
                 holders
                     .iter()
@@ -106,7 +106,7 @@ impl QueueMover {
     fn group_bytes(&self, group: GroupId) -> u64 {
         let (mut queues, incoming) = {
             let topology = self.base.topology();
-            let open = Moves::of(&topology).of_group(group);
+            let open = topology.moves().of_group(group);
             let incoming = open
                 .filter(|open| open.target == group)
                 .map_or(0, |open| open.bytes);

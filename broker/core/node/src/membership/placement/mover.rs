@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_config::PlacementSettings;
-use leveret_topology::{Moves, PlacementChange, Topology};
+use leveret_topology::{PlacementChange, Topology};
 use litemap::LiteMap;
 
 use super::planner::{Conditions, Move, Reason, next_fitting_move};
@@ -143,7 +143,7 @@ impl Placement {
         let group = due.group;
         let node = due.node;
         let topology = self.base.topology();
-        if topology.queue_count(group) == 0 && Moves::of(&topology).of_group(group).is_none() {
+        if topology.queue_count(group) == 0 && topology.moves().of_group(group).is_none() {
             return true;
         }
         drop(topology);

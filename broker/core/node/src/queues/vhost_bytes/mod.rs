@@ -141,7 +141,7 @@ impl VhostBytes {
 
     fn limited_vhosts(topology: &Topology) -> BTreeMap<Name, Limited> {
         let limited = topology.vhosts().filter_map(|vhost| {
-            let max_bytes = vhost.all_limits().max_bytes()?;
+            let max_bytes = vhost.limits().max_bytes()?;
             let stored = vhost.stored();
             let wills = stored
                 .sessions()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
-use leveret_topology::{Moves, NodeState, QueueInfo, Topology};
+use leveret_topology::{NodeState, QueueInfo, Topology};
 
 use super::Majorities;
 use super::view::{GroupView, Obstacle, Shortfall};
@@ -171,7 +171,10 @@ impl Majorities {
             None if is_placed(group.id) => "it has too few replicas".to_owned(),
             None => "there are too few nodes".to_owned(),
         };
-        let is_target = Moves::of(&self.base.topology())
+        let is_target = self
+            .base
+            .topology()
+            .moves()
             .of_group(group.id)
             .is_some_and(|open| open.target == group.id);
         let whole = match is_placed(group.id) {

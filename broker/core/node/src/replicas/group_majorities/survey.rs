@@ -12,7 +12,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_topology::{Moves, NodeInfo, NodeState, ReplicaState, Topology};
+use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ fn planned_view(topology: &Topology, id: GroupId, configs: &[BTreeSet<MemberId>]
         wanted: asked.min(topology.nodes().filter(|node| !must_go(node)).count()),
         is_unused: placed.is_some()
             && topology.queues_in(id) == 0
-            && Moves::of(topology).of_group(id).is_none(),
+            && topology.moves().of_group(id).is_none(),
         is_unreplicated: asked == 1,
         ..GroupView::default()
     }

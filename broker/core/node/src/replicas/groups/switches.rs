@@ -2,7 +2,7 @@
 
 use leveret_cluster::GroupId;
 use leveret_replication::{GroupMoves, MovedQueue, SwitchedSession};
-use leveret_topology::{Moves, QueueInfo, Topology};
+use leveret_topology::{QueueInfo, Topology};
 
 use crate::replicas::groups::Groups;
 
@@ -22,7 +22,7 @@ impl Groups {
         topology: &Topology,
         changed: impl Iterator<Item = &'a QueueInfo>,
     ) -> Switches<'_> {
-        let moves = Moves::of(topology);
+        let moves = topology.moves();
         let moved = Vec::from_iter(changed.filter_map(|before| {
             let target = topology.queue_by_id(before.id)?.group;
             (target != before.group).then_some(MovedQueue {

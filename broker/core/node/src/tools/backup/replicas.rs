@@ -16,7 +16,7 @@ use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::SegmentPin;
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_topology::{Moves, QueueId, QueueInfo, QueueType};
+use leveret_topology::{QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;
 
 use super::{BackupError, Capture, await_cluster};
@@ -131,7 +131,7 @@ impl Backup {
         claimed.map_err(|_| BackupError::Busy)?;
         let switches = ids
             .iter()
-            .map(|id| (*id, Moves::of(&self.base.topology()).switches(*id)))
+            .map(|id| (*id, self.base.topology().moves().switches(*id)))
             .collect();
         let claim = Claim {
             groups,
@@ -185,7 +185,7 @@ impl Backup {
         let topology = self.base.topology();
         match switches
             .iter()
-            .find(|(group, before)| Moves::of(&topology).switches(*group) != *before)
+            .find(|(group, before)| topology.moves().switches(*group) != *before)
         {
             Some((group, _)) => Err(BackupError::Moved(*group)),
             None => Ok(Capture { groups, pin }),

@@ -1,6 +1,6 @@
 //! A copy of the destination's definitions in memory, into which a dry run imports the source's.
 
-use leveret_topology::{Command, ImportOptions, Topology, plan_import};
+use leveret_topology::{Command, HashingAlgorithm, ImportOptions, ImportPlan, Topology};
 use serde_json::{Value, json};
 
 use crate::migrate::definitions::Definitions;
@@ -50,8 +50,12 @@ impl Trial {
             user,
             salt: &mut Default::default,
         };
-        let steps = match plan_import(file.to_string().as_bytes(), options) {
-            Ok(steps) => steps,
+        let steps = match ImportPlan::new(
+            file.to_string().as_bytes(),
+            options,
+            HashingAlgorithm::default(),
+        ) {
+            Ok(plan) => plan.steps,
             Err(error) => return vec![error.to_string()],
         };
         let mut refused = Vec::new();

@@ -117,12 +117,14 @@ pub struct Moves {
     choices: BTreeMap<QueueId, ReplicaChoice>,
 }
 
-impl Moves {
-    /// The moves in `topology`.
-    pub fn of(topology: &Topology) -> &Moves {
-        &topology.table.moves
+impl Topology {
+    /// The moves of queues between groups.
+    pub fn moves(&self) -> &Moves {
+        &self.table.moves
     }
+}
 
+impl Moves {
     pub(super) fn is_empty(&self) -> bool {
         *self == Moves::default()
     }

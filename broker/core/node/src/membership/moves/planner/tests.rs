@@ -77,7 +77,7 @@ impl Cluster {
     fn move_queue(&mut self, bytes: u64) -> (GroupId, Vec<u64>) {
         let queue = self.queue(256, 3, bytes);
         assert!(self.start(self.decide(&[queue])));
-        let open = Moves::of(&self.topology).open[0].clone();
+        let open = self.topology.moves().open[0].clone();
         let id = open.id;
         let cut = Vec::new();
         assert!(self.apply(Command::ChangeMoves(MoveChange::Switch { id, cut })));
@@ -134,7 +134,7 @@ fn two_planners_cannot_reserve_the_same_space() {
     let (accepted, outdated) = (cluster.decide(&first), cluster.decide(&second));
     assert!(cluster.start(accepted));
     assert!(!cluster.start(outdated));
-    assert_eq!(Moves::of(&cluster.topology).open[0].bytes, 60);
+    assert_eq!(cluster.topology.moves().open[0].bytes, 60);
     (1..=3).for_each(|node| cluster.space.reserve(node, 60));
     let decision = cluster.decide(&second);
     assert!(decision.start.is_none() && decision.blocked.is_empty());
