@@ -23,7 +23,7 @@ pub enum QuorumRules {
 impl QuorumRules {
     /// The rules of a queue. Classic queues and streams have `RabbitMq3`.
     pub fn of(queue: &QueueInfo) -> QuorumRules {
-        let marks = queue.arguments.marks();
+        let marks = queue.marks;
         match (marks.is_rabbitmq_4, marks.is_rabbitmq_43) {
             (false, _) => QuorumRules::RabbitMq3,
             (true, false) => QuorumRules::RabbitMq42,

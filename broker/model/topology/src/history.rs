@@ -9,7 +9,7 @@ use std::sync::Arc;
 use leveret_protocol::FieldValue;
 
 use crate::command::{DeclareExchange, DeclareQueue};
-use crate::model::{ExchangeInfo, Name, PluginType, QueueInfo};
+use crate::model::{ExchangeInfo, ExchangePlugin, Name, QueueInfo};
 use crate::refusal::Refusal;
 use crate::routing::MessageAttributes;
 use crate::setting;
@@ -49,14 +49,14 @@ pub(crate) fn keeps(message: &dyn MessageAttributes) -> bool {
 
 impl ExchangeInfo {
     pub(crate) fn history_queue(&self) -> Option<Name> {
-        let has_history = self.plugin_type() == Some(PluginType::RecentHistory);
+        let has_history = self.plugin() == Some(ExchangePlugin::RecentHistory);
         has_history.then(|| format!("{QUEUE_PREFIX}{}", self.name).into())
     }
 }
 
 impl DeclareExchange {
     pub(crate) fn history_queue(&self) -> Option<Name> {
-        let has_history = self.kind == PluginType::RecentHistory.as_str();
+        let has_history = self.kind == ExchangePlugin::RecentHistory.as_str();
         has_history.then(|| format!("{QUEUE_PREFIX}{}", self.name).into())
     }
 }

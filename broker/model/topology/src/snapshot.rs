@@ -343,7 +343,7 @@ impl VhostRecord {
 impl From<&ExchangeInfo> for ExchangeRecord {
     fn from(info: &ExchangeInfo) -> Self {
         ExchangeRecord {
-            plugin: info.arguments.plugin().copied(),
+            plugin: info.plugin,
             name: info.name.clone(),
             kind: info.kind,
             durable: info.durable,
@@ -367,10 +367,10 @@ impl QueueRecord {
             group: info.group,
             max_priority,
             rabbitmq_4: info.is_rabbitmq_4(),
-            rabbitmq_43: info.arguments.marks().is_rabbitmq_43,
-            strict_policies: info.arguments.marks().has_strict_policies,
+            rabbitmq_43: info.marks.is_rabbitmq_43,
+            strict_policies: info.marks.has_strict_policies,
             paused: info.is_paused(),
-            initial_replicas: info.arguments.marks().initial_replicas,
+            initial_replicas: info.marks.initial_replicas,
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }
@@ -448,7 +448,8 @@ impl ExchangeRecord {
             durable: self.durable,
             auto_delete: self.auto_delete,
             internal: self.internal,
-            arguments: self.arguments.with_plugin(self.plugin),
+            plugin: self.plugin,
+            arguments: self.arguments,
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,
@@ -470,13 +471,14 @@ impl QueueRecord {
             exclusive_owner: self.exclusive_owner,
             mirrored: false,
             group: self.group,
-            arguments: self.arguments.with_marks(Marks {
+            arguments: self.arguments,
+            marks: Marks {
                 is_rabbitmq_4: self.rabbitmq_4,
                 is_rabbitmq_43: self.rabbitmq_43,
                 is_paused: self.paused,
                 has_strict_policies: self.strict_policies,
                 initial_replicas: self.initial_replicas,
-            }),
+            },
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,

@@ -153,7 +153,7 @@ impl VHost {
 
     /// Adds an exchange, which must not exist yet.
     pub(crate) fn insert_exchange(&mut self, info: Arc<ExchangeInfo>, outcome: &mut Outcome) {
-        let matcher = Matcher::new(info.kind, &info.arguments);
+        let matcher = Matcher::new(&info);
         let entry = ExchangeEntry {
             info: info.clone(),
             matcher,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_topology::{ExchangeType, PluginType, setting, takes_queue_argument};
+use leveret_topology::{ExchangePlugin, ExchangeType, setting, takes_queue_argument};
 use serde_json::{Map, Value};
 
 use super::http::{Http, quote};
@@ -89,7 +89,8 @@ impl Definitions {
                 continue;
             }
             let kind = text(&exchange, "type");
-            if ExchangeType::from_name(kind).is_none() && PluginType::from_name(kind).is_none() {
+            if ExchangeType::from_name(kind).is_none() && ExchangePlugin::from_name(kind).is_none()
+            {
                 remarks.push(format!(
                     "exchange {}/{} is left out, with its bindings: there is no type {kind} here",
                     name.0, name.1

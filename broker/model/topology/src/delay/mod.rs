@@ -121,10 +121,18 @@ impl DeclareExchange {
 /// # Errors
 /// Refuses with the plugin's texts if `x-delayed-type` is missing or invalid.
 pub(crate) fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
+    use ExchangePlugin::{Deduplication, Delayed, FederationUpstream};
+    // The other plugin types are refused as unknown.
+    let is_forbidden = |name: &str| {
+        matches!(
+            ExchangePlugin::from_name(name),
+            Some(Delayed | Deduplication | FederationUpstream)
+        )
+    };
     match declare.arguments.text(TYPE_ARGUMENT) {
-        Some(name) if ExchangePlugin::from_name(name).is_some() => Err(Refusal::precondition(
-            format!("Invalid argument, '{name}' can't be used for '{TYPE_ARGUMENT}'"),
-        )),
+        Some(name) if is_forbidden(name) => Err(Refusal::precondition(format!(
+            "Invalid argument, '{name}' can't be used for '{TYPE_ARGUMENT}'"
+        ))),
         Some(name) => exchange_type(name),
         None => Err(Refusal::precondition(format!(
             "Invalid argument, '{TYPE_ARGUMENT}' must be an existing exchange type"

@@ -10,7 +10,6 @@ use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::name::Key;
-use super::plugin::PluginRecord;
 
 /// The arguments of a queue, exchange or binding.
 ///
@@ -20,35 +19,12 @@ use super::plugin::PluginRecord;
 /// with that one value. The JSON therefore has a fixed depth, however deeply a client nests its
 /// tables.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Arguments(FieldTable, Option<Box<Hidden>>);
-
-/// A property that the public fields of a record cannot express. It is not an argument, and not in
-/// the JSON.
-#[derive(Clone, PartialEq, Eq)]
-enum Hidden {
-    /// The plugin type of an exchange.
-    Plugin(PluginRecord),
-    /// The marks of a queue, of which at least one is set.
-    Queue(Marks),
-}
-
-/// The hidden properties of a queue.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Marks {
-    pub is_rabbitmq_4: bool,
-    /// Set only together with `is_rabbitmq_4`.
-    pub is_rabbitmq_43: bool,
-    pub is_paused: bool,
-    /// No policy applies that has a key which the queue's type lacks in RabbitMQ 4.
-    pub has_strict_policies: bool,
-    /// The `quorum_queue.initial_cluster_size` at the declare of a quorum queue.
-    pub initial_replicas: Option<u8>,
-}
+pub struct Arguments(FieldTable);
 
 impl Arguments {
     /// No arguments.
     pub const fn new() -> Arguments {
-        Arguments(FieldTable::new(), None)
+        Arguments(FieldTable::new())
     }
 
     /// The table.
@@ -78,41 +54,6 @@ impl Arguments {
         let kept = fields.filter(|(other, _)| other.as_bytes() != name.as_bytes());
         kept.cloned().collect()
     }
-
-    #[inline]
-    pub(crate) fn plugin(&self) -> Option<&PluginRecord> {
-        match self.1.as_deref()? {
-            Hidden::Plugin(plugin) => Some(plugin),
-            Hidden::Queue(_) => None,
-        }
-    }
-
-    pub(crate) fn marks(&self) -> Marks {
-        match self.1.as_deref() {
-            Some(Hidden::Queue(marks)) => *marks,
-            _ => Marks::default(),
-        }
-    }
-
-    pub(crate) fn is_rabbitmq_4(&self) -> bool {
-        self.marks().is_rabbitmq_4
-    }
-
-    pub(crate) fn is_paused(&self) -> bool {
-        self.marks().is_paused
-    }
-
-    pub(crate) fn with_marks(self, marks: Marks) -> Arguments {
-        let hidden = (marks != Marks::default()).then(|| Box::new(Hidden::Queue(marks)));
-        Arguments(self.0, hidden)
-    }
-
-    pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {
-        Arguments(
-            self.0,
-            plugin.map(|record| Box::new(Hidden::Plugin(record))),
-        )
-    }
 }
 
 impl Deref for Arguments {
@@ -124,7 +65,7 @@ impl Deref for Arguments {
 
 impl From<FieldTable> for Arguments {
     fn from(table: FieldTable) -> Self {
-        Arguments(table, None)
+        Arguments(table)
     }
 }
 
@@ -139,7 +80,7 @@ impl<const N: usize> From<[(&str, FieldValue); N]> for Arguments {
 
 impl FromIterator<(ShortStr, FieldValue)> for Arguments {
     fn from_iter<I: IntoIterator<Item = (ShortStr, FieldValue)>>(fields: I) -> Self {
-        Arguments(fields.into_iter().collect(), None)
+        Arguments(fields.into_iter().collect())
     }
 }
 
@@ -249,7 +190,7 @@ impl<'de> Deserialize<'de> for Arguments {
             let name = ShortStr::new(name.as_bytes()).map_err(serde::de::Error::custom)?;
             table.push((name, value.into_value().map_err(serde::de::Error::custom)?));
         }
-        Ok(Arguments(FieldTable::from(table), None))
+        Ok(Arguments(FieldTable::from(table)))
     }
 }
 

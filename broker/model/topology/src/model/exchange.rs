@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Arguments, Name, Resource};
+use super::{Arguments, Name, PluginRecord, Resource};
 
 /// The exchange types. Those after `Headers` are RabbitMQ extensions, which need no plugin in
 /// Leveret.
@@ -86,6 +86,8 @@ pub struct ExchangeInfo {
     pub name: Name,
     /// The type by which the exchange matches bindings.
     pub kind: ExchangeType,
+    /// The plugin type that it was declared with.
+    pub(crate) plugin: Option<PluginRecord>,
     /// Whether it survives a restart.
     pub durable: bool,
     /// Whether the exchange is deleted when its last binding is removed. One that never had a

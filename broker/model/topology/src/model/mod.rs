@@ -11,12 +11,12 @@ mod queue;
 mod settings;
 
 pub use arguments::Arguments;
-pub(crate) use arguments::Marks;
 pub use binding::{Binding, BindingId, Destination};
 pub use exchange::{ExchangeInfo, ExchangeType};
 pub use name::{Key, Name, OwnerId, QueueId, Resource, ResourceKind, strip_cr_lf};
 pub use node::{ForgottenNode, Formed, NodeInfo, NodeState};
+pub use plugin::ExchangePlugin;
 pub(crate) use plugin::PluginRecord;
-pub use plugin::{ExchangePlugin, PluginType};
+pub(crate) use queue::Marks;
 pub use queue::{QueueInfo, QueueType};
 pub use settings::{DeadLetterStrategy, EffectiveQueueSettings, HaMode, Overflow};

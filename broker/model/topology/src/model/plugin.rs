@@ -20,6 +20,12 @@ pub enum ExchangePlugin {
     /// A fanout that feeds a federation link.
     #[serde(rename = "x-federation-upstream")]
     FederationUpstream,
+    /// A fanout that gives its last messages to each new binding.
+    #[serde(rename = "x-recent-history")]
+    RecentHistory,
+    /// Routes by the selectors of RabbitMQ's JMS client.
+    #[serde(rename = "x-jms-topic")]
+    JmsTopic,
 }
 
 impl ExchangePlugin {
@@ -28,6 +34,8 @@ impl ExchangePlugin {
         ExchangePlugin::Delayed,
         ExchangePlugin::Deduplication,
         ExchangePlugin::FederationUpstream,
+        ExchangePlugin::RecentHistory,
+        ExchangePlugin::JmsTopic,
     ];
 
     /// The name on the wire.
@@ -36,6 +44,8 @@ impl ExchangePlugin {
             ExchangePlugin::Delayed => "x-delayed-message",
             ExchangePlugin::Deduplication => "x-message-deduplication",
             ExchangePlugin::FederationUpstream => "x-federation-upstream",
+            ExchangePlugin::RecentHistory => "x-recent-history",
+            ExchangePlugin::JmsTopic => "x-jms-topic",
         }
     }
 
@@ -46,47 +56,13 @@ impl ExchangePlugin {
             .copied()
             .find(|plugin| plugin.as_str() == name)
     }
-}
-
-/// Every plugin type. The released [`ExchangePlugin`] has only those of cluster version 5.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PluginType {
-    /// A fanout that gives its last messages to each new binding.
-    #[serde(rename = "x-recent-history")]
-    RecentHistory,
-    /// Routes by the selectors of RabbitMQ's JMS client.
-    #[serde(rename = "x-jms-topic")]
-    JmsTopic,
-    /// A type of cluster version 5.
-    #[serde(untagged)]
-    Released(ExchangePlugin),
-}
-
-impl PluginType {
-    /// The types that can be declared.
-    pub fn all() -> impl Iterator<Item = PluginType> {
-        let released = ExchangePlugin::ALL.iter().copied().map(Self::Released);
-        released.chain([Self::RecentHistory, Self::JmsTopic])
-    }
-
-    /// The name on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::RecentHistory => "x-recent-history",
-            Self::JmsTopic => "x-jms-topic",
-            Self::Released(plugin) => plugin.as_str(),
-        }
-    }
-
-    /// The type of this name, if there is one.
-    pub fn from_name(name: &str) -> Option<PluginType> {
-        Self::all().find(|plugin| plugin.as_str() == name)
-    }
 
     pub(crate) fn feature(self) -> ClusterFeature {
         match self {
             Self::RecentHistory | Self::JmsTopic => ClusterFeature::HistoryAndJmsExchanges,
-            Self::Released(_) => ClusterFeature::PluginExchanges,
+            Self::Delayed | Self::Deduplication | Self::FederationUpstream => {
+                ClusterFeature::PluginExchanges
+            }
         }
     }
 }
@@ -95,7 +71,7 @@ impl PluginType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PluginRecord {
     #[serde(rename = "type")]
-    pub(crate) plugin: PluginType,
+    pub(crate) plugin: ExchangePlugin,
     /// The index of the command that created the exchange.
     pub(crate) id: u64,
 }
@@ -104,26 +80,18 @@ impl ExchangeInfo {
     /// The plugin type that it was declared with, if any.
     #[inline]
     pub fn plugin(&self) -> Option<ExchangePlugin> {
-        match self.plugin_type()? {
-            PluginType::Released(plugin) => Some(plugin),
-            _ => None,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn plugin_type(&self) -> Option<PluginType> {
-        self.arguments.plugin().map(|record| record.plugin)
+        self.plugin.map(|record| record.plugin)
     }
 
     /// The identity of an exchange with a plugin type. No queue and no other exchange has it, except
     /// the delay queue or history queue of this exchange.
     pub fn plugin_id(&self) -> Option<u64> {
-        self.arguments.plugin().map(|record| record.id)
+        self.plugin.map(|record| record.id)
     }
 
     /// The type that it was declared with.
     pub fn type_name(&self) -> &'static str {
         let routing = ExchangeType::as_str(self.kind);
-        self.plugin_type().map_or(routing, PluginType::as_str)
+        self.plugin().map_or(routing, ExchangePlugin::as_str)
     }
 }

@@ -57,6 +57,19 @@ impl fmt::Display for QueueType {
     }
 }
 
+/// The properties of a queue that its proposer or an operator decides, and no argument shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Marks {
+    pub is_rabbitmq_4: bool,
+    /// Set only together with `is_rabbitmq_4`.
+    pub is_rabbitmq_43: bool,
+    pub is_paused: bool,
+    /// No policy applies that has a key which the queue's type lacks in RabbitMQ 4.
+    pub has_strict_policies: bool,
+    /// The `quorum_queue.initial_cluster_size` at the declare of a quorum queue.
+    pub initial_replicas: Option<u8>,
+}
+
 /// An immutable record of a queue. A change replaces it with a new record of the same id. Routing
 /// returns it in an `Arc`.
 #[derive(Debug, Clone, PartialEq)]
@@ -82,6 +95,7 @@ pub struct QueueInfo {
     pub group: u32,
     /// The declared arguments.
     pub arguments: Arguments,
+    pub(crate) marks: Marks,
     /// The user who declared it.
     pub declared_by: Option<Name>,
     /// The policy that applies to it in full.
@@ -118,6 +132,7 @@ impl QueueInfo {
             kind: self.kind,
             is_durable: self.durable,
             arguments: &self.arguments,
+            marks: self.marks,
         }
     }
 

@@ -8,7 +8,7 @@ use leveret_protocol::FieldValue;
 use crate::access::{Actor, Permission};
 use crate::command::ChangeBinding;
 use crate::delay::check_not_of_exchange;
-use crate::model::{Arguments, Binding, Destination, ExchangeType, PluginType, Resource};
+use crate::model::{Arguments, Binding, Destination, ExchangePlugin, ExchangeType, Resource};
 use crate::ops::exchanges::check_not_default;
 use crate::ops::queues::check_exclusive_access;
 use crate::outcome::Outcome;
@@ -45,7 +45,7 @@ impl Topology {
             return Err(Refusal::not_found(bind.destination.resource(&vhost.name)));
         }
         check_binding_arguments(exchange.info.kind, bind)?;
-        if exchange.info.plugin_type() == Some(PluginType::JmsTopic) {
+        if exchange.info.plugin() == Some(ExchangePlugin::JmsTopic) {
             // A standalone node has no version in its metadata, and checks before it proposes.
             let may_be_long = self.nodes.is_empty() || ClusterFeature::LongSelectors.is_on(self);
             check_selector(&bind.arguments, may_be_long)?;
@@ -57,7 +57,7 @@ impl Topology {
     /// Whether a bind has a JMS selector that only cluster version 9 accepts.
     pub fn has_long_selector(&self, bind: &ChangeBinding) -> bool {
         let source = self.expect_exchange(&bind.vhost, &bind.source);
-        source.is_ok_and(|source| source.plugin_type() == Some(PluginType::JmsTopic))
+        source.is_ok_and(|source| source.plugin() == Some(ExchangePlugin::JmsTopic))
             && check_selector(&bind.arguments, false).is_err()
             && check_selector(&bind.arguments, true).is_ok()
     }

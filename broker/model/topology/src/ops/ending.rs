@@ -77,10 +77,7 @@ impl QueueInfo {
                 arguments.insert(name, i64::try_from(value).unwrap_or(i64::MAX));
             }
         }
-        arguments.with_marks(Marks {
-            is_paused: false,
-            ..self.arguments.marks()
-        })
+        arguments
     }
 }
 
@@ -157,6 +154,10 @@ impl VHost {
         let ownerless = self.with_policies(&QueueInfo {
             name: name.into(),
             arguments: queue.ownerless_arguments(version),
+            marks: Marks {
+                is_paused: false,
+                ..queue.marks
+            },
             ..QueueInfo::clone(&queue)
         });
         self.replace_queue(queue, ownerless, outcome);
@@ -185,8 +186,7 @@ impl VHost {
         };
         if before.is_ending() != is_ending {
             let mut after = QueueInfo::clone(&before);
-            let arguments = before.arguments.without(ARGUMENT);
-            after.arguments = arguments.with_marks(before.arguments.marks());
+            after.arguments = before.arguments.without(ARGUMENT);
             if is_ending {
                 after.arguments.insert(ARGUMENT, before.name.as_str());
             }

@@ -7,9 +7,7 @@ use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::command::{DeclareExchange, DeleteExchange};
-use crate::model::{
-    ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, PluginType, Resource,
-};
+use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, Resource};
 use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
@@ -51,7 +49,7 @@ impl Topology {
         actor: Option<&Actor<'_>>,
     ) -> Result<Option<&Arc<ExchangeInfo>>, Refusal> {
         let vhost = self.expect_vhost(&declare.vhost)?;
-        let plugin = PluginType::from_name(&declare.kind);
+        let plugin = ExchangePlugin::from_name(&declare.kind);
         if plugin.is_none() {
             exchange_type(&declare.kind)?;
         }
@@ -72,14 +70,14 @@ impl Topology {
         }
         self.check_alternate_exchange(declare, actor)?;
         check_hash_arguments(declare, routing_type(declare)?)?;
-        if plugin == Some(PluginType::Released(ExchangePlugin::Delayed)) {
+        if plugin == Some(ExchangePlugin::Delayed) {
             delay::check_name(resource)?;
         }
-        if plugin == Some(PluginType::RecentHistory) {
+        if plugin == Some(ExchangePlugin::RecentHistory) {
             crate::history::check_declare(declare)?;
         }
         crate::dedup::check_exchange(declare)?;
-        if plugin == Some(PluginType::Released(ExchangePlugin::FederationUpstream)) {
+        if plugin == Some(ExchangePlugin::FederationUpstream) {
             crate::HopLimit::check_arguments(&declare.arguments)?;
         }
         Ok(None)
@@ -122,10 +120,9 @@ impl Topology {
             let kind = routing_type(declare)?;
             let vhost = self.expect_vhost(&declare.vhost)?;
             let mut exchange = vhost.new_exchange(kind, declare);
-            if let Some(plugin) = PluginType::from_name(&declare.kind) {
-                let arguments = codec::arguments::of_plugin_exchange(declare, self);
-                let record = PluginRecord { plugin, id: index };
-                exchange.arguments = arguments.with_plugin(Some(record));
+            if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
+                exchange.arguments = codec::arguments::of_plugin_exchange(declare, self);
+                exchange.plugin = Some(PluginRecord { plugin, id: index });
             }
             if let Some(name) = exchange.own_queue() {
                 outcome = self.create_own_queue(index, &name, declare)?;
@@ -190,11 +187,12 @@ impl VHost {
             vhost: self.name.clone(),
             name: declare.name.clone(),
             kind,
+            plugin: None,
             durable: declare.durable,
             auto_delete: declare.auto_delete,
             internal: declare.internal,
             alternate_exchange: policies.alternate_exchange(&declare.arguments),
-            arguments: declare.arguments.clone().with_plugin(None),
+            arguments: declare.arguments.clone(),
             declared_by: declare.user.clone(),
             policy,
             operator_policy,
@@ -224,9 +222,9 @@ impl VHost {
 
 /// How a declared exchange matches its bindings.
 fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
-    match PluginType::from_name(&declare.kind) {
+    match ExchangePlugin::from_name(&declare.kind) {
         None => exchange_type(&declare.kind),
-        Some(PluginType::Released(ExchangePlugin::Delayed)) => delay::routing_type(declare),
+        Some(ExchangePlugin::Delayed) => delay::routing_type(declare),
         Some(_) => Ok(ExchangeType::Fanout),
     }
 }

@@ -1,6 +1,6 @@
 //! Pauses and resumes a queue's deliveries. The queue's record gets a mark.
 
-use crate::model::{Marks, QueueId, QueueInfo};
+use crate::model::{QueueId, QueueInfo};
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
@@ -9,7 +9,7 @@ use crate::state::Topology;
 impl QueueInfo {
     /// Whether an operator has paused the queue's deliveries.
     pub fn is_paused(&self) -> bool {
-        self.arguments.is_paused()
+        self.marks.is_paused
     }
 }
 
@@ -23,10 +23,7 @@ impl Topology {
         let queue = self.queue_by_id(id).cloned();
         if let Some(before) = queue.filter(|queue| queue.is_paused() != is_paused) {
             let mut after = QueueInfo::clone(&before);
-            after.arguments = after.arguments.with_marks(Marks {
-                is_paused,
-                ..before.arguments.marks()
-            });
+            after.marks.is_paused = is_paused;
             let vhost = self.vhosts.get_mut(&before.vhost);
             let vhost = vhost.ok_or_else(|| no_such_vhost(&before.vhost))?;
             vhost.replace_queue(before, after, &mut outcome);

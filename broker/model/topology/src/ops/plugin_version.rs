@@ -4,7 +4,7 @@ use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use crate::command::Command;
-use crate::model::PluginType;
+use crate::model::ExchangePlugin;
 use crate::ops::parameters::validation_failed;
 use crate::refusal::Refusal;
 use crate::setting::{self, Setting};
@@ -38,7 +38,7 @@ impl Command {
         let needs = |needed| needs_version(needed, version);
         match self {
             Command::DeclareExchange(declare) => {
-                match PluginType::from_name(&declare.kind).map(PluginType::feature) {
+                match ExchangePlugin::from_name(&declare.kind).map(ExchangePlugin::feature) {
                     Some(needed) if !needed.is_in(version) => {
                         let text = format!(
                             "unknown exchange type '{}': it {}",

@@ -6,7 +6,7 @@ use leveret_bytes::ClusterFeature;
 
 use crate::command::{DeletePolicy, SetPolicy};
 use crate::dispatch;
-use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo, QueueType};
+use crate::model::{EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::plugin_version::needs_version;
 use crate::ops::queues::is_mirrored;
@@ -330,45 +330,36 @@ impl VHost {
         }
     }
 
-    /// The policies that apply in full to a queue with this name, type and arguments.
-    pub(crate) fn whole_policies(
-        &self,
-        name: &str,
-        kind: QueueType,
-        arguments: &Arguments,
-    ) -> Effective<'_> {
+    /// The policies that apply in full to a queue with this name and class.
+    pub(crate) fn whole_policies(&self, name: &str, class: QueueClass) -> Effective<'_> {
         Effective {
-            class: Some(QueueClass::of(kind, arguments)),
-            ..self.effective(name, |policy| {
-                policy.applies_to_queue(name, kind, arguments)
-            })
+            class: Some(class),
+            ..self.effective(name, |policy| policy.applies_to_queue(name, class))
         }
     }
 
     /// All policies of a queue.
     pub(crate) fn queue_policies(&self, queue: Declared<'_>) -> Effective<'_> {
-        let whole = self.whole_policies(queue.name, queue.kind, queue.arguments);
+        let whole = self.whole_policies(queue.name, queue.class());
         self.with_partial(whole, queue)
     }
 
     /// The policies that choose a queue's replicas. One with `ha-mode` counts even if the queue
     /// ignores its other keys.
-    pub(crate) fn replica_policies(
-        &self,
-        name: &str,
-        kind: QueueType,
-        arguments: &Arguments,
-    ) -> Effective<'_> {
-        let policies = self.effective(name, |policy| {
-            policy.applies_to_queue(name, kind, arguments)
-                || policy.definition.contains_key(setting::HA_MODE.key)
-                    && policy.matches_queue(name, kind)
-        });
-        let class = Some(QueueClass {
-            kind,
+    pub(crate) fn replica_policies(&self, name: &str, class: QueueClass) -> Effective<'_> {
+        let lenient = QueueClass {
             is_strict: false,
+            ..class
+        };
+        let policies = self.effective(name, |policy| {
+            policy.applies_to_queue(name, class)
+                || policy.definition.contains_key(setting::HA_MODE.key)
+                    && policy.applies_to_queue(name, lenient)
         });
-        Effective { class, ..policies }
+        Effective {
+            class: Some(lenient),
+            ..policies
+        }
     }
 
     /// The settings of a queue under `policies`.
@@ -378,11 +369,10 @@ impl VHost {
     pub(crate) fn queue_settings(
         &self,
         name: &Name,
-        kind: QueueType,
-        arguments: &Arguments,
+        queue: Declared<'_>,
         policies: Effective<'_>,
     ) -> EffectiveQueueSettings {
-        let mut settings = policies.queue_settings(kind, arguments);
+        let mut settings = policies.queue_settings(queue.kind, queue.arguments, queue.marks);
         if settings.expires_ms.is_some() && self.stored.has_queue(name) {
             settings.expires_ms = policies.number(setting::EXPIRES);
         }
@@ -393,7 +383,7 @@ impl VHost {
     fn queue_under(&self, queue: &QueueInfo, policies: Effective<'_>) -> QueueInfo {
         let (policy, operator_policy) = policies.names();
         let partial_policies = policies.partial_names();
-        let settings = self.queue_settings(&queue.name, queue.kind, &queue.arguments, policies);
+        let settings = self.queue_settings(&queue.name, queue.declared(), policies);
         QueueInfo {
             policy,
             operator_policy,
@@ -470,10 +460,8 @@ impl VHost {
         let queues = queues.iter().filter_map(|slot| self.queues.at(*slot));
         let queues = queues.filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
-            let matches = |policy: &Policy| {
-                policy.applies_to_queue(&before.name, before.kind, &before.arguments)
-            };
             let class = before.declared().class();
+            let matches = |policy: &Policy| policy.applies_to_queue(&before.name, class);
             let is_partial = |policy: &Policy| {
                 policy.has_unfit_key(class) && policy.covers_queue(&before.name, before.kind)
             };

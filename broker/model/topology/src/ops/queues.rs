@@ -113,14 +113,14 @@ impl Topology {
         };
         if outcome.queue.is_none() {
             let choices = take_queue_choices(&mut declare, self)?;
-            self.mark_choices(&mut declare, &choices);
+            let marks = choices.marks(self.expect_vhost(&declare.vhost)?.declared_type(&declare));
             let is_restored = choices.given.is_some();
             let given = choices.given.unwrap_or_default();
-            let class = self.class_of(&declare, &given);
+            let class = self.class_of(&declare, marks, &given);
             let kept = self.restored_group(&declare, class.as_ref().filter(|_| is_restored));
             let placed = kept.or_else(|| self.place_queue(index, &declare, class));
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
-            let mut queue = vhost.new_queue(QueueId(index), &declare);
+            let mut queue = vhost.new_queue(QueueId(index), &declare, marks);
             queue.keep_priority(given.max_priority);
             queue.group = placed.unwrap_or(queue.group);
             let queue = Arc::new(queue);
@@ -196,20 +196,25 @@ impl Topology {
 impl VHost {
     /// The settings that a restored queue would get from its arguments and the vhost's policies.
     pub fn declared_settings(&self, new: &NewQueue) -> EffectiveQueueSettings {
-        let kind = self.declared_type(new);
         let given = new.choices.given.as_ref();
-        let arguments = new.arguments.clone().with_marks(Marks {
+        let marks = Marks {
             has_strict_policies: new.choices.strict_policies
                 || given.is_some_and(|given| given.strict_policies),
             ..Marks::default()
-        });
-        let policies = self.queue_policies(Declared {
-            name: &new.name,
-            kind,
-            is_durable: new.durable && new.exclusive_owner.is_none(),
-            arguments: &arguments,
-        });
-        policies.queue_settings(kind, &arguments)
+        };
+        let queue = self.declared(new, marks);
+        let policies = self.queue_policies(queue);
+        policies.queue_settings(queue.kind, queue.arguments, marks)
+    }
+
+    fn declared<'q>(&self, declare: &'q DeclareQueue, marks: Marks) -> Declared<'q> {
+        Declared {
+            name: &declare.name,
+            kind: self.declared_type(declare),
+            is_durable: declare.durable && declare.exclusive_owner.is_none(),
+            arguments: &declare.arguments,
+            marks,
+        }
     }
 
     /// The declared queue type, or else the vhost's default. An unknown type counts as classic
@@ -244,17 +249,13 @@ impl VHost {
         arguments
     }
 
-    fn new_queue(&mut self, id: QueueId, declare: &DeclareQueue) -> QueueInfo {
-        let kind = self.declared_type(declare);
-        let policies = self.queue_policies(Declared {
-            name: &declare.name,
-            kind,
-            is_durable: declare.durable && declare.exclusive_owner.is_none(),
-            arguments: &declare.arguments,
-        });
+    fn new_queue(&mut self, id: QueueId, declare: &DeclareQueue, marks: Marks) -> QueueInfo {
+        let declared = self.declared(declare, marks);
+        let kind = declared.kind;
+        let policies = self.queue_policies(declared);
         let partial_policies = policies.partial_names();
         let (policy, operator_policy) = policies.names();
-        let settings = self.queue_settings(&declare.name, kind, &declare.arguments, policies);
+        let settings = self.queue_settings(&declare.name, declared, policies);
         let queue = QueueInfo {
             id,
             vhost: self.name.clone(),
@@ -266,6 +267,7 @@ impl VHost {
             mirrored: is_mirrored(kind, &declare.arguments, &settings),
             group: 0,
             arguments: self.declared_arguments(declare),
+            marks,
             declared_by: declare.user.clone(),
             policy,
             operator_policy,

@@ -1,16 +1,13 @@
 //! Records at its declare that a queue behaves as in RabbitMQ 4.
 
-use std::borrow::Cow;
-
 use crate::command::{DeclareQueue, QueueChoices};
 use crate::model::{Marks, QueueInfo, QueueType};
 use crate::setting;
-use crate::state::Topology;
 
 impl QueueInfo {
     /// Whether this is a quorum queue with RabbitMQ 4's priorities, delivery limit and order.
     pub fn is_rabbitmq_4(&self) -> bool {
-        self.arguments.is_rabbitmq_4()
+        self.marks.is_rabbitmq_4
     }
 }
 
@@ -40,29 +37,18 @@ impl DeclareQueue {
     }
 }
 
-impl Topology {
-    /// Records the choices in the hidden part of the arguments, which the queue's record takes.
-    pub(super) fn mark_choices(&self, declare: &mut Cow<'_, DeclareQueue>, choices: &QueueChoices) {
-        if choices.rabbitmq_4.is_none()
-            && !choices.strict_policies
-            && choices.initial_replicas.is_none()
-        {
-            return;
-        }
-        let kind = self
-            .vhost(&declare.vhost)
-            .map(|vhost| vhost.declared_type(declare));
-        let is_rabbitmq_4 = choices.rabbitmq_4 == Some(true) && kind == Some(QueueType::Quorum);
-        let arguments = &mut declare.to_mut().arguments;
-        *arguments = std::mem::take(arguments).with_marks(Marks {
+impl QueueChoices {
+    /// The marks of a new queue of this type.
+    pub(super) fn marks(&self, kind: QueueType) -> Marks {
+        let is_quorum = kind == QueueType::Quorum;
+        let is_rabbitmq_4 = is_quorum && self.rabbitmq_4 == Some(true);
+        Marks {
             is_rabbitmq_4,
-            is_rabbitmq_43: is_rabbitmq_4 && choices.rabbitmq_43,
+            is_rabbitmq_43: is_rabbitmq_4 && self.rabbitmq_43,
             is_paused: false,
-            has_strict_policies: choices.strict_policies,
-            initial_replicas: choices
-                .initial_replicas
-                .filter(|_| kind == Some(QueueType::Quorum)),
-        });
+            has_strict_policies: self.strict_policies,
+            initial_replicas: self.initial_replicas.filter(|_| is_quorum),
+        }
     }
 }
 
@@ -86,7 +72,7 @@ mod tests {
             declare.choose_rabbitmq_4(true);
             declare.choose_strict_policies();
             let queue = State::new().apply(declare).queue.unwrap();
-            assert_eq!(queue.arguments.marks().has_strict_policies, expected);
+            assert_eq!(queue.marks.has_strict_policies, expected);
         }
     }
 

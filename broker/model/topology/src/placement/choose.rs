@@ -9,10 +9,11 @@ use leveret_bytes::ClusterFeature;
 
 use super::{
     InitialMember, MemberRules, PLACED_DURABLE, PLACED_TRANSIENT, PlacedGroup, PlacedReplica,
-    PlacementChange, ReplicaClass, ReplicaState,
+    PlacementChange, ReplicaClass, ReplicaRequest, ReplicaState,
 };
 use crate::command::DeclareQueue;
-use crate::model::{Arguments, NodeInfo};
+use crate::model::{Marks, NodeInfo};
+use crate::policy::QueueClass;
 use crate::state::Topology;
 
 /// The least number of groups that a class without named nodes grows to.
@@ -29,17 +30,31 @@ impl Topology {
 
     /// The class that a declared queue would have; `None` if it would be in a base group.
     pub fn declared_class(&self, declare: &DeclareQueue) -> Option<ReplicaClass> {
+        self.requested_class(declare, Marks::default())
+    }
+
+    /// The class that a declare asks for, once the choices of its proposer have given `marks`.
+    pub(super) fn requested_class(
+        &self,
+        declare: &DeclareQueue,
+        marks: Marks,
+    ) -> Option<ReplicaClass> {
         let vhost = self
             .vhost(&declare.vhost)
             .filter(|_| self.has_placement())?;
         let kind = vhost.declared_type(declare);
         if self.has_moves() {
-            let policies = vhost.replica_policies(&declare.name, kind, &declare.arguments);
-            return self.class_for(self.request_under(policies, &declare.arguments));
+            let policies = vhost.replica_policies(&declare.name, QueueClass::of(kind, marks));
+            return self.class_for(self.request_under(policies, &declare.arguments, marks));
         }
         // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
-        let policies = vhost.whole_policies(&declare.name, kind, &Arguments::new());
-        self.replica_class(&declare.arguments, policies.ha_mode().as_ref())
+        let policies = vhost.whole_policies(&declare.name, QueueClass::of(kind, Marks::default()));
+        let ha_mode = policies.ha_mode();
+        self.class_for(ReplicaRequest::of(
+            &declare.arguments,
+            marks,
+            ha_mode.as_ref(),
+        ))
     }
 
     /// The groups of a class and durability.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::{Arguments, HaMode, Name, QueueInfo};
+use crate::model::{Arguments, HaMode, Marks, Name, QueueInfo};
 use crate::setting;
 use crate::state::Topology;
 
@@ -57,7 +57,11 @@ impl ReplicaRequest {
     /// The request of a queue with these arguments and this `ha-mode`, if it has one.
     ///
     /// A size argument comes first, then the policy, then `x-ha-policy`, which RabbitMQ ignores.
-    pub(super) fn of(arguments: &Arguments, ha_mode: Option<&HaMode>) -> Option<ReplicaRequest> {
+    pub(super) fn of(
+        arguments: &Arguments,
+        marks: Marks,
+        ha_mode: Option<&HaMode>,
+    ) -> Option<ReplicaRequest> {
         let size = [
             setting::QUORUM_INITIAL_GROUP_SIZE.argument,
             setting::INITIAL_CLUSTER_SIZE.argument,
@@ -80,9 +84,7 @@ impl ReplicaRequest {
                 let names = names.filter_map(|name| name.as_text().map(Name::from));
                 Some(ReplicaRequest::Nodes(names.collect()))
             }
-            (None, _) => Some(ReplicaRequest::Count(
-                arguments.marks().initial_replicas?.into(),
-            )),
+            (None, _) => Some(ReplicaRequest::Count(marks.initial_replicas?.into())),
         }
     }
 
@@ -99,21 +101,13 @@ impl ReplicaRequest {
 impl QueueInfo {
     /// The replicas that the queue's arguments and `ha-mode` ask for now.
     pub fn requested_replicas(&self) -> Option<ReplicaRequest> {
-        ReplicaRequest::of(&self.arguments, self.settings.ha_mode.as_ref())
+        ReplicaRequest::of(&self.arguments, self.marks, self.settings.ha_mode.as_ref())
     }
 }
 
 impl Topology {
-    /// The class of a new queue with these arguments and this `ha-mode`; `None` means every node.
-    /// A queue that asks for nothing gets `cluster.default_replicas`.
-    pub fn replica_class(
-        &self,
-        arguments: &Arguments,
-        ha_mode: Option<&HaMode>,
-    ) -> Option<ReplicaClass> {
-        self.class_for(ReplicaRequest::of(arguments, ha_mode))
-    }
-
+    /// The class of a queue with this request; `None` means every node. A queue that asks for
+    /// nothing gets `cluster.default_replicas`.
     pub(super) fn class_for(&self, request: Option<ReplicaRequest>) -> Option<ReplicaClass> {
         match request {
             Some(ReplicaRequest::All) => None,

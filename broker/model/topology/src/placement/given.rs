@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReplicaClass;
 use crate::command::DeclareQueue;
-use crate::model::{NodeInfo, NodeState, QueueInfo};
+use crate::model::{Marks, NodeInfo, NodeState, QueueInfo};
 use crate::ops::nodes::unseen;
 use crate::state::Topology;
 
@@ -50,7 +50,7 @@ impl Topology {
     /// The settings, if any, that a restore needs besides a queue's arguments and policies. The
     /// replicas of a standalone node's queue are those that it asks for.
     pub fn given_to(&self, queue: &QueueInfo) -> Option<Given> {
-        let requested = |_| self.replica_class(&queue.arguments, queue.settings.ha_mode.as_ref());
+        let requested = |request| self.class_for(Some(request));
         let class = match self.nodes.is_empty() {
             true => queue.requested_replicas().map(requested),
             false => Some(self.placed_group(queue.group).map(|g| g.class.clone())),
@@ -59,17 +59,22 @@ impl Topology {
             replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
             max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
             rabbitmq_4: queue.is_rabbitmq_4(),
-            rabbitmq_43: queue.arguments.marks().is_rabbitmq_43,
-            strict_policies: queue.arguments.marks().has_strict_policies,
-            initial_replicas: queue.arguments.marks().initial_replicas,
+            rabbitmq_43: queue.marks.is_rabbitmq_43,
+            strict_policies: queue.marks.has_strict_policies,
+            initial_replicas: queue.marks.initial_replicas,
         };
         (given != Given::default()).then_some(given)
     }
 
     /// The class of a new queue; `None` if it is not to be placed.
-    pub(crate) fn class_of(&self, declare: &DeclareQueue, given: &Given) -> Option<ReplicaClass> {
+    pub(crate) fn class_of(
+        &self,
+        declare: &DeclareQueue,
+        marks: Marks,
+        given: &Given,
+    ) -> Option<ReplicaClass> {
         match &given.replicas {
-            None => self.declared_class(declare),
+            None => self.requested_class(declare, marks),
             // The constructors bound and sort what the file says.
             Some(Replicas::Class(class)) if self.has_placement() => {
                 let named = ReplicaClass::of_nodes(class.nodes.iter().cloned());
@@ -98,7 +103,7 @@ impl Topology {
         let mut queues: Vec<_> = self.queues().cloned().collect();
         queues.sort_unstable_by_key(|queue| queue.id);
         let placed = queues.iter().filter_map(|queue| {
-            let class = self.replica_class(&queue.arguments, queue.settings.ha_mode.as_ref())?;
+            let class = self.class_for(queue.requested_replicas())?;
             let group = self.choose_placed_group(index, class, queue.durable, queue.group)?;
             self.table.count_queue(group, 1);
             Some((queue.id.0, group))

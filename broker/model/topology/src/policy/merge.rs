@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use super::{Policy, QueueClass, parse_max_age};
 use crate::model::{
-    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow, QueueInfo,
-    QueueType,
+    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Marks, Name, Overflow,
+    QueueInfo, QueueType,
 };
 use crate::setting::{self, Operator, Setting};
 use crate::state::VHost;
@@ -89,11 +89,17 @@ impl<'a> Effective<'a> {
         self.get(row)?.as_str()
     }
 
-    /// The settings of a queue with this type and these arguments.
-    pub fn queue_settings(&self, kind: QueueType, arguments: &Arguments) -> EffectiveQueueSettings {
+    /// The settings of a queue with this type, these arguments and these marks.
+    pub fn queue_settings(
+        &self,
+        kind: QueueType,
+        arguments: &Arguments,
+        marks: Marks,
+    ) -> EffectiveQueueSettings {
         let queue = Queue {
             policies: self,
-            kind,
+            class: QueueClass::of(kind, marks),
+            is_rabbitmq_4: marks.is_rabbitmq_4,
             arguments,
         };
         EffectiveQueueSettings {
@@ -161,7 +167,8 @@ impl<'a> Effective<'a> {
 /// Reads the settings of one queue, each by its row's merge rule.
 struct Queue<'a> {
     policies: &'a Effective<'a>,
-    kind: QueueType,
+    class: QueueClass,
+    is_rabbitmq_4: bool,
     arguments: &'a Arguments,
 }
 
@@ -171,17 +178,12 @@ impl Queue<'_> {
     fn number(&self, row: &Setting) -> Option<u64> {
         let argument = self.arguments.get(row.argument);
         let argument = argument.and_then(|value| u64::try_from(value.as_integer()?).ok());
-        row.merge_in(
-            self.kind,
-            self.arguments,
-            argument,
-            self.policies.number(row),
-        )
+        row.merge_in(self.class, argument, self.policies.number(row))
     }
 
     fn has_default_delivery_limit(&self) -> bool {
         let row = setting::DELIVERY_LIMIT;
-        self.arguments.is_rabbitmq_4()
+        self.is_rabbitmq_4
             && !self.arguments.contains(row.argument)
             && self.policies.get(row).is_none()
     }
@@ -198,7 +200,7 @@ impl Queue<'_> {
     fn octets(&self, row: &Setting) -> Option<&[u8]> {
         let argument = self.arguments.get(row.argument).map(FieldValue::as_longstr);
         let policy = self.policies.text(row).map(|text| Some(text.as_bytes()));
-        row.merge_in(self.kind, self.arguments, argument, policy)?
+        row.merge_in(self.class, argument, policy)?
     }
 
     fn text(&self, row: &Setting) -> Option<&str> {
@@ -208,7 +210,7 @@ impl Queue<'_> {
     fn flag(&self, row: &Setting) -> bool {
         let argument = self.arguments.get(row.argument).map(FieldValue::as_bool);
         let policy = self.policies.get(row).map(Value::as_bool);
-        row.merge_in(self.kind, self.arguments, argument, policy) == Some(Some(true))
+        row.merge_in(self.class, argument, policy) == Some(Some(true))
     }
 }
 
@@ -321,7 +323,8 @@ mod tests {
                     operator: limit.as_ref(),
                     ..Effective::default()
                 };
-                let settings = effective.queue_settings(QueueType::Classic, &arguments);
+                let settings =
+                    effective.queue_settings(QueueType::Classic, &arguments, Marks::default());
                 let actual = match key {
                     "message-ttl" => settings.message_ttl_ms,
                     "max-length" => settings.max_length,
@@ -351,7 +354,8 @@ mod tests {
                 operator: Some(&limit),
                 ..Effective::default()
             };
-            let settings = effective.queue_settings(QueueType::Classic, &arguments);
+            let settings =
+                effective.queue_settings(QueueType::Classic, &arguments, Marks::default());
             assert_eq!(settings.delivery_limit, expected, "{arguments:?}");
         }
     }
@@ -366,7 +370,8 @@ mod tests {
             operator: None,
             ..Effective::default()
         };
-        let plain = effective.queue_settings(QueueType::Classic, &Arguments::new());
+        let plain =
+            effective.queue_settings(QueueType::Classic, &Arguments::new(), Marks::default());
         assert_eq!(plain.overflow, Overflow::RejectPublish);
         assert_eq!(plain.dead_letter_exchange, Some(Name::from("p")));
         assert!(plain.lazy);
@@ -375,7 +380,7 @@ mod tests {
             ("x-dead-letter-exchange", FieldValue::from("")),
             ("x-queue-mode", FieldValue::from("default")),
         ]);
-        let own = effective.queue_settings(QueueType::Classic, &arguments);
+        let own = effective.queue_settings(QueueType::Classic, &arguments, Marks::default());
         assert_eq!(own.overflow, Overflow::DropHead);
         assert_eq!(own.dead_letter_exchange, Some(Name::from("")));
         assert!(!own.lazy);
@@ -395,7 +400,7 @@ mod tests {
                 arguments.insert("x-max-age", age);
             }
             effective
-                .queue_settings(QueueType::Classic, &arguments)
+                .queue_settings(QueueType::Classic, &arguments, Marks::default())
                 .max_age_ms
         };
         assert_eq!(age_ms(None, None), None);
@@ -435,7 +440,7 @@ mod tests {
             };
             assert_eq!(
                 effective
-                    .queue_settings(QueueType::Classic, &Arguments::new())
+                    .queue_settings(QueueType::Classic, &Arguments::new(), Marks::default())
                     .ha_mode,
                 expected,
                 "{definition}"

@@ -12,7 +12,7 @@ mod set;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::model::{Arguments, Name, QueueInfo, QueueType};
+use crate::model::{Name, QueueInfo, QueueType};
 use crate::pattern::Pattern;
 
 pub(crate) use keys::validate_definition;
@@ -96,31 +96,21 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Whether the policy applies in full to a queue of this name and type, regardless of priority.
+    /// Whether the policy applies in full to a queue of this name and class, regardless of priority.
     ///
     /// In RabbitMQ, a policy does not apply at all if the queue type lacks one of its keys.
     /// Leveret's classic and quorum queues support all keys, but streams do not, and `delivery-limit`
-    /// could make a classic queue discard messages. Such a policy applies only in part.
-    pub fn matches_queue(&self, name: &str, kind: QueueType) -> bool {
-        self.applies_to_queue(name, kind, &Arguments::new())
+    /// could make a classic queue discard messages. Such a policy applies only in part. For a strict
+    /// class, the rule holds for every key that its type lacks in RabbitMQ 4.2.
+    pub(crate) fn applies_to_queue(&self, name: &str, class: QueueClass) -> bool {
+        self.is_whole_for(class) && self.covers_queue(name, class.kind)
     }
 
     /// Whether the policy applies to a queue in full, regardless of priority, or is the partial
     /// policy that the queue lists.
     pub fn fits(&self, queue: &QueueInfo) -> bool {
-        self.applies_to_queue(&queue.name, queue.kind, &queue.arguments)
+        self.applies_to_queue(&queue.name, queue.declared().class())
             || queue.listed_policy(false) == Some(&self.name)
-    }
-
-    /// Like [`Policy::matches_queue`], but for a queue that is marked for it, the rule holds for
-    /// every key that its type lacks in RabbitMQ 4.2.
-    pub(crate) fn applies_to_queue(
-        &self,
-        name: &str,
-        kind: QueueType,
-        arguments: &Arguments,
-    ) -> bool {
-        self.is_whole_for(QueueClass::of(kind, arguments)) && self.covers_queue(name, kind)
     }
 
     /// Whether the pattern and `apply-to` select a queue, whatever the keys are.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::merge::{Effective, PartialKey};
 use super::{ApplyTo, Policy, parse_max_age};
 use crate::command::SetPolicy;
-use crate::model::{Arguments, DeadLetterStrategy, Overflow, QueueInfo, QueueType};
+use crate::model::{Arguments, DeadLetterStrategy, Marks, Overflow, QueueInfo, QueueType};
 use crate::setting::{
     DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_STRATEGY, DELIVERY_LIMIT, EXPIRES,
     FEDERATION_UPSTREAM, FEDERATION_UPSTREAM_PATTERN, FEDERATION_UPSTREAM_SET, MAX_AGE, MAX_LENGTH,
@@ -52,8 +52,8 @@ pub struct QueueClass {
 }
 
 impl QueueClass {
-    pub(crate) fn of(kind: QueueType, arguments: &Arguments) -> QueueClass {
-        let is_strict = arguments.marks().has_strict_policies;
+    pub(crate) fn of(kind: QueueType, marks: Marks) -> QueueClass {
+        let is_strict = marks.has_strict_policies;
         QueueClass { kind, is_strict }
     }
 
@@ -116,11 +116,12 @@ pub(crate) struct Declared<'q> {
     pub kind: QueueType,
     pub is_durable: bool,
     pub arguments: &'q Arguments,
+    pub marks: Marks,
 }
 
 impl Declared<'_> {
     pub fn class(&self) -> QueueClass {
-        QueueClass::of(self.kind, self.arguments)
+        QueueClass::of(self.kind, self.marks)
     }
 }
 
@@ -266,7 +267,7 @@ impl<'a> Effective<'a> {
 
     fn word<'w>(&'w self, row: &Setting, queue: Declared<'w>) -> Option<&'w str> {
         let argument = queue.arguments.text(row.argument);
-        row.merge_in(queue.kind, queue.arguments, argument, self.text(row))
+        row.merge_in(queue.class(), argument, self.text(row))
     }
 
     /// The queue's value of one of the [`LIMITS`], or `u64::MAX` if it has none.
@@ -277,7 +278,7 @@ impl<'a> Effective<'a> {
         });
         let number = |value: &Value| value.as_u64().or_else(|| parse_max_age(value.as_str()?));
         let policy = self.get(row).and_then(number);
-        let limit = row.merge_in(queue.kind, queue.arguments, argument, policy);
+        let limit = row.merge_in(queue.class(), argument, policy);
         limit.unwrap_or(u64::MAX)
     }
 }

@@ -18,7 +18,7 @@ use leveret_protocol::FieldTable;
 
 use self::message::Message;
 use crate::budget::{Budget, Interruption};
-use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType, PluginType};
+use crate::model::{Binding, ExchangeInfo, ExchangePlugin, ExchangeType};
 use crate::registry::Slot;
 
 pub(crate) use hash::weight as binding_weight;
@@ -126,12 +126,12 @@ pub(crate) enum Matcher {
 }
 
 impl Matcher {
-    /// The empty table of an exchange of this type.
-    pub fn new(kind: ExchangeType, arguments: &Arguments) -> Matcher {
-        let plugin = arguments.plugin().map(|record| record.plugin);
-        match kind {
-            _ if plugin == Some(PluginType::JmsTopic) => Matcher::Jms(Default::default()),
-            _ if plugin == Some(PluginType::Released(ExchangePlugin::FederationUpstream)) => {
+    /// The empty table of an exchange.
+    pub fn new(exchange: &ExchangeInfo) -> Matcher {
+        let (plugin, arguments) = (exchange.plugin(), &exchange.arguments);
+        match exchange.kind {
+            _ if plugin == Some(ExchangePlugin::JmsTopic) => Matcher::Jms(Default::default()),
+            _ if plugin == Some(ExchangePlugin::FederationUpstream) => {
                 let limit = HopLimit::from_arguments(arguments);
                 Matcher::Federation(Default::default(), Box::new(limit))
             }

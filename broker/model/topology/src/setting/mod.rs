@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 
 pub use self::table::*;
 pub(crate) use self::value::Type;
-use crate::model::{Arguments, QueueType};
+use crate::model::QueueType;
 use crate::policy::QueueClass;
 
 /// A queue argument, a policy key, or both. If it is only one of them, both names are equal.
@@ -272,13 +272,12 @@ impl Setting {
     /// Like [`Setting::merge`], for any row.
     pub(crate) fn merge_in<T: PartialOrd>(
         &self,
-        kind: QueueType,
-        arguments: &Arguments,
+        class: QueueClass,
         argument: Option<T>,
         policy: Option<T>,
     ) -> Option<T> {
         match self.policy_wins {
-            Some(queues) if queues.include(QueueClass::of(kind, arguments)) => policy.or(argument),
+            Some(queues) if queues.include(class) => policy.or(argument),
             _ => self.merge.apply(argument, policy),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leveret_stats::{Churn, LoginReport, MessageStats, NodeDetails, NodeReport, RETENTION_S};
-use leveret_topology::{ExchangeType, PluginType};
+use leveret_topology::{ExchangePlugin, ExchangeType};
 use serde_json::{Map, Value, json};
 
 use super::vhosts::{MessageSums, with_samples};
@@ -25,7 +25,7 @@ fn exchange_types() -> Value {
         };
         json!({"name": kind.as_str(), "description": about, "enabled": true})
     };
-    let plugins = PluginType::all().map(|plugin| {
+    let plugins = ExchangePlugin::ALL.iter().map(|plugin| {
         json!({"name": plugin.as_str(), "description": "RabbitMQ extension", "enabled": true})
     });
     let types = ExchangeType::ALL.into_iter().map(one);

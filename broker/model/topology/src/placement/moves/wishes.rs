@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Wish;
 use super::change::is_durable;
-use crate::model::{Arguments, QueueId, QueueInfo};
+use crate::model::{Arguments, Marks, QueueId, QueueInfo};
 use crate::placement::{ReplicaClass, ReplicaRequest};
 use crate::policy::Effective;
 use crate::setting::TARGET_GROUP_SIZE;
@@ -133,21 +133,25 @@ impl Topology {
         }
     }
 
-    /// The request of a queue with `arguments` under `policies`.
+    /// The request of a queue with `arguments` and `marks` under `policies`.
     pub(crate) fn request_under(
         &self,
         policies: Effective<'_>,
         arguments: &Arguments,
+        marks: Marks,
     ) -> Option<ReplicaRequest> {
         let ha_mode = policies.ha_mode();
-        self.with_target_size(policies, ReplicaRequest::of(arguments, ha_mode.as_ref()))
+        self.with_target_size(
+            policies,
+            ReplicaRequest::of(arguments, marks, ha_mode.as_ref()),
+        )
     }
 
     pub(crate) fn policy_request(&self, queue: &QueueInfo) -> Option<ReplicaRequest> {
         let vhost = self.vhost(&queue.vhost)?;
-        if queue.arguments.marks().has_strict_policies {
-            let policies = vhost.replica_policies(&queue.name, queue.kind, &queue.arguments);
-            return self.request_under(policies, &queue.arguments);
+        if queue.marks.has_strict_policies {
+            let policies = vhost.replica_policies(&queue.name, queue.declared().class());
+            return self.request_under(policies, &queue.arguments, queue.marks);
         }
         let policies = vhost.whole_policies_of(queue);
         self.with_target_size(policies, queue.requested_replicas())
