@@ -1,4 +1,4 @@
-// Included by `write_commands.rs` and by the codec's tests.
+// Included by `write_commands.rs` and by the codec's tests, each of which defines `apply`.
 
 /// The index of the first captured command.
 const FIRST_INDEX: u64 = 10;
@@ -11,9 +11,7 @@ fn replicas() -> Vec<Topology> {
         let raise = json!({"name": "internal_cluster_version", "value": version});
         let mut topology = Topology::new();
         for (index, command) in (1..).zip([up(1), up(2), json!({ "SetGlobalParameter": raise })]) {
-            topology
-                .apply(index, &from_value(command).unwrap())
-                .unwrap();
+            apply(&mut topology, index, &from_value(command).unwrap()).unwrap();
         }
         topology
     };

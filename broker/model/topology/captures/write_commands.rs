@@ -6,6 +6,10 @@ use serde_json::{Value, from_value, json};
 
 include!("replay.rs");
 
+fn apply(topology: &mut Topology, index: u64, command: &Command) -> Result<Outcome, Refusal> {
+    topology.apply(index, command)
+}
+
 fn command(variant: &str, fields: Value) -> Command {
     from_value(json!({ variant: fields })).unwrap()
 }

@@ -1,7 +1,7 @@
 //! The metadata state machine: the equivalent of RabbitMQ's metadata store, and the routing tables
 //! derived from it.
 //!
-//! [`Topology`] is the state. [`Topology::apply`] applies a [`Command`] and returns an [`Outcome`],
+//! [`Topology`] is the state. [`Command::apply`] applies a command to it and returns an [`Outcome`],
 //! which lists the changes that the caller must act on. Every node applies all commands in the same
 //! order. A connection validates an operation with the `check_` methods before it proposes the
 //! command, and applying it repeats the checks whose result may have changed. [`Topology::route`]
@@ -72,7 +72,7 @@ pub use codec::parameters::{SHOVEL_POSITION, ShovelId, is_reserved_parameter};
 pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, RestoreHold, is_restore_policy};
 pub use codec::{COMMAND_VERSION, DecodeError};
 pub use command::payloads::*;
-pub use command::{ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices};
+pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
 pub use compatibility::{Compatibility, QuorumRules};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, Name, NewQueue, Pattern, Refusal, SetPolicy, setting};
+use leveret_topology::{Command, DeclareQueue, Name, Pattern, Refusal, SetPolicy, setting};
 
 use crate::MetadataLog;
 
@@ -133,7 +133,7 @@ impl MetadataLog {
     }
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
-    fn with_defaults(&self, mut declare: NewQueue) -> NewQueue {
+    fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
         if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
         }

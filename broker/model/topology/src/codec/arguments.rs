@@ -7,9 +7,7 @@ use std::borrow::Cow;
 use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 
-use crate::command::{
-    DeclareExchange, DeclareQueue, DelayChoices, NewExchange, NewQueue, QueueChoices,
-};
+use crate::command::{DeclareExchange, DeclareQueue, DelayChoices, QueueChoices};
 use crate::model::Arguments;
 use crate::placement::Given;
 use crate::refusal::Refusal;
@@ -55,8 +53,8 @@ impl Given {
     }
 }
 
-impl NewQueue {
-    /// The declare with the choices among its arguments.
+impl DeclareQueue {
+    /// The declare with its choices moved into its arguments.
     pub fn written(&self) -> Cow<'_, DeclareQueue> {
         let QueueChoices {
             given,
@@ -65,7 +63,10 @@ impl NewQueue {
             strict_policies,
             initial_replicas,
         } = &self.choices;
-        let mut declare = Cow::Borrowed(&self.declare);
+        let mut declare = Cow::Borrowed(self);
+        if self.choices != QueueChoices::default() {
+            declare.to_mut().choices = QueueChoices::default();
+        }
         if let Some(given) = given {
             given.add_to(&mut declare.to_mut().arguments);
         }
@@ -101,15 +102,18 @@ impl NewQueue {
     }
 }
 
-impl NewExchange {
-    /// The declare with the choices among its arguments.
+impl DeclareExchange {
+    /// The declare with its choices moved into its arguments.
     pub(crate) fn written(&self) -> Cow<'_, DeclareExchange> {
         let DelayChoices {
             given,
             group,
             outlives_bindings,
         } = &self.choices;
-        let mut declare = Cow::Borrowed(&self.declare);
+        let mut declare = Cow::Borrowed(self);
+        if self.choices != DelayChoices::default() {
+            declare.to_mut().choices = DelayChoices::default();
+        }
         if let Some(given) = given {
             given.add_to(&mut declare.to_mut().arguments);
         }
@@ -152,7 +156,7 @@ fn read_given(arguments: &Arguments) -> Option<Given> {
 }
 
 /// Splits the choices from a declare, if writing them again gives the same arguments.
-pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
+pub(super) fn read_queue(written: &DeclareQueue) -> Option<DeclareQueue> {
     let all = &written.arguments;
     let arguments = without(
         all,
@@ -164,11 +168,8 @@ pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
             INITIAL_REPLICAS,
         ],
     )?;
-    let new = NewQueue {
-        declare: DeclareQueue {
-            arguments,
-            ..written.clone()
-        },
+    let new = DeclareQueue {
+        arguments,
         choices: QueueChoices {
             given: read_given(all),
             rabbitmq_4: all.get(RABBITMQ_4).and_then(FieldValue::as_bool),
@@ -176,19 +177,18 @@ pub(super) fn read_queue(written: &DeclareQueue) -> Option<NewQueue> {
             strict_policies: all.contains(STRICT_POLICIES),
             initial_replicas: read_initial_replicas(all),
         },
+        ..written.clone()
     };
     (*new.written() == *written).then_some(new)
 }
 
 /// Like [`read_queue`], for an exchange.
-pub(super) fn read_exchange(written: &DeclareExchange) -> Option<NewExchange> {
+pub(super) fn read_exchange(written: &DeclareExchange) -> Option<DeclareExchange> {
     let arguments = without(&written.arguments, [GIVEN, DELAY_GROUP, DELAY_OUTLIVES])?;
-    let new = NewExchange {
-        declare: DeclareExchange {
-            arguments,
-            ..written.clone()
-        },
+    let new = DeclareExchange {
+        arguments,
         choices: delay_choices(written),
+        ..written.clone()
     };
     (*new.written() == *written).then_some(new)
 }

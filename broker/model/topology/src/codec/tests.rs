@@ -32,6 +32,10 @@ fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
     lines.map(|line| line.split_once(' ').unwrap())
 }
 
+fn apply(topology: &mut Topology, index: u64, command: &Command) -> Result<Outcome, Refusal> {
+    command.apply(topology, index)
+}
+
 fn decode(entry: &str) -> Command {
     Command::decode(entry.as_bytes()).unwrap()
 }
@@ -85,29 +89,22 @@ fn every_variant_has_a_captured_sample() {
 }
 
 #[test]
-fn both_command_types_keep_the_captured_bytes() {
+fn commands_keep_the_captured_bytes() {
     for (_, entry) in captured() {
-        let (working, released) = (
-            decode(entry),
-            crate::Command::decode(entry.as_bytes()).unwrap(),
-        );
-        assert_eq!(working.encode(), entry.as_bytes(), "{entry}");
-        assert_eq!(released.encode(), entry.as_bytes(), "{entry}");
-        assert_eq!(working.released(), released);
-        assert_eq!(Command::from(&released), working);
+        assert_eq!(decode(entry).encode(), entry.as_bytes(), "{entry}");
     }
 }
 
 #[test]
 fn reserved_names_decode_to_their_variants_and_fields() {
     let given: Option<Given> = from_value(json!({"replicas": "all", "max_priority": 3})).unwrap();
-    let mut queue = NewQueue::from(DeclareQueue::new("/", "new"));
+    let mut queue = DeclareQueue::new("/", "new");
     queue.arguments.insert("x-queue-type", "quorum");
     (queue.choices.rabbitmq_4, queue.choices.strict_policies) = (Some(true), true);
-    let mut restored = NewQueue::from(DeclareQueue::new("/", "restored"));
+    let mut restored = DeclareQueue::new("/", "restored");
     restored.keep_existing = true;
     (restored.choices.given, restored.choices.rabbitmq_4) = (given.clone(), Some(false));
-    let mut exchange = NewExchange::from(DeclareExchange::new("/", "later", "x-delayed-message"));
+    let mut exchange = DeclareExchange::new("/", "later", "x-delayed-message");
     (exchange.auto_delete, exchange.keep_existing) = (true, true);
     exchange.arguments.insert("x-delayed-type", "direct");
     exchange.choices = DelayChoices {
@@ -135,19 +132,11 @@ fn reserved_names_decode_to_their_variants_and_fields() {
 
 #[test]
 fn every_entry_gives_the_captured_result_and_snapshot_at_every_version() {
-    let (mut of_working, mut of_released) = (replicas(), replicas());
+    let mut replicas = replicas();
     for (index, (expected, entry)) in (FIRST_INDEX..).zip(captured()) {
-        let (working, released) = (
-            decode(entry),
-            crate::Command::decode(entry.as_bytes()).unwrap(),
-        );
-        let found = [
-            digests(&mut of_working, |topology| working.apply(topology, index)),
-            digests(&mut of_released, |topology| {
-                topology.apply(index, &released)
-            }),
-        ];
-        assert_eq!(found, [expected; 2], "{entry}");
+        let command = decode(entry);
+        let found = digests(&mut replicas, |topology| apply(topology, index, &command));
+        assert_eq!(found, expected, "{entry}");
     }
 }
 

@@ -1,27 +1,12 @@
-//! A client's declare together with the choices of the proposing node.
+//! The choices that the proposing node adds to a client's declare.
 //!
 //! The command carries these choices, so a queue is the same on all nodes, whatever their own
 //! settings are.
-
-use std::ops::{Deref, DerefMut};
-
-use serde::{Deserialize, Serialize};
 
 use super::{Command, DeclareExchange, DeclareQueue};
 use crate::compatibility::QuorumRules;
 use crate::model::Name;
 use crate::placement::Given;
-
-/// See [`Command::DeclareQueue`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct NewQueue {
-    /// The request of the client.
-    pub declare: DeclareQueue,
-    /// The choices of the proposer.
-    #[serde(skip)]
-    pub choices: QueueChoices,
-}
 
 /// The properties of a new queue that its proposer decides.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -38,17 +23,6 @@ pub struct QueueChoices {
     pub initial_replicas: Option<u8>,
 }
 
-/// See [`Command::DeclareExchange`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct NewExchange {
-    /// The request of the client.
-    pub declare: DeclareExchange,
-    /// The choices of the proposer, for a delayed exchange.
-    #[serde(skip)]
-    pub choices: DelayChoices,
-}
-
 /// The properties of a new delay queue that its proposer decides.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DelayChoices {
@@ -60,7 +34,7 @@ pub struct DelayChoices {
     pub outlives_bindings: bool,
 }
 
-impl NewQueue {
+impl DeclareQueue {
     /// The choice of initial replicas on a node with this `default`. A restored queue keeps its own.
     pub fn initial_replicas(&self, default: Option<u8>) -> Option<u8> {
         match self.is_restored() {
@@ -90,9 +64,9 @@ impl NewQueue {
     }
 }
 
-impl NewExchange {
+impl DeclareExchange {
     /// A copy that names the group of its delay queue or history queue, if it has one.
-    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<NewExchange> {
+    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<DeclareExchange> {
         self.own_queue().map(|_| {
             let mut exchange = self.clone();
             exchange.choices.group = Some(group());
@@ -116,9 +90,9 @@ impl Command {
     /// Replaces the [`Given`] of the [declared queue](Command::declared_queue), if there is one.
     pub fn set_given(&mut self, given: Option<Given>) {
         let (arguments, slot) = match self {
-            Command::DeclareQueue(new) => (&mut new.declare.arguments, &mut new.choices.given),
+            Command::DeclareQueue(new) => (&mut new.arguments, &mut new.choices.given),
             Command::DeclareExchange(new) if new.own_queue().is_some() => {
-                (&mut new.declare.arguments, &mut new.choices.given)
+                (&mut new.arguments, &mut new.choices.given)
             }
             _ => return,
         };
@@ -127,54 +101,14 @@ impl Command {
     }
 }
 
-impl From<DeclareQueue> for NewQueue {
-    fn from(declare: DeclareQueue) -> NewQueue {
-        let choices = QueueChoices::default();
-        NewQueue { declare, choices }
-    }
-}
-
 impl From<DeclareQueue> for Command {
     fn from(declare: DeclareQueue) -> Command {
-        Command::DeclareQueue(declare.into())
-    }
-}
-
-impl Deref for NewQueue {
-    type Target = DeclareQueue;
-    fn deref(&self) -> &DeclareQueue {
-        &self.declare
-    }
-}
-
-impl DerefMut for NewQueue {
-    fn deref_mut(&mut self) -> &mut DeclareQueue {
-        &mut self.declare
-    }
-}
-
-impl From<DeclareExchange> for NewExchange {
-    fn from(declare: DeclareExchange) -> NewExchange {
-        let choices = DelayChoices::default();
-        NewExchange { declare, choices }
+        Command::DeclareQueue(declare)
     }
 }
 
 impl From<DeclareExchange> for Command {
     fn from(declare: DeclareExchange) -> Command {
-        Command::DeclareExchange(declare.into())
-    }
-}
-
-impl Deref for NewExchange {
-    type Target = DeclareExchange;
-    fn deref(&self) -> &DeclareExchange {
-        &self.declare
-    }
-}
-
-impl DerefMut for NewExchange {
-    fn deref_mut(&mut self) -> &mut DeclareExchange {
-        &mut self.declare
+        Command::DeclareExchange(declare)
     }
 }

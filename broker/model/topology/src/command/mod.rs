@@ -9,7 +9,7 @@ pub(crate) mod payloads;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::declares::{DelayChoices, NewExchange, NewQueue, QueueChoices};
+pub use self::declares::{DelayChoices, QueueChoices};
 pub(crate) use self::payloads::*;
 use crate::codec::parameters::ShovelId;
 use crate::model::{Name, QueueId};
@@ -28,7 +28,7 @@ use crate::tasks::ChangeTask;
 #[serde(remote = "Self")]
 pub enum Command {
     /// exchange.declare, not passive.
-    DeclareExchange(NewExchange),
+    DeclareExchange(DeclareExchange),
     /// exchange.delete.
     DeleteExchange(DeleteExchange),
     /// queue.bind and exchange.bind.
@@ -36,7 +36,7 @@ pub enum Command {
     /// queue.unbind and exchange.unbind.
     Unbind(ChangeBinding),
     /// queue.declare, not passive.
-    DeclareQueue(NewQueue),
+    DeclareQueue(DeclareQueue),
     /// queue.delete, auto-delete and expiry.
     DeleteQueue(DeleteQueue),
     /// Creates a super stream's exchange with all its bindings. It needs cluster version 8.

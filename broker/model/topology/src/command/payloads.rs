@@ -1,4 +1,4 @@
-//! The fields of the ordinary commands. These structs are released, so they cannot gain a field.
+//! The fields of the ordinary commands.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use leveret_protocol::FieldTable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::{DelayChoices, QueueChoices};
 #[cfg(doc)]
 use crate::Command;
 use crate::access::PasswordHash;
@@ -41,6 +42,9 @@ pub struct DeclareExchange {
     /// Accepts an existing exchange without the equivalence check, for a definitions import.
     #[serde(default)]
     pub keep_existing: bool,
+    /// The choices of the proposer, for a delayed exchange. The codec writes them as arguments.
+    #[serde(skip)]
+    pub choices: DelayChoices,
 }
 
 /// See [`Command::DeleteExchange`].
@@ -147,6 +151,9 @@ pub struct DeclareQueue {
     /// Accepts an existing queue without the equivalence check, for a definitions import.
     #[serde(default)]
     pub keep_existing: bool,
+    /// The choices of the proposer. The codec writes them as arguments.
+    #[serde(skip)]
+    pub choices: QueueChoices,
 }
 
 /// See [`Command::DeleteQueue`]. The caller must first check `if-unused` and `if-empty` with the
@@ -513,6 +520,7 @@ impl DeclareQueue {
             placement: Placement::default(),
             user: None,
             keep_existing: false,
+            choices: QueueChoices::default(),
         }
     }
 }
@@ -530,6 +538,7 @@ impl DeclareExchange {
             arguments: Arguments::new(),
             user: None,
             keep_existing: false,
+            choices: DelayChoices::default(),
         }
     }
 }

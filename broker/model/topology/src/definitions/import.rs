@@ -16,8 +16,9 @@ use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
 use crate::command::{
-    ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
-    SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
+    ChangeBinding, Command, DeclareExchange, DeclareQueue, DelayChoices, PutUser, PutVhost,
+    SetGlobalParameter, SetParameter, SetPermissions, SetPolicy, SetTopicPermissions,
+    SetUserLimits,
 };
 use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
@@ -509,6 +510,7 @@ impl Plan<'_, '_> {
             arguments: self.declared_arguments(item)?,
             user: self.options.user.map(Name::from),
             keep_existing: true,
+            choices: DelayChoices::default(),
         };
         self.add(item, declare.into());
         Ok(())

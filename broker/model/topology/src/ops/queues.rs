@@ -7,7 +7,7 @@ use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::codec::arguments::take_queue_choices;
-use crate::command::{CloseConnection, DeclareQueue, DeleteQueue, NewQueue};
+use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
 use crate::delay::check_not_of_exchange;
 use crate::model::{
     Arguments, EffectiveQueueSettings, Marks, OwnerId, QueueId, QueueInfo, QueueType, Resource,
@@ -195,7 +195,7 @@ impl Topology {
 
 impl VHost {
     /// The settings that a restored queue would get from its arguments and the vhost's policies.
-    pub fn declared_settings(&self, new: &NewQueue) -> EffectiveQueueSettings {
+    pub fn declared_settings(&self, new: &DeclareQueue) -> EffectiveQueueSettings {
         let given = new.choices.given.as_ref();
         let marks = Marks {
             has_strict_policies: new.choices.strict_policies

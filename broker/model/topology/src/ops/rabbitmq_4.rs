@@ -55,7 +55,7 @@ impl QueueChoices {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, NewQueue};
+    use crate::command::Command;
     use crate::placement::Given;
     use crate::testing::{State, policy, queue};
 
@@ -69,7 +69,7 @@ mod tests {
                 let given: Given = serde_json::from_value(json).unwrap();
                 given.add_to(&mut declare.arguments);
             }
-            declare.choose_rabbitmq_4(true);
+            declare.choices.rabbitmq_4 = Some(true);
             declare.choose_strict_policies();
             let queue = State::new().apply(declare).queue.unwrap();
             assert_eq!(queue.marks.has_strict_policies, expected);
@@ -85,7 +85,7 @@ mod tests {
             let definition = serde_json::json!({ "overflow": "drop-head" });
             state.apply(policy("limit", ".*", definition));
             let declare = queue("q").durable().arg("x-queue-type", "quorum");
-            let mut new = NewQueue::from(declare.arg("x-overflow", "reject-publish"));
+            let mut new = declare.arg("x-overflow", "reject-publish");
             new.keep_existing = true;
             let given = serde_json::json!({ "strict_policies": strict_policies });
             new.choices.given = serde_json::from_value(given).unwrap();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leveret_node::{GroupId, Node};
-use leveret_topology::{Command, Given, Name, NewQueue};
+use leveret_topology::{Command, DeclareQueue, Given, Name};
 use parking_lot::Mutex;
 
 /// The most groups of a backup that a restore remembers.
@@ -33,7 +33,7 @@ pub(super) struct Origin {
 
 impl Origin {
     /// The origin of a declare in a backup, if [`mark`] has written it.
-    pub(super) fn of(declare: &NewQueue) -> Option<Origin> {
+    pub(super) fn of(declare: &DeclareQueue) -> Option<Origin> {
         (declare.placement.local > 0).then(|| Origin {
             group: declare.placement.local,
             durable: declare.durable,
@@ -52,7 +52,7 @@ impl Neighbours {
     }
 
     /// Makes a declare name the group of its neighbours, if one of them is restored.
-    pub(super) fn join(&self, origin: &Origin, declare: &mut NewQueue) {
+    pub(super) fn join(&self, origin: &Origin, declare: &mut DeclareQueue) {
         if let Some((_, group)) = self.0.lock().iter().find(|(known, _)| known == origin) {
             declare.placement.mirrored = *group;
             if !leveret_cluster::is_placed(*group) {
@@ -62,7 +62,7 @@ impl Neighbours {
     }
 
     /// Remembers the group of a restored queue, unless its origin has one.
-    pub(super) fn note(&self, node: &Node, origin: Origin, declare: &NewQueue) {
+    pub(super) fn note(&self, node: &Node, origin: Origin, declare: &DeclareQueue) {
         let group = node
             .topology()
             .queue(&declare.vhost, &declare.name)

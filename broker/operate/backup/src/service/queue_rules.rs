@@ -2,7 +2,7 @@
 
 use leveret_node::QueueCounts;
 use leveret_topology::setting::{self, Setting, Tag};
-use leveret_topology::{EffectiveQueueSettings, NewQueue, QueueInfo, QueueType, VHost};
+use leveret_topology::{DeclareQueue, EffectiveQueueSettings, QueueInfo, QueueType, VHost};
 use serde::{Deserialize, Serialize};
 
 const DEAD_LETTER_ROUTE: [&str; 2] = [
@@ -11,7 +11,7 @@ const DEAD_LETTER_ROUTE: [&str; 2] = [
 ];
 
 /// Removes the dead-letter route and the length limits from the declare of a copy.
-pub(super) fn isolate_copy(vhost: &VHost, declare: &mut NewQueue) {
+pub(super) fn isolate_copy(vhost: &VHost, declare: &mut DeclareQueue) {
     if vhost.declared_type(declare) == QueueType::Stream {
         return;
     }

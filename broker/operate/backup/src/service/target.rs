@@ -15,7 +15,7 @@ use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    Command, DeleteUser, Name, NewQueue, QueueInfo, QueueType, RestoreHold, Topology, VHost,
+    Command, DeclareQueue, DeleteUser, Name, QueueInfo, QueueType, RestoreHold, Topology, VHost,
     setting,
 };
 use serde::{Deserialize, Serialize};
@@ -257,7 +257,7 @@ fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
 }
 
 /// Chooses a queue's group, and keeps the target's defaults from changing its type or behaviour.
-pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
+pub(super) fn adapt(node: &Node, declare: &mut DeclareQueue) {
     let group = node
         .queues()
         .choose_group(&declare.vhost, &declare.name, declare.durable, false);
@@ -278,12 +278,11 @@ pub(super) fn adapt(node: &Node, declare: &mut NewQueue) {
 
 /// Adds the queue type behind the arguments that encode the declare's choices, where all releases
 /// log it.
-fn make_classic(declare: &mut NewQueue) {
-    let mut written = declare.written().into_owned();
-    written
+fn make_classic(declare: &mut DeclareQueue) {
+    *declare = declare.written().into_owned();
+    declare
         .arguments
         .insert(setting::QUEUE_TYPE.argument, "classic");
-    *declare = written.into();
 }
 
 fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, Failure> {
@@ -459,13 +458,13 @@ fn remove_default_user(node: &Node, commands: &[Command]) -> Result<(), Failure>
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::{DeclareQueue, Given};
+    use leveret_topology::Given;
 
     use super::*;
 
     #[test]
     fn queue_type_is_logged_behind_the_choices_as_in_release_0_4_0() {
-        let mut declare = NewQueue::from(DeclareQueue::new("/", "q"));
+        let mut declare = DeclareQueue::new("/", "q");
         (declare.choices.given, declare.choices.rabbitmq_4) = (Some(Given::default()), Some(false));
         make_classic(&mut declare);
         let logged = String::from_utf8(Command::DeclareQueue(declare).encode()).unwrap();

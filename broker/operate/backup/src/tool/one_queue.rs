@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION};
 use leveret_queue::tracking_in;
-use leveret_topology::{ChangeBinding, Command, Destination, NewQueue, setting};
+use leveret_topology::{ChangeBinding, Command, DeclareQueue, Destination, setting};
 
 use super::input::{Contents, Input};
 use super::send::{Target, send_messages, with_retries};
@@ -16,7 +16,11 @@ use crate::protocol::{
 };
 
 /// The declare of the only queue with this name.
-pub(super) fn find(input: &Input, contents: &Contents, name: &str) -> Result<NewQueue, Failure> {
+pub(super) fn find(
+    input: &Input,
+    contents: &Contents,
+    name: &str,
+) -> Result<DeclareQueue, Failure> {
     let declares = |command: &&Command| {
         command
             .declared_queue()
