@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::OnceLock;
 
 use crate::account::Reason;
-use crate::{EntryBuilder, Message, QueueId, Seq};
+use crate::{EntryBuilder, Message, OverheadCount, QueueId, Seq};
 
 /// Something that has happened in a queue.
 #[derive(Debug)]
@@ -41,6 +41,23 @@ pub enum Event<'a> {
     GaveWay(Seq),
     /// The queue has given these messages up for good.
     Left(Range<Seq>, Reason),
+    /// The broker itself starts or stops keeping messages from consumers.
+    Hold(Hold),
+    /// The queue's count of overhead, after each takeover and each entry.
+    Overhead(Option<OverheadCount>),
+}
+
+/// The start or end of a time in which a queue's machine delivers a message, or all, to nobody.
+#[derive(Clone, Copy, Debug)]
+pub enum Hold {
+    /// The message is in the batch of an operator's job.
+    Reserved(Seq),
+    /// The message has returned from such a batch.
+    Unreserved(Seq),
+    /// The machine has stopped serving the queue, for a move or a change of leader.
+    Paused,
+    /// The sessions have reattached and resent their batches, and the machine serves the queue.
+    Resumed,
 }
 
 static OBSERVER: OnceLock<fn(QueueId, Event<'_>)> = OnceLock::new();
@@ -60,6 +77,16 @@ pub(crate) fn is_observed() -> bool {
 pub fn report<'a>(queue: QueueId, event: impl FnOnce() -> Event<'a>) {
     if let Some(observer) = OBSERVER.get() {
         observer(queue, event());
+    }
+}
+
+/// Reports a hold of each queue. Without an observer, `queues` is not read.
+#[inline]
+pub(crate) fn report_hold(queues: impl IntoIterator<Item = QueueId>, hold: Hold) {
+    if is_observed() {
+        for queue in queues {
+            report(queue, || Event::Hold(hold));
+        }
     }
 }
 

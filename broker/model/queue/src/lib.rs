@@ -28,7 +28,6 @@ pub mod entry;
 pub mod fuzzing;
 mod handover;
 pub mod history;
-mod holds;
 mod limiter;
 mod link;
 pub mod listing;
@@ -67,7 +66,6 @@ pub use entry::{
 };
 pub use fuzzing::chunks::samples as chunk_samples;
 pub use handover::GroupNotes;
-pub use holds::{Hold, observe_holds};
 pub use limiter::{Limiter, PLACES_MAX, Turn};
 pub use link::{
     DELIVERIES_KEPT, Delivery, Link, Location, NoStore, Store, StoreError, Stored, Waiter,
@@ -80,7 +78,7 @@ pub use machine::{
 };
 pub use message_state::MessageState;
 pub use moves::{CopyEntry, MoveMark, select_queues};
-pub use overhead::{FIXED_OVERHEAD_BYTES, OverheadCount, observe_overhead};
+pub use overhead::{FIXED_OVERHEAD_BYTES, OverheadCount};
 pub use queue::{
     Counters, Depth, Measurements, Obstacle, QueueView, Share, TargetFilter, UnderWay,
 };

@@ -8,9 +8,8 @@
 //! removes nothing. The index has no sizes: an Enqueue op adds its overhead to the count, and a
 //! Settle op states the overhead that it removes.
 
-use std::sync::OnceLock;
-
 use crate::entry::{MESSAGE_HEADER, u32_at};
+use crate::history::{self, Event};
 use crate::ready::Hot;
 use crate::{Effects, Message, QueueId, Seq};
 
@@ -171,16 +170,6 @@ impl Overhead {
     /// Passes the count to the observer, if there is one.
     #[inline]
     pub fn report(&self, queue: QueueId) {
-        if let Some(observer) = OBSERVER.get() {
-            observer(queue, self.of_all());
-        }
+        history::report(queue, || Event::Overhead(self.of_all()));
     }
-}
-
-static OBSERVER: OnceLock<fn(QueueId, Option<OverheadCount>)> = OnceLock::new();
-
-/// Sets the simulation's observer, which gets a queue's count after each takeover and each entry.
-/// Only the first call has an effect.
-pub fn observe_overhead(observer: fn(QueueId, Option<OverheadCount>)) {
-    let _ = OBSERVER.set(observer);
 }

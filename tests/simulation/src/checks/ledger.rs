@@ -11,8 +11,8 @@ use std::ops::{Range, RangeInclusive};
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::account::Reason;
-use leveret_queue::history::{self, Event};
-use leveret_queue::{Hold, Message, Seq, observe_holds, observe_overhead};
+use leveret_queue::history::{self, Event, Hold};
+use leveret_queue::{Message, Seq};
 
 use super::MessageId;
 use crate::kernel::{self, Process};
@@ -222,12 +222,6 @@ pub(crate) fn install() {
     history::observe(|queue, event| {
         when_open(|ledger, node| ledger.record(kernel::now_ms(), node, queue, event));
     });
-    observe_holds(|queue, hold| {
-        when_open(|ledger, node| ledger.record_hold(kernel::now_ms(), node, queue, hold));
-    });
-    observe_overhead(|queue, count| {
-        when_open(|ledger, node| ledger.check_overhead(node, queue, count));
-    });
 }
 
 fn when_open(record: impl FnOnce(&mut Ledger, NodeId)) {
@@ -396,6 +390,11 @@ impl Ledger {
     }
 
     pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
+        match event {
+            Event::Hold(hold) => return self.record_hold(at_ms, node, queue, hold),
+            Event::Overhead(count) => return self.check_overhead(node, queue, count),
+            _ => {}
+        }
         if let Event::Declared { vhost, name } = event {
             if vhost == VHOST {
                 let ids = self.declarations_ms.entry(name.to_owned()).or_default();
@@ -529,7 +528,7 @@ impl Change<'_> {
     fn apply(&mut self, event: Event<'_>) {
         let at_ms = self.at_ms;
         match event {
-            Event::Declared { .. } => {}
+            Event::Declared { .. } | Event::Hold(_) | Event::Overhead(_) => {}
             Event::Deleted => {
                 // A deposed leader may have reported a removal that it could not commit.
                 for (id, _) in self.machine.live.values() {

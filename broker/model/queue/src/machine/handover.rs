@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use super::{Effects, Lead, Machine};
 use crate::checkpoint::Sections;
 use crate::handover::{GroupNotes, Notes, records};
-use crate::holds::{self, Hold};
+use crate::history::{Hold, report_hold};
 use crate::{ConsumerSlot, EntryBuilder, EntryError, QueueId, Replica, Store};
 
 /// A group logs the counters of at most [`COUNTED_QUEUES_MAX`] queues in this time.
@@ -58,7 +58,7 @@ impl Replica {
 impl Machine {
     /// Tells the simulation's observer that a leader stops serving its queues.
     pub fn report_pause(&self) {
-        holds::report(self.queues.keys().map(|id| (*id, Hold::Paused)));
+        report_hold(self.queues.keys().copied(), Hold::Paused);
     }
 
     /// The notes of a standalone node's durable queues, for a checkpoint of data version 8 or later.

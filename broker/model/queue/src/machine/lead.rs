@@ -14,8 +14,7 @@ use leveret_bytes::ByteReader;
 use super::{Effects, Lead, Machine};
 use crate::entry::{EntryError, EntryReader, Op, Part, SETTLED_PURGED, SessionId};
 use crate::handover::Notes;
-use crate::history::{Event, is_observed, report};
-use crate::holds::{self, Hold};
+use crate::history::{Event, Hold, is_observed, report, report_hold};
 use crate::queue::{Ahead, Queue, Stream, marked};
 use crate::{
     Applied, ConsumerSlot, Location, PartOutcome, QueueId, QueueState, Replica, Seq, Settings,
@@ -140,7 +139,7 @@ impl Machine {
             return;
         }
         self.lead = Lead::Leading;
-        holds::report(self.queues.keys().map(|id| (*id, Hold::Resumed)));
+        report_hold(self.queues.keys().copied(), Hold::Resumed);
         for queue in self
             .queues
             .values_mut()

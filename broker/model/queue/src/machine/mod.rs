@@ -52,7 +52,7 @@ use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
 use crate::handover::GroupNotes;
-use crate::holds::{self, Hold};
+use crate::history::{Hold, report_hold};
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
     DeadReason, Depth, Link, Message, QueueId, QueueState, Seq, Settings, Share, Store, StoreError,
@@ -306,7 +306,7 @@ impl Machine {
             queue.ahead = Ahead::from(0);
         }
         queue.consumers.kept = self.lead != Lead::Armed;
-        holds::report((self.lead == Lead::Armed).then_some((id, Hold::Paused)));
+        report_hold((self.lead == Lead::Armed).then_some(id), Hold::Paused);
         if let Some(expires) = settings.expires_ms
             && self.lead != Lead::Armed
         {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Ctx, Queue};
 use crate::account::Reason;
-use crate::holds::{self, Hold};
+use crate::history::{Hold, report_hold};
 use crate::listing::{Listing, Pick, State};
 use crate::ready::Hot;
 use crate::{Location, Seq};
@@ -111,7 +111,7 @@ impl Queue {
         });
         let reserved = self.reserved.get_or_insert_default();
         for (hot, due_ms) in ready.into_iter().map(|hot| (hot, None)).chain(parked) {
-            holds::report([(self.id, Hold::Reserved(hot.seq))]);
+            report_hold([self.id], Hold::Reserved(hot.seq));
             reserved.bytes += u64::from(hot.size);
             reserved.items.insert(
                 hot.seq,
@@ -172,7 +172,7 @@ impl Queue {
         taken.sort_unstable_by_key(|hot| hot.seq);
         for hot in &taken {
             // A new leader's batch has no reservation, and returns too if it is not committed.
-            holds::report([(self.id, Hold::Reserved(hot.seq))]);
+            report_hold([self.id], Hold::Reserved(hot.seq));
             self.leave(hot, reason, ctx);
         }
         self.unreserve(|item| item.job == job, ctx);
@@ -203,7 +203,7 @@ impl Queue {
                 reserved.items.insert(seq, item);
                 continue;
             }
-            holds::report([(self.id, Hold::Unreserved(seq))]);
+            report_hold([self.id], Hold::Unreserved(seq));
             reserved.bytes -= u64::from(item.hot.size);
             match item.due_ms {
                 Some(due_ms) => self

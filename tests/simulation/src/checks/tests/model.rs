@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use leveret_protocol::BasicProperties;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::EntryReader;
-use leveret_queue::history::Event;
-use leveret_queue::{EntryBuilder, Hold, NewMessage};
+use leveret_queue::history::{Event, Hold};
+use leveret_queue::{EntryBuilder, NewMessage};
 
 use super::*;
 use crate::workload::rules::Precedence;
