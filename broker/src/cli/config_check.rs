@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use leveret_client::link::check_import;
 use leveret_config::{Config, Consequence, Ignored, ListenHost, ListenerSettings, Service};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_ctl::options::option;
@@ -15,7 +16,6 @@ use leveret_net::tls::TlsState;
 use leveret_node::data_dir::join_file;
 use leveret_node::events::explicit_plugins;
 use leveret_node::{DefinitionsTrial, inter_node_address};
-use leveret_shovel::registry::check_import;
 use leveret_tls::chain_gap;
 use leveret_topology::Compatibility;
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use leveret_client::link::check_import;
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
 use leveret_node::{
     Member, Node, Presence, StartReport, external_commands, open_listed, open_member,
 };
-use leveret_shovel::registry::check_import;
 
 use super::{Frontend, Signals};
 use crate::admin::CtlServer;

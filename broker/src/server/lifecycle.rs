@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_client::link::check_import;
 use leveret_config::Config;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
@@ -13,7 +14,6 @@ use leveret_node::{
     machine_memory_bytes, may_be_member, start_standalone, wait_as_first_pod,
     wait_before_first_start,
 };
-use leveret_shovel::registry::check_import;
 use leveret_storage::disk::{Disk, HostDisk};
 use tokio::runtime::Handle;
 

@@ -1,8 +1,8 @@
 //! Validation of shovel parameters.
 
+use leveret_client::link::shovel::speaks_amqp10;
 use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
-use leveret_shovel::validate::speaks_amqp10;
 use leveret_topology::{Actor, Command, Refusal};
 
 /// Validates a command that sets a shovel parameter; other commands pass. `actor` is the user who
@@ -21,7 +21,7 @@ pub fn check(node: &Node, command: &Command, actor: Option<&Actor<'_>>) -> Resul
             _ => Ok(()),
         }
     };
-    leveret_shovel::registry::check(command, &may_enter)?;
+    leveret_client::link::check(command, &may_enter)?;
     let Command::SetParameter(set) = command else {
         return Ok(());
     };

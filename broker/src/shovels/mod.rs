@@ -14,7 +14,8 @@ mod host;
 mod unverified;
 
 pub use check::check;
-pub use leveret_shovel::registry::{COMPONENT, Shovels};
+pub use leveret_client::link::shovel::COMPONENT;
+pub use leveret_shovel::registry::Shovels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

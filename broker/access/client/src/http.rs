@@ -99,22 +99,11 @@ impl From<hyper::Error> for Error {
 
 impl Server {
     /// Sends one request over a new connection. `path` starts with `/` and is percent-encoded.
+    /// `header` is the name and value of a further header.
     ///
     /// # Errors
     /// No complete response arrived within `limits`.
     pub async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-        limits: Limits,
-    ) -> Result<Response, Error> {
-        self.send_with_header(method, path, None, body, limits)
-            .await
-    }
-
-    /// Like [`Server::send`], with a further header's name and value.
-    pub async fn send_with_header(
         &self,
         method: Method,
         path: &str,
@@ -127,35 +116,6 @@ impl Server {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        self.complete(request, body, limits).await
-    }
-
-    /// Posts a URL-encoded form, or sends GET if there is none.
-    ///
-    /// # Errors
-    /// As [`Server::send`].
-    pub async fn send_form(
-        &self,
-        path: &str,
-        form: Option<String>,
-        limits: Limits,
-    ) -> Result<Response, Error> {
-        let mut request = Request::builder().uri(path);
-        if form.is_some() {
-            request = request.method(Method::POST);
-            request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        }
-        self.complete(request, form.unwrap_or_default().into(), limits)
-            .await
-    }
-
-    /// Adds the host, the credentials if there are any, and the body, and sends the request.
-    async fn complete(
-        &self,
-        mut request: hyper::http::request::Builder,
-        body: Bytes,
-        limits: Limits,
-    ) -> Result<Response, Error> {
         if !self.user.is_empty() || !self.password.is_empty() {
             let credentials = STANDARD.encode(format!("{}:{}", self.user, self.password));
             request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
@@ -197,7 +157,7 @@ impl Server {
             .enable_all()
             .build()
             .map_err(Error::Unreachable)?;
-        let response = runtime.block_on(self.send(method, path, body, limits));
+        let response = runtime.block_on(self.send(method, path, None, body, limits));
         // Dropping the runtime would wait for a name lookup that has timed out.
         runtime.shutdown_background();
         response
@@ -292,7 +252,10 @@ mod tests {
             socket.write_all(reply.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
         };
-        tokio::join!(serve, server.send(Method::POST, "/a", "{}".into(), LIMITS))
+        tokio::join!(
+            serve,
+            server.send(Method::POST, "/a", None, "{}".into(), LIMITS)
+        )
     }
 
     #[tokio::test]
@@ -345,7 +308,9 @@ mod tests {
             response_timeout: Duration::from_millis(1),
             ..LIMITS
         };
-        let response = server.send(Method::GET, "/", Bytes::new(), limits).await;
+        let response = server
+            .send(Method::GET, "/", None, Bytes::new(), limits)
+            .await;
         assert!(matches!(response, Err(Error::Timeout)), "{response:?}");
         assert!(!format!("{server:?}").contains("s3cret"));
     }

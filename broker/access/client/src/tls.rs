@@ -192,18 +192,6 @@ impl Connector {
         self.files.watch();
     }
 
-    /// Verifies servers against the CA bundle at `path`, skipping certificates that rustls cannot
-    /// use. Blocks while it reads the file.
-    ///
-    /// # Errors
-    /// The file is unreadable or has no usable certificate.
-    pub fn trusting(path: &Path) -> Result<Connector, String> {
-        Connector::load_blocking(&TlsOptions {
-            ca_file: Some(path.to_owned()),
-            ..TlsOptions::default()
-        })
-    }
-
     /// Runs the TLS handshake on an open connection to `host`.
     ///
     /// # Errors

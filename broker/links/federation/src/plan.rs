@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_shovel::federation::UPSTREAM;
+use leveret_client::link::federation::UPSTREAM;
 use leveret_stats::LinkReport;
 use leveret_topology::{
     ExchangeInfo, LINK_IS_PAUSED, LinkId, Name, QueueInfo, QueueType, Topology, VHost,

@@ -6,13 +6,12 @@ use leveret_amqp10_codec::message::added;
 use leveret_amqp10_codec::{Value as Amqp10Value, encode};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
+use leveret_client::link::shovel::{PROPERTIES, validate};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::arguments_from_json;
 use serde_json::{Map, Value};
-
-use crate::validate::{PROPERTIES, validate};
 
 /// The default limit on messages in flight.
 pub(crate) const PREFETCH: u16 = 1000;
@@ -353,16 +352,12 @@ impl Definition {
         ends
     }
 
-    /// Where a message goes, and with which properties.
+    /// Where a message goes, and with which properties. A `local` destination gets annotations if
+    /// its host stores them.
     ///
     /// # Errors
     /// A name of the parameter is too long.
-    pub fn forward(&self, delivery: &Delivery, way: &Way<'_>) -> Result<Forward, Closed> {
-        self.forward_to_host(delivery, way, false)
-    }
-
-    /// Like [`Self::forward`]. A `local` destination gets annotations if its host stores them.
-    pub(crate) fn forward_to_host(
+    pub(crate) fn forward(
         &self,
         delivery: &Delivery,
         way: &Way<'_>,
@@ -590,7 +585,7 @@ mod tests {
             (1000, Some(Duration::from_secs(5)))
         );
         let (publish, properties) = shovel
-            .forward(&delivery(&BasicProperties::default()), &WAY)
+            .forward(&delivery(&BasicProperties::default()), &WAY, false)
             .unwrap();
         // The exchange, routing key and property bytes are unchanged.
         assert_eq!(
@@ -603,7 +598,7 @@ mod tests {
     #[test]
     fn a_queue_is_reached_by_the_default_exchange() {
         let (publish, _) = shovel(json!({"dest-queue": "b"}))
-            .forward(&delivery(&BasicProperties::default()), &WAY)
+            .forward(&delivery(&BasicProperties::default()), &WAY, false)
             .unwrap();
         assert_eq!(
             (publish.exchange.len(), publish.routing_key),
@@ -626,7 +621,7 @@ mod tests {
             message_id: Some(short("id").unwrap()),
             ..Default::default()
         };
-        let (publish, properties) = shovel.forward(&delivery(&before), &WAY).unwrap();
+        let (publish, properties) = shovel.forward(&delivery(&before), &WAY, false).unwrap();
         assert_eq!(publish.exchange, short("y").unwrap());
         let after = BasicProperties::decode(&properties.unwrap()).unwrap();
         assert_eq!((after.delivery_mode, after.timestamp), (Some(2), Some(9)));

@@ -2,11 +2,9 @@
 //!
 //! - [`transfer`] moves messages from one client to another. The destination confirms each message
 //!   before it is acknowledged to the source.
-//! - [`definition`] and [`validate`] parse a shovel's runtime parameter and report errors in
-//!   RabbitMQ's wording.
+//! - [`definition`] parses a shovel's runtime parameter, which [`leveret_client::link`] validates.
 //! - [`shovel`] runs and reconnects a shovel. It reaches the local broker through [`shovel::Host`].
-//! - [`connect`] opens the connections of shovels and federation links, and [`federation`]
-//!   validates the parameters of links.
+//! - [`connect`] opens the connections of shovels and federation links.
 //! - [`migrate`] copies the definitions and messages of a RabbitMQ broker, queue by queue, for the
 //!   command line.
 //!
@@ -26,5 +24,3 @@ pub mod registry;
 pub mod renewal;
 pub mod shovel;
 pub mod transfer;
-
-pub use leveret_client::link::{federation, shovel as validate};

@@ -11,9 +11,6 @@ use tokio::task::JoinHandle;
 
 use crate::shovel::Status;
 
-pub use leveret_client::link::shovel::COMPONENT;
-pub use leveret_client::link::{check, check_import};
-
 /// A shovel's virtual host and name.
 pub type Key = (Name, Name);
 

@@ -12,7 +12,7 @@
 //! drops the consumed octets when it is done with the frame.
 
 use crate::constants::ReplyCode;
-use crate::terms::Snippet;
+pub use crate::terms::Snippet;
 
 /// Frame type of a method.
 pub const METHOD: u8 = 1;
@@ -40,8 +40,6 @@ pub const PROTOCOL_HEADER_SIZE: usize = 8;
 /// What a client opens with, and what the server answers to anything else
 /// before it closes the socket.
 pub const PROTOCOL_HEADER: [u8; PROTOCOL_HEADER_SIZE] = *b"AMQP\x00\x00\x09\x01";
-
-pub use crate::terms::Snippet as FrameSnippet;
 
 /// What a frame carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -7,10 +7,6 @@
 use crate::DeadReason;
 use crate::entry::{SETTLED_ACKED, SETTLED_PURGED};
 
-/// Marks the delivery number of an ack as a mover's ([`crate::Link::is_mover`]). It is the bit of
-/// [`crate::FAILED`], which older leaders ignore in an ack.
-pub const MOVED: u64 = crate::FAILED;
-
 /// Why a message left a queue, or did not enter one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reason {

@@ -31,10 +31,6 @@ const CHUNK_SEQS: u64 = 1024;
 /// Set in the length of the annotations if a number of requeues follows them.
 const HAS_REQUEUES: u32 = 1 << 31;
 
-/// Set in the first number of a dropped range: the deliveries did not fail, although their messages
-/// are dead-lettered.
-pub const NOT_FAILED: u64 = crate::FAILED;
-
 /// The amendment of one message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amendment<'a> {

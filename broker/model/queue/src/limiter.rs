@@ -130,13 +130,8 @@ impl Limiter {
         self.limit.swap(0, Ordering::SeqCst)
     }
 
-    /// Takes up to `max` slots to grant to another window. If none is free, registers the waiter
-    /// and returns 0.
-    pub fn take_some(&self, max: u32, waiter: Waiter) -> u32 {
-        self.take_in_turn(max, waiter, &mut Turn::default())
-    }
-
-    fn take_in_turn(&self, max: u32, waiter: Waiter, turn: &mut Turn) -> u32 {
+    /// Takes up to `max` slots. If none is free, registers the waiter and returns 0.
+    fn take_some(&self, max: u32, waiter: Waiter, turn: &mut Turn) -> u32 {
         if max == 0 || !self.try_take(waiter, turn) {
             return 0;
         }
@@ -148,23 +143,13 @@ impl Limiter {
         1 + more
     }
 
-    /// Like [`Limiter::take_some`], but returns `None` instead of 0 while other grants are open,
-    /// whose slots may come back unused. `is_new` says that the consumer has no open grant; a grant
-    /// then stays open until [`Limiter::end_loan`].
-    pub fn lend(&self, max: u32, is_new: bool, waiter: Waiter) -> Option<u32> {
-        self.lend_in_turn(max, is_new, waiter, &mut Turn::default())
-    }
-
-    /// Like [`Limiter::lend`], for a consumer that takes turns with others.
-    pub fn lend_in_turn(
-        &self,
-        max: u32,
-        is_new: bool,
-        waiter: Waiter,
-        turn: &mut Turn,
-    ) -> Option<u32> {
+    /// Grants up to `max` slots to another window. If none is free, registers the waiter and
+    /// returns 0, or `None` while other grants are open, whose slots may come back unused. `is_new`
+    /// says that the consumer has no open grant; a grant then stays open until
+    /// [`Limiter::end_loan`].
+    pub fn lend(&self, max: u32, is_new: bool, waiter: Waiter, turn: &mut Turn) -> Option<u32> {
         let mut loans = self.loans.lock().unwrap_or_else(PoisonError::into_inner);
-        let places = self.take_in_turn(max, waiter, turn);
+        let places = self.take_some(max, waiter, turn);
         if places == 0 && loans.open > 0 {
             loans.is_awaited = true;
             return None;

@@ -887,13 +887,14 @@ fn limiter_grants_slots_up_to_its_limit_then_registers_a_waiter() {
         queue: Q,
         consumer,
     };
-    assert_eq!(limiter.take_some(3, waiter), 3);
-    assert_eq!(limiter.take_some(3, waiter), 2);
+    let lend = |max| limiter.lend(max, false, waiter, &mut leveret_queue::Turn::default());
+    assert_eq!(lend(3), Some(3));
+    assert_eq!(lend(3), Some(2));
     assert!(limiter.take_waiters().is_empty());
-    assert_eq!(limiter.take_some(3, waiter), 0);
+    assert_eq!(lend(3), Some(0));
     assert_eq!(limiter.take_waiters(), [waiter]);
     limiter.release(4);
-    assert_eq!(limiter.take_some(32, waiter), 4);
+    assert_eq!(lend(32), Some(4));
 }
 
 #[test]

@@ -68,8 +68,8 @@ pub use access::{
     Permission, SALT_SIZE, TopicPermissions, User, UserLimits, UserPermissions,
 };
 pub use budget::{Budget, Interruption};
-pub use codec::parameters::{SHOVEL_POSITION, ShovelId, is_reserved_parameter};
-pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, RestoreHold, is_restore_policy};
+pub use codec::parameters::{ShovelId, is_reserved_parameter};
+pub use codec::restore_hold::{HOLD_POLICY, RestoreHold, is_restore_policy};
 pub use codec::{COMMAND_VERSION, DecodeError};
 pub use command::payloads::*;
 pub use command::{ChangeSession, Command, DelayChoices, QueueChoices};
@@ -108,8 +108,8 @@ pub use placement::moves::{
 };
 pub use placement::{
     ADMISSIONS_MAX, Given, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE,
-    PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
-    ReplicaRequest, ReplicaState,
+    PLACED_TRANSIENT, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass, ReplicaRequest,
+    ReplicaState,
 };
 pub use policy::{ApplyTo, Policy, QueueClass, parse_max_age, policy_keys};
 pub use refusal::{Refusal, RefusalCause};

@@ -170,12 +170,6 @@ impl VHost {
         self.queues.iter()
     }
 
-    /// The names of all queues and exchanges, in no particular order.
-    pub fn resource_names(&self) -> impl Iterator<Item = &Name> {
-        let exchanges = self.exchanges.iter().map(|entry| &entry.info.name);
-        self.queues.iter().map(|queue| &queue.name).chain(exchanges)
-    }
-
     /// The exchanges in the order of their names.
     pub fn exchanges(&self) -> Vec<Arc<ExchangeInfo>> {
         let mut exchanges: Vec<_> = self

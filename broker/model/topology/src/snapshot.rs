@@ -291,16 +291,6 @@ impl Topology {
         }
         Ok(topology)
     }
-
-    /// Like [`Topology::restore`], but drops the objects that do not survive a restart.
-    ///
-    /// # Errors
-    /// As [`Topology::restore`].
-    pub fn restore_durable(snapshot: &[u8]) -> Result<Topology, SnapshotError> {
-        let mut topology = Topology::restore(snapshot)?;
-        topology.drop_transient();
-        Ok(topology)
-    }
 }
 
 fn contradiction(text: String) -> SnapshotError {

@@ -326,7 +326,7 @@ impl SessionState {
             _ => PLACES_MAX,
         };
         let is_new = consumer.granted == 0;
-        let Some(slots) = limiter.lend_in_turn(max, is_new, waiter, &mut consumer.turn) else {
+        let Some(slots) = limiter.lend(max, is_new, waiter, &mut consumer.turn) else {
             return;
         };
         if slots > 0 || !std::mem::replace(&mut consumer.is_declined, true) {

@@ -47,8 +47,6 @@ macro_rules! methods {
             impl $name {
                 /// Class id.
                 pub const CLASS_ID: u16 = $class;
-                /// Method id within the class.
-                pub const METHOD_ID: u16 = $method;
                 /// Both ids in one number, see [`method_id`].
                 pub const ID: u32 = method_id($class, $method);
                 /// Name as the specification has it.

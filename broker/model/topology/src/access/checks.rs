@@ -193,7 +193,7 @@ impl Topology {
         let own = [("vhost", vhost.name.as_str()), ("username", actor.user)];
         let variables = [&own, actor.variables].concat();
         let key = String::from_utf8_lossy(key);
-        match pattern.matches(&key, &variables, permission == Permission::Read) {
+        match pattern.is_match(&key, &variables, permission == Permission::Read) {
             true => Ok(()),
             false => Err(Refusal::access(format!(
                 "{} to topic '{key}' in exchange '{}' in vhost '{}' refused for user '{}'",

@@ -143,13 +143,9 @@ impl TopicPattern {
     ///
     /// With a `client_id`, the key comes from an MQTT topic, whose `.` and `*` have become `/` and
     /// `+`. These characters of a value then match both forms.
-    pub fn is_match(&self, routing_key: &str, variables: &[(&str, &str)]) -> bool {
-        self.matches(routing_key, variables, false)
-    }
-
-    /// Like [`TopicPattern::is_match`]. If the key `is_binding`, a variable that would match one of
-    /// its wildcards has no value.
-    pub(super) fn matches(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
+    ///
+    /// If the key `is_binding`, a variable that would match one of its wildcards has no value.
+    pub(super) fn is_match(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
         if !self.has_variables {
             return self.pattern.is_match(key);
         }
@@ -184,15 +180,15 @@ mod tests {
     fn variables_are_filled_in() {
         let pattern = TopicPattern::new(r"^{vhost}\.{username}\..*").unwrap();
         let variables = [("username", "bob"), ("vhost", "prod")];
-        assert!(pattern.is_match("prod.bob.x", &variables));
-        assert!(!pattern.is_match("prod.alice.x", &variables));
+        assert!(pattern.is_match("prod.bob.x", &variables, false));
+        assert!(!pattern.is_match("prod.alice.x", &variables, false));
     }
 
     #[test]
     fn repetition_braces_still_work() {
         let pattern = TopicPattern::new("^a{2}$").unwrap();
-        assert!(pattern.is_match("aa", &[("username", "bob")]));
-        assert!(!pattern.is_match("a", &[]));
+        assert!(pattern.is_match("aa", &[("username", "bob")], false));
+        assert!(!pattern.is_match("a", &[], false));
     }
 
     #[test]
@@ -206,8 +202,8 @@ mod tests {
             ("u", "{username}", "u-u"),
         ] {
             let variables = [("username", user), ("vhost", vhost)];
-            assert!(pattern.is_match(&format!("{user}-{vhost}"), &variables));
-            assert!(!pattern.is_match(other, &variables), "{other}");
+            assert!(pattern.is_match(&format!("{user}-{vhost}"), &variables, false));
+            assert!(!pattern.is_match(other, &variables, false), "{other}");
         }
     }
 
@@ -217,7 +213,7 @@ mod tests {
         for source in ["^{username}-{client_id}$", r"^[\w-{username}]+$"] {
             let pattern = TopicPattern::new(source).unwrap();
             let keys = ["a/b+-c/d", "a.b*-c.d", "a!b*-c.d"];
-            let matched = keys.map(|key| pattern.is_match(key, &variables));
+            let matched = keys.map(|key| pattern.is_match(key, &variables, false));
             assert_eq!(matched, [true, true, false], "{source}");
         }
     }

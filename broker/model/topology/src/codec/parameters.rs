@@ -30,7 +30,7 @@ const CLUSTER_NAME: &str = "internal_default_cluster_name";
 const IMPORTED_HASH: &str = "internal_imported_definitions_hash";
 const RESTORE_MARKER: &str = "internal_restore";
 /// The prefix of the global parameter with a shovel's position. `["VHOST","NAME"]` follows.
-pub const SHOVEL_POSITION: &str = "internal_shovel ";
+const SHOVEL_POSITION: &str = "internal_shovel ";
 /// The component of a vhost's parameter whose name is a client id, with `[NOW_MS, CHANGE]`.
 const SESSION: &str = "internal_session";
 
@@ -157,21 +157,11 @@ fn read_pause(value: &Value) -> Result<Command, Refusal> {
 }
 
 fn read_session(set: &SetParameter) -> Result<Command, Refusal> {
-    let (now_ms, change) = SessionChange::decode(set)?;
+    let (now_ms, change) = <(u64, SessionChange)>::deserialize(&set.value)
+        .map_err(|_| Refusal::precondition("malformed session change"))?;
     Ok(Command::change_session(
         &set.vhost, &set.name, now_ms, change,
     ))
-}
-
-impl SessionChange {
-    /// The time and the change in the parameter of a [`SessionChange::command`].
-    ///
-    /// # Errors
-    /// 406 if the value is malformed.
-    pub fn decode(set: &SetParameter) -> Result<(u64, SessionChange), Refusal> {
-        Deserialize::deserialize(&set.value)
-            .map_err(|_| Refusal::precondition("malformed session change"))
-    }
 }
 
 /// The command that the entry of `command` means in `topology`. Below the cluster version that
@@ -275,7 +265,7 @@ impl Topology {
 
     /// The stored positions of all shovels.
     pub fn positions_by_shovel(&self) -> impl Iterator<Item = (ShovelId, &Value)> {
-        let positions = self.shovel_positions();
+        let positions = self.global_parameters.iter();
         positions.filter_map(|(name, position)| Some((ShovelId::read(name)?, position)))
     }
 
@@ -309,11 +299,5 @@ impl Topology {
             .map(|(name, value)| (name.as_str(), value))
             .filter(|(name, _)| *name != CLUSTER_VERSION)
             .filter(|(name, _)| !is_hidden(name))
-    }
-
-    /// The global parameters that hold the positions of shovels.
-    pub fn shovel_positions(&self) -> impl Iterator<Item = (&Name, &Value)> {
-        let all = self.global_parameters.iter();
-        all.filter(|(name, _)| name.starts_with(SHOVEL_POSITION))
     }
 }

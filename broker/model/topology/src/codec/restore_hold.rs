@@ -13,7 +13,7 @@ use crate::state::VHost;
 pub const HOLD_POLICY: &str = "internal_restore";
 /// The name of the operator policy that replaces [`HOLD_POLICY`] in the last step of a restore. Its
 /// queues accept messages, but still pass none on.
-pub const PAUSE_POLICY: &str = "internal_restore_end";
+const PAUSE_POLICY: &str = "internal_restore_end";
 
 /// Whether an operator policy with this name belongs to a restore.
 pub fn is_restore_policy(name: &str) -> bool {

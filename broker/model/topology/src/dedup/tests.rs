@@ -1,8 +1,9 @@
 use serde_json::json;
 
 use super::DedupBy;
+use crate::budget::Budget;
 use crate::command::{Command, DeclareExchange, DeleteExchange, DeletePolicy};
-use crate::routing::{NoAttributes, Publication};
+use crate::routing::{NoAttributes, Publication, Routing};
 use crate::state::Topology;
 use crate::testing::{State, bind, bind_exchange, exchange, policy, queue};
 
@@ -18,9 +19,9 @@ fn rules(topology: &Topology, exchange: &str, key: &str) -> Vec<String> {
         routing_keys: &[key.as_bytes()],
         attributes: &NoAttributes,
     };
-    let (mut out, mut rules) = (Vec::new(), Vec::new());
-    let routed = topology.route_with_rules("/", exchange, &message, &mut out, &mut rules);
-    routed.unwrap();
+    let mut routing = Routing::new("/", exchange, message);
+    assert!(routing.resume(topology, &mut Budget::default()).is_ok());
+    let (out, rules) = (routing.queues, routing.rules);
     let exchanges = topology.vhost("/").unwrap().dedup_exchanges();
     let text = |rule: &super::DedupRule| {
         let queue = &out.iter().find(|q| q.id == rule.queue).unwrap().name;

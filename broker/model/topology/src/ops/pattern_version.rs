@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn variables_do_not_change_the_syntax_of_a_topic_pattern() {
         let topic = TopicPermissions::new("^{username}$", r"^\Q{username}\E$").unwrap();
-        assert!(!topic.write.is_match("a", &[("username", PCRE)]));
-        assert!(topic.read.is_match("a.b", &[("username", "a.b")]));
-        assert!(!topic.read.is_match("axb", &[("username", "a.b")]));
+        assert!(!topic.write.is_match("a", &[("username", PCRE)], false));
+        assert!(topic.read.is_match("a.b", &[("username", "a.b")], false));
+        assert!(!topic.read.is_match("axb", &[("username", "a.b")], false));
     }
 }

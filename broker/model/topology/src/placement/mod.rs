@@ -34,8 +34,6 @@ pub use self::rules::MemberRules;
 use crate::model::{Name, NodeInfo, NodeState};
 use crate::state::Topology;
 
-/// The cluster version that introduces the table.
-pub const PLACEMENT_VERSION: u16 = ClusterFeature::Placement.since();
 /// The ids of placed groups of durable queues.
 pub const PLACED_DURABLE: Range<u32> = 288..512;
 /// The ids of placed groups of non-durable queues.

@@ -247,24 +247,7 @@ impl Topology {
         message: &Publication<'_>,
         out: &mut Vec<Arc<QueueInfo>>,
     ) -> Result<bool, Refusal> {
-        self.route_with_rules(vhost, exchange, message, out, &mut Vec::new())
-    }
-
-    /// Like [`Topology::route`], and also fills `rules` with the checks for duplicates on that
-    /// route, in the order of their queues' ids.
-    ///
-    /// # Errors
-    /// As [`Topology::route`].
-    pub fn route_with_rules(
-        &self,
-        vhost: &str,
-        exchange: &str,
-        message: &Publication<'_>,
-        out: &mut Vec<Arc<QueueInfo>>,
-        rules: &mut Vec<DedupRule>,
-    ) -> Result<bool, Refusal> {
         out.clear();
-        rules.clear();
         if self.exchange(vhost, exchange).is_none() {
             return Err(Refusal::not_found(Resource::exchange(vhost, exchange)));
         }
@@ -279,7 +262,6 @@ impl Topology {
             }
         }
         *out = routing.queues;
-        *rules = routing.rules;
         Ok(routing.is_stable)
     }
 }

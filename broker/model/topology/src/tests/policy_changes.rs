@@ -17,7 +17,7 @@ fn each_name_is_matched_once_against_each_changed_policy() {
     for n in 0..COUNT {
         state.apply(queue(&format!("q{n}")));
     }
-    let names = state.topology.vhost("/").unwrap().resource_names().count();
+    let names = COUNT + state.topology.vhost("/").unwrap().exchange_count();
     let mut matches_of_setting_all = |length: u64| {
         MATCHES.set(0);
         for n in 0..COUNT {

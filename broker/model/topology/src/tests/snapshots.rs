@@ -77,9 +77,10 @@ fn snapshot_round_trips() {
 }
 
 #[test]
-fn restore_durable_keeps_only_durable_objects() {
+fn restart_keeps_only_durable_objects() {
     let state = furnished();
-    let restored = Topology::restore_durable(&state.topology.snapshot()).unwrap();
+    let mut restored = Topology::restore(&state.topology.snapshot()).unwrap();
+    restored.drop_transient();
     restored.check_invariants();
     let vhost = restored.vhost("/").unwrap();
     assert_eq!(vhost.queues().len(), 1);

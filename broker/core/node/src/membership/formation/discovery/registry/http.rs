@@ -45,9 +45,7 @@ impl Endpoint {
         token: Option<(&str, &str)>,
         body: String,
     ) -> Result<Response, String> {
-        let sent = self
-            .server
-            .send_with_header(method, path, token, body.into(), LIMITS);
+        let sent = self.server.send(method, path, token, body.into(), LIMITS);
         sent.await.map_err(|error| self.failure(error))
     }
 
