@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
 use leveret_bytes::DataFeature;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
-use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
+use leveret_cluster::log::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::amendment::Amendment;

@@ -491,7 +491,7 @@ mod tests {
 
     impl Carrier for Carried {
         fn carry(&self, to: Leader, payload: Bytes) {
-            let (_, number) = NumberedCommand::head(&payload).expect("a head");
+            let (_, number) = entry::head(&payload).expect("a head");
             self.0.lock().push((to, number));
         }
     }
@@ -521,15 +521,23 @@ mod tests {
 
     #[test]
     fn command_payload_round_trips() {
-        let payload = NumberedCommand::encode(SESSION, 9, &command());
-        let numbered = NumberedCommand::decode(&payload).expect("a command");
-        assert_eq!(
-            (numbered.session, numbered.number, numbered.command),
-            (SESSION, 9, command())
-        );
+        let encoded = [EncodedCommand {
+            number: 9,
+            is_chained: false,
+            json: &command().encode(),
+        }];
+        let payload = entry::encode(SESSION, &encoded);
+        assert_eq!(entry::head(&payload), Some((SESSION, 9)));
+        assert_eq!(commands_of(&payload), [command()]);
         for end in 0..entry::HEADER_BYTES {
-            assert!(NumberedCommand::decode(&payload[..end]).is_err());
+            assert!(split_entry(&payload[..end]).is_err());
         }
+    }
+
+    fn commands_of(payload: &[u8]) -> Vec<Command> {
+        let (_, commands) = split_entry(payload).expect("an entry");
+        let decode = |command: &EncodedCommand| Command::decode(command.json).expect("a command");
+        commands.iter().map(decode).collect()
     }
 
     #[test]
@@ -563,8 +571,7 @@ mod tests {
 
         impl Carrier for Commands {
             fn carry(&self, _: Leader, payload: Bytes) {
-                let numbered = NumberedCommand::decode(&payload).expect("a command");
-                self.0.lock().push(numbered.command);
+                self.0.lock().extend(commands_of(&payload));
             }
         }
 
@@ -578,7 +585,7 @@ mod tests {
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);
         proposals.set_leader(Some(leader(2, 6)));
-        assert_eq!(*carried.0.lock(), [command(), command(), no_op()]);
+        assert_eq!(*carried.0.lock(), [command(), command(), Command::NoOp]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use leveret_cluster::GroupId;
 use leveret_cluster::log::compactor::{Messages, Survey, walk};
-use leveret_cluster::reclaim::ReclaimError;
+use leveret_cluster::log::reclaim::ReclaimError;
 use leveret_queue::{EntryBuilder, Location, Message, QueueId, QueueState, Seq};
 use leveret_storage::{Journal, Record};
 use rustc_hash::FxHashSet;

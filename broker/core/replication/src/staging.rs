@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_bytes::{ByteReader, Invalid};
-use leveret_cluster::reclaim::Live;
+use leveret_cluster::log::reclaim::Live;
 use leveret_host::Age;
 use leveret_queue::{Location, QueueId, Replica, Run, RunSet, Seq};
 use parking_lot::Mutex;

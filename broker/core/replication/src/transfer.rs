@@ -344,8 +344,7 @@ mod tests {
     use super::*;
     use crate::BodyStore;
     use crate::damage::Unreadable;
-    use crate::leader::GroupHost;
-    use crate::message::FromLeader;
+    use crate::{FromLeader, GroupHost};
     use crate::session::Leader;
 
     const GROUP: GroupId = 256;

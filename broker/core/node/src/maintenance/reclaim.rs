@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::reclaim::RELOCATE_BYTES_MAX;
+use leveret_cluster::log::reclaim::RELOCATE_BYTES_MAX;
 use leveret_host::Age;
 use leveret_storage::{Location, SegmentInfo};
 

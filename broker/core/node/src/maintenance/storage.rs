@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use leveret_cluster::log::compactor::Compactable;
-use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
+use leveret_cluster::log::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
 use leveret_storage::checkpoint::CheckpointError;
 
 use crate::queues::local::Pages;

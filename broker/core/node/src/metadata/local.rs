@@ -11,7 +11,7 @@
 use std::sync::atomic::Ordering;
 
 use leveret_bytes::ClusterFeature;
-use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
+use leveret_cluster::log::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::log::compactor::{Compactable, Messages};
-use leveret_cluster::reclaim::{Live, ReclaimError};
+use leveret_cluster::log::reclaim::{Live, ReclaimError};
 use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 
 use super::ReplicatedGroup;

@@ -45,7 +45,7 @@ impl Proposer {
 
     fn propose(&self, count: usize) {
         for _ in 0..count {
-            self.proposals.propose(&no_op(), Box::new(drop));
+            self.proposals.propose(&Command::NoOp, Box::new(drop));
         }
     }
 
@@ -85,7 +85,7 @@ fn commands_behind_a_full_window_share_bounded_entries() {
 fn each_command_has_its_own_entry_until_batches_are_allowed() {
     let proposer = Proposer::new(false);
     proposer.propose(3);
-    assert_eq!(proposer.chain(&no_op(), 10), 1);
+    assert_eq!(proposer.chain(&Command::NoOp, 10), 1);
     assert_eq!(proposer.sent(), [(1, 1), (2, 2), (3, 3), (4, 4)]);
 }
 
@@ -93,7 +93,7 @@ fn each_command_has_its_own_entry_until_batches_are_allowed() {
 fn chain_stays_in_one_entry_when_it_is_resent() {
     let proposer = Proposer::new(true);
     proposer.propose(300);
-    assert_eq!(proposer.chain(&no_op(), 300), 300);
+    assert_eq!(proposer.chain(&Command::NoOp, 300), 300);
     proposer.propose(1);
     proposer.apply(1);
     proposer.sent();
@@ -108,7 +108,7 @@ fn chain_is_cut_to_the_size_of_an_entry() {
         Command::SetGlobalParameter(SetGlobalParameter { name, value })
     };
     let proposer = Proposer::new(true);
-    assert_eq!(proposer.chain(&no_op(), 1000), BATCH_COMMANDS_MAX);
+    assert_eq!(proposer.chain(&Command::NoOp, 1000), BATCH_COMMANDS_MAX);
     assert_eq!(proposer.chain(&of_size(BATCH_BYTES_MAX / 3), 5), 2);
     assert_eq!(proposer.chain(&of_size(BATCH_BYTES_MAX), 5), 1);
     proposer.propose(1);

@@ -118,7 +118,7 @@ pub enum ConversionError {
     #[error(transparent)]
     Topology(#[from] leveret_topology::SnapshotError),
     #[error(transparent)]
-    Round(#[from] leveret_cluster::reclaim::ReclaimError),
+    Round(#[from] leveret_cluster::log::reclaim::ReclaimError),
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     #[error(transparent)]

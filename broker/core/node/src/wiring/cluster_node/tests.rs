@@ -17,7 +17,6 @@ use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
 use leveret_replication::FromLeader;
 use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
-use leveret_replication::proposals::no_op;
 use leveret_replication::session::Leader;
 use leveret_topology::{Command, DeclareQueue, DefaultContent, NodeDown, Outcome, Topology};
 use parking_lot::Mutex;
@@ -421,7 +420,7 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
         if is_behind {
             applied = DELETE_INDEX + 1;
             let mut current = topology(false);
-            let outcome = current.apply(applied, &no_op());
+            let outcome = current.apply(applied, &Command::NoOp);
             node.metadata().replace_topology(applied, current);
             proposals.applied(applied, cluster.session_id(), 1, outcome);
             assert!(waits());
