@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
 use leveret_config::{Config, Mechanism};
-use leveret_node::Node;
 use leveret_node::outbox::Event;
+use leveret_node::session::{Lifecycle, ProtocolConnection};
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
     ConnectionClose, QueueBind, QueueDeclare, QueueDelete, TxCommit, TxSelect,
@@ -163,7 +163,7 @@ fn nothing_is_confirmed_on_a_channel_after_its_close() {
         came.retain(|c| c.method.name() != "basic.ack");
         wire.until("the journal", |w| {
             w.turn();
-            node.durable() == node.store().journal().end()
+            node.base().durable() == node.store().journal().end()
         });
         came.extend(wire.came());
         let names: Vec<_> = came.iter().map(|c| c.method.name()).collect();
@@ -228,6 +228,7 @@ fn lost_connection_does_not_requeue_to_its_own_consumers() {
     wire.until("deliveries", |w| {
         w.output_len() == 0
             && node
+                .queues()
                 .groups()
                 .iter()
                 .all(|g| g.views().iter().all(|v| v.depth.ready == 0))
@@ -314,10 +315,11 @@ fn a_client_that_does_not_read_can_be_closed() {
     wire.publish(1, "q", &vec![7; 1 << 20]);
     wire.until("output", |w| w.output_len() > 1 << 20);
     wire.connection
+        .client()
         .outbox()
         .push(Event::Close("the operator says so".to_owned()));
     wire.turn();
-    assert!(wire.connection.is_closing());
+    assert_eq!(wire.connection.lifecycle(), Lifecycle::Closing);
     wire.stuck = false;
     wire.expect("basic.consume-ok");
     wire.expect("basic.deliver");
@@ -394,7 +396,7 @@ fn an_alarm_stops_a_connection_at_its_first_publish() {
     let mut wire = Wire::open(&node);
     wire.open_channel(1);
     wire.confirm(1);
-    let outbox = wire.connection.outbox().clone();
+    let outbox = wire.connection.client().outbox().clone();
     outbox.push(Event::Blocked(Some("low on memory".to_owned())));
     wire.declare(1, "q");
     let mut bytes = publish(1, "q", b"x");
@@ -424,7 +426,7 @@ fn alarm_blocks_a_connection_only_at_its_next_publish() {
     wire.open_channel(1);
     wire.declare(1, "q");
     wire.publish(1, "q", b"before");
-    let outbox = wire.connection.outbox().clone();
+    let outbox = wire.connection.client().outbox().clone();
     for body in [&b"meanwhile"[..], b"next time"] {
         outbox.push(Event::Blocked(Some("low on memory".to_owned())));
         wire.turn();
@@ -510,7 +512,9 @@ fn wide_fanout_is_processed_in_slices() {
     assert!((1..all.len()).contains(&used), "{used}");
     wire.send_raw(&all[used..]);
     let last = node.topology().queue("/", "q299").cloned().unwrap();
-    wire.until("the rest", |_| node.counts(&last).0 == MESSAGES as u64);
+    wire.until("the rest", |_| {
+        node.queues().counts(&last).0 == MESSAGES as u64
+    });
 }
 
 #[test]

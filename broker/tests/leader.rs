@@ -13,17 +13,18 @@ use leveret_cluster::GroupId;
 use leveret_node::pending_reply::{PendingReply, Question};
 use leveret_queue::{
     ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, Location, NewMessage, Overflow,
-    QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
+    QueueId, Replica, Seq, SessionId, Settings, Settle, SettleCause, SettledRange, Standing, Start,
+    Waiter,
 };
 use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
 };
-use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
-use leveret_replication::session::{
-    EARLY_ACKS, Leader, OUTCOME_UNKNOWN, Refused, Session, Transport,
+use leveret_replication::session::{Leader, Refused, Session};
+use leveret_replication::{
+    Attach, BatchContent, BodyStore, Claim, FromLeader, GroupHost, InitialCredit, RefusedPublishes,
+    SettleMode, Settlement, ToLeader, Transport,
 };
-use leveret_replication::{self, BodyStore, GroupHost};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;
@@ -82,10 +83,10 @@ impl GroupHost for World {
         self.proposed.lock().push(payload);
     }
 
-    fn send_reply(&self, to: SessionId, _: GroupId, _: Leader, reply: internal::FromLeader) {
+    fn send_reply(&self, to: SessionId, _: GroupId, _: Leader, reply: FromLeader) {
         let told = {
             let mut told = self.told.lock();
-            told.push((to, reply.into()));
+            told.push((to, reply));
             told.len()
         };
         if let Some((group, leader)) = self.busy.get()
@@ -324,7 +325,7 @@ impl Group {
     }
 
     fn claims(&self, from: SessionId, last: u64, claims: Vec<Claim>) {
-        let up = ToLeader::Claim {
+        let up = ToLeader::Reattach {
             next: 1,
             last,
             asked: 0,
@@ -335,11 +336,7 @@ impl Group {
 
     /// A batch without messages, like a batch of acknowledgements.
     fn settles(&self, from: SessionId, number: u64, now_ms: u64) {
-        let up = ToLeader::Batch {
-            number,
-            settles: Vec::new(),
-            entry: Bytes::new(),
-        };
+        let up = settles_batch(number, Vec::new(), SettleMode::Prompt);
         self.group.receive(from, self.leader, up, now_ms);
     }
 
@@ -376,16 +373,13 @@ impl Group {
         for message in messages {
             entry.enqueue(&[queue], message, true);
         }
-        let entry = entry.finish(None).to_bytes();
-        let settles = Vec::new();
-        self.hears(
-            from,
-            ToLeader::Batch {
-                number,
-                settles,
-                entry,
-            },
-        );
+        let batch = ToLeader::Batch {
+            number,
+            settles: Vec::new(),
+            mode: SettleMode::Prompt,
+            content: BatchContent::Publishes(entry.finish(None).to_bytes()),
+        };
+        self.hears(from, batch);
     }
 
     /// The deliveries, with their consumers.
@@ -406,7 +400,7 @@ impl Group {
             ..consumer(key)
         };
         let request = key;
-        self.hears(from, ToLeader::Attach { request, attach });
+        self.hears(from, attach_request(request, attach));
         self.commit();
     }
 
@@ -451,8 +445,41 @@ fn consumer(key: u64) -> Attach {
         prefetch: 0,
         shared: false,
         before: None,
-        credit: 1 << 20,
+        credit: InitialCredit::Bytes(1 << 20),
+        is_mover: false,
         start: None,
+        membership: None,
+    }
+}
+
+fn attach_request(request: u64, attach: Attach) -> ToLeader {
+    let attach = Box::new(attach);
+    ToLeader::Attach { request, attach }
+}
+
+/// Settles `count` messages of consumer 7, from delivery `number` and sequence number `first`.
+fn settlement(queue: QueueId, how: Settle, number: u64, first: Seq, count: u32) -> Settlement {
+    let range = SettledRange {
+        number,
+        first,
+        count,
+        cause: SettleCause::implied_by(how),
+    };
+    Settlement {
+        queue,
+        consumer: Some(7),
+        how,
+        ranges: vec![range],
+    }
+}
+
+/// A batch without publishes.
+fn settles_batch(number: u64, settles: Vec<Settlement>, mode: SettleMode) -> ToLeader {
+    ToLeader::Batch {
+        number,
+        settles,
+        mode,
+        content: BatchContent::Empty,
     }
 }
 
@@ -513,7 +540,7 @@ fn purge_is_answered_after_its_commit() {
     let purged = || {
         let told = std::mem::take(&mut *group.world.told.lock());
         let counts = told.into_iter().filter_map(|(_, down)| match down {
-            FromLeader::Purged { messages, .. } => Some(messages),
+            FromLeader::Removed { messages, .. } => Some(messages),
             _ => None,
         });
         counts.collect::<Vec<u64>>()
@@ -550,7 +577,7 @@ fn first_consumer_of_auto_delete_queue_attaches_after_its_commit() {
             queue,
             ..consumer(request)
         };
-        group.hears(own, ToLeader::Attach { request, attach });
+        group.hears(own, attach_request(request, attach));
     };
     attach(1, SHORT_LIVED);
     attach(2, SHORT_LIVED);
@@ -566,7 +593,7 @@ fn first_consumer_of_auto_delete_queue_attaches_after_its_commit() {
     let (request, attach) = (1, consumer(1));
     let queue = SHORT_LIVED;
     let attach = Attach { queue, ..attach };
-    group.hears(own, ToLeader::Attach { request, attach });
+    group.hears(own, attach_request(request, attach));
     group.group.node_down(own.node, NOW_MS);
     group.commit();
     let view = group.group.view(SHORT_LIVED).expect("it leads");
@@ -584,7 +611,7 @@ fn refused_consumer_does_not_arm_auto_delete() {
             ..consumer(1)
         };
         let request = 1;
-        group.hears(own, ToLeader::Attach { request, attach });
+        group.hears(own, attach_request(request, attach));
         group.commit();
         assert_eq!(group.group.pin_replica().was_used(SHORT_SINGLE), !exclusive);
     }
@@ -629,7 +656,7 @@ fn message_age_counts_from_its_arrival_at_the_clients_node() {
         ..message()
     };
     let (request, attach) = (1, consumer(7));
-    group.hears(session, ToLeader::Attach { request, attach });
+    group.hears(session, attach_request(request, attach));
     // The last message arrives without delay, and only the waiting consumer can receive it.
     let batch = [
         aged(15_000, 3000),
@@ -677,18 +704,11 @@ fn settles_without_publishes_are_proposed_by_their_deadline() {
 
 /// Sends an ack that nobody waits for.
 fn unawaited_ack(group: &ReplicatedGroup, session: SessionId, number: u64) {
-    let settle = |queue, items| leveret_replication::message::SettleSeqs {
-        queue,
+    let ack = Settlement {
         consumer: None,
-        how: leveret_queue::Settle::Ack,
-        items,
+        ..settlement(QUEUE, Settle::Ack, 1, 1000, 1)
     };
-    let settles = vec![settle(QUEUE, vec![(1, 1000, 1)]), settle(0, Vec::new())];
-    let batch = ToLeader::Batch {
-        number,
-        settles,
-        entry: Bytes::new(),
-    };
+    let batch = settles_batch(number, vec![ack], SettleMode::Unawaited);
     group.receive(session, group.leader().unwrap(), batch, NOW_MS);
 }
 
@@ -726,33 +746,16 @@ fn early_ack_opens_the_window_before_its_batch_and_counts_once() {
         prefetch: 1,
         ..consumer(7)
     };
-    group.hears(session, ToLeader::Attach { request: 1, attach });
+    group.hears(session, attach_request(1, attach));
     group.publishes_many(3, QUEUE, session, 1);
     group.commit();
     let first = group.delivered()[0].1;
-    let ack = SettleSeqs {
-        queue: QUEUE,
-        consumer: Some(7),
-        how: leveret_queue::Settle::Ack,
-        items: vec![(1, first, 1)],
-    };
+    let acks = vec![settlement(QUEUE, Settle::Ack, 1, first, 1)];
+    let batch = settles_batch(2, acks.clone(), SettleMode::Unawaited);
+    let early = ToLeader::EarlyAcks { acks };
     // The last copy comes after its batch.
-    for (number, deliveries) in [(EARLY_ACKS, 1), (2, 0), (EARLY_ACKS, 0)] {
-        let mut settles = vec![ack.clone()];
-        settles.extend((number != EARLY_ACKS).then(|| SettleSeqs {
-            queue: 0,
-            consumer: None,
-            items: Vec::new(),
-            ..ack.clone()
-        }));
-        group.hears(
-            session,
-            ToLeader::Batch {
-                number,
-                settles,
-                entry: Bytes::new(),
-            },
-        );
+    for (message, deliveries) in [(early.clone(), 1), (batch, 0), (early, 0)] {
+        group.hears(session, message);
         group.commit();
         assert_eq!((group.delivered().len(), group.messages()), (deliveries, 2));
     }
@@ -805,10 +808,10 @@ fn requests_of_an_ended_process_are_dropped() {
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(dead, 0, Vec::new());
     let (request, attach) = (1, consumer(7));
-    group.hears(dead, ToLeader::Attach { request, attach });
+    group.hears(dead, attach_request(request, attach));
     group.group.node_up(session(2, 2), NOW_MS);
     group.claims(alive, 0, Vec::new());
-    group.hears(alive, ToLeader::Attach { request, attach });
+    group.hears(alive, attach_request(request, attach));
     group.publishes(alive, 1);
     group.publishes(alive, 2);
     group.commit();
@@ -848,12 +851,12 @@ fn consumers_removed_together_get_no_deliveries() {
     let closed = |key| Attach {
         queue: SINGLE,
         // The first consumer has no credit.
-        credit: if key == 7 { 0 } else { 1 << 20 },
+        credit: InitialCredit::Bytes(if key == 7 { 0 } else { 1 << 20 }),
         ..consumer(key)
     };
     for key in 7..10 {
         let (request, attach) = (key, closed(key));
-        group.hears(again, ToLeader::Attach { request, attach });
+        group.hears(again, attach_request(request, attach));
     }
     group.publishes_to(SINGLE, publisher, 1);
     group.commit();
@@ -878,16 +881,16 @@ fn with_message_held_on_node_2() -> (Group, SessionId) {
 #[test]
 fn lease_probe_is_answered_only_under_the_leader_lease() {
     let (group, own) = with_message_held_on_node_2();
-    let (request, got) = (4, None);
+    let request = 4;
     group.world.lacks_lease.store(true, Ordering::Relaxed);
-    let probe = internal::ToLeader::LeaseProbe { request };
+    let probe = ToLeader::LeaseProbe { request };
     group.group.receive(own, group.leader, probe, NOW_MS);
     assert_eq!(*group.world.told.lock(), []);
     group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert_eq!(
         *group.world.told.lock(),
-        [(own, FromLeader::Got { request, got })]
+        [(own, FromLeader::Empty { request })]
     );
 }
 
@@ -931,20 +934,11 @@ fn late_reattach_gets_no_delivery_before_its_settles_apply() {
     let (attach, held) = (consumer(7), Vec::new());
     group.claims(late, 1, vec![Claim { attach, held }]);
     assert_eq!(group.delivered(), []);
-    let settles = [(Settle::Ack, 1), (Settle::Requeue, 2)].map(|(how, seq)| SettleSeqs {
-        queue: QUEUE,
-        consumer: Some(7),
-        how,
-        items: vec![(seq, seq, 1)],
-    });
-    group.hears(
-        late,
-        ToLeader::Batch {
-            number: 1,
-            settles: settles.to_vec(),
-            entry: Bytes::new(),
-        },
-    );
+    let settles = vec![
+        settlement(QUEUE, Settle::Ack, 1, 1, 1),
+        settlement(QUEUE, Settle::Requeue, 2, 2, 1),
+    ];
+    group.hears(late, settles_batch(1, settles, SettleMode::Prompt));
     group.commit();
     assert_eq!(group.delivered(), [(late, 2)]);
     assert_eq!(group.messages(), 1);
@@ -1026,7 +1020,7 @@ fn no_ack_delivery_is_kept_until_it_arrives() {
 fn nothing_is_delivered_without_a_leader_lease() {
     let (group, session) = claimed();
     let (request, attach) = (1, consumer(7));
-    group.hears(session, ToLeader::Attach { request, attach });
+    group.hears(session, attach_request(request, attach));
     group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.publishes(session, 1);
     group.commit();
@@ -1048,7 +1042,7 @@ fn no_stream_reader_starts_without_a_leader_lease() {
         start: Some(Start::From(9)),
         ..consumer(7)
     };
-    group.hears(session, ToLeader::Attach { request: 1, attach });
+    group.hears(session, attach_request(1, attach));
     group.group.retry_blocked_actions();
     let is_told = || {
         let told = group.world.told.lock();
@@ -1085,16 +1079,16 @@ fn attach_to_stream() -> ToLeader {
         start: Some(Start::From(9)),
         ..consumer(7)
     };
-    ToLeader::Attach { request: 1, attach }
+    attach_request(1, attach)
 }
 
 /// Followers whose connections are refused elect another leader while the lease is valid.
 #[test]
 fn no_read_is_answered_by_the_lease_alone() {
-    use internal::ToLeader::{Backlog, Counts, Get, Purge};
+    use ToLeader::{Backlog, Counts, Get, Purge};
     use leveret_queue::StreamQuery;
     let (request, queue, holder, key, touch) = (1, QUEUE, None, 7, false);
-    let of_stream = |query| internal::ToLeader::StreamQuery {
+    let of_stream = |query| ToLeader::StreamQuery {
         request,
         queue: STREAM,
         query,
@@ -1119,7 +1113,7 @@ fn no_read_is_answered_by_the_lease_alone() {
         of_stream(StreamQuery::Stats),
         of_stream(StreamQuery::Offset("reader".into())),
         of_stream(StreamQuery::Sequence("publisher".into())),
-        attach_to_stream().into(),
+        attach_to_stream(),
     ];
     for read in reads {
         let (group, session) = Group::with_followers();
@@ -1320,7 +1314,7 @@ fn declare_of_a_deleted_queue_waits_until_all_nodes_know() {
 fn told_of_delete(group: &Group) -> Vec<(bool, u64)> {
     let told = std::mem::take(&mut *group.world.told.lock());
     let answers = told.into_iter().filter_map(|(_, down)| match down {
-        FromLeader::Purged { messages, .. } => Some((true, messages)),
+        FromLeader::Removed { messages, .. } => Some((true, messages)),
         FromLeader::Counts {
             ready, consumers, ..
         } => Some((false, ready + u64::from(consumers))),
@@ -1345,7 +1339,7 @@ fn refused_batches(group: &Group) -> Vec<u64> {
         let FromLeader::Committed { refused, .. } = down else {
             return true;
         };
-        batches.extend(refused.iter().map(|(batch, _)| *batch));
+        batches.extend(refused.iter().map(|refused| refused.batch));
         false
     });
     batches
@@ -1563,7 +1557,12 @@ fn refusals_survive_a_leader_change() {
         let answers = told.into_iter().filter_map(answer);
         answers.flatten().collect::<Vec<_>>()
     };
-    let refused = [(2, vec![0]), (3, vec![0])];
+    let refusal = |batch, is_outcome_unknown| RefusedPublishes {
+        batch,
+        ops: vec![0],
+        is_outcome_unknown,
+    };
+    let refused = [2, 3].map(|batch| refusal(batch, false));
     assert_eq!(answers(&group), refused);
     // The next leader would read the message from a journal, and this test has none.
     let (request, queue) = (1, FULL);
@@ -1585,7 +1584,7 @@ fn refusals_survive_a_leader_change() {
         group.publishes_to(FULL, session, number);
     }
     // The queue took the first message, so a dead letter's retry needs the redelivered flag.
-    let unknown = [1, 2, 3].map(|number| (number, vec![0, OUTCOME_UNKNOWN]));
+    let unknown = [1, 2, 3].map(|batch| refusal(batch, true));
     assert_eq!(answers(&group), unknown);
 }
 
@@ -1674,7 +1673,7 @@ fn session_with_two_consumers_receives_in_queue_order() {
     // The round-robin order is: first consumer, the other session, second consumer.
     for (of, key) in [(one, 1), (other, 1), (one, 2)] {
         let (request, attach) = (key, consumer(key));
-        group.hears(of, ToLeader::Attach { request, attach });
+        group.hears(of, attach_request(request, attach));
     }
     group.delivered();
     group.publishes_many(9, QUEUE, one, 1);
@@ -1699,10 +1698,14 @@ fn consumers_that_are_asked_for_credit_share_the_backlog() {
             ..consumer(1)
         };
         let request = 1;
-        group.hears(worker, ToLeader::Attach { request, attach });
+        group.hears(worker, attach_request(request, attach));
     }
-    let gets = |(worker, places)| {
-        group.hears(worker, ToLeader::Grant { key: 1, places });
+    let gets = |(worker, slots)| {
+        let answer = match slots {
+            0 => ToLeader::WindowFull { key: 1 },
+            _ => ToLeader::Grant { key: 1, slots },
+        };
+        group.hears(worker, answer);
         let got = group.delivered().into_iter();
         got.map(|(to, seq)| (to.node, seq)).collect::<Vec<_>>()
     };
@@ -1727,7 +1730,7 @@ fn session_forgets_the_gets_of_a_deleted_queue() {
         passive: true,
         ..consumer(1)
     };
-    group.hears(session, ToLeader::Attach { request: 1, attach });
+    group.hears(session, attach_request(1, attach));
     group.world.told.lock().clear();
     group.group.remove(QUEUE);
     let told = group.world.told.lock();
@@ -1901,7 +1904,7 @@ fn get_expires_a_large_backlog_in_slices() {
         let told = std::mem::take(&mut *group.world.told.lock());
         let got = told
             .iter()
-            .filter(|(_, down)| matches!(down, FromLeader::Got { .. }));
+            .filter(|(_, down)| matches!(down, FromLeader::Got { .. } | FromLeader::Empty { .. }));
         got.count()
     };
     let ready = || group.group.view(DELAY).expect("it leads").depth.ready;
@@ -1940,7 +1943,7 @@ fn single_active_consumer_by_policy_can_reattach() {
         let mut sent = Vec::new();
         assert_eq!(claim.encode(&mut sent), None);
         match ToLeader::decode(&sent.into()) {
-            Ok(ToLeader::Claim { claims, .. }) => claims[0].attach.before,
+            Ok(ToLeader::Reattach { claims, .. }) => claims[0].attach.before,
             other => panic!("{other:?}"),
         }
     };
@@ -1972,7 +1975,7 @@ fn deactivated_single_active_consumer_is_notified() {
     group.claims(back, 0, vec![Claim { attach, held }]);
     let told = std::mem::take(&mut *group.world.told.lock());
     let of_places = told.iter().filter_map(|(to, down)| match down {
-        FromLeader::Stands { standing, .. } => Some((*to, standing.map(|s| s.active))),
+        FromLeader::Standing { standing, .. } => Some((*to, standing.map(|s| s.active))),
         _ => None,
     });
     assert_eq!(of_places.collect::<Vec<_>>(), [(back, Some(false))]);
@@ -2015,17 +2018,11 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
     applied.expect("a well-formed entry");
     group.group.proposal_ended();
     let attach = || Attach {
-        credit: 1 << 30,
+        credit: InitialCredit::Bytes(1 << 30),
         ..consumer(7)
     };
     let (request, first) = (1, attach());
-    group.hears(
-        from,
-        ToLeader::Attach {
-            request,
-            attach: first,
-        },
-    );
+    group.hears(from, attach_request(request, first));
     group.commit();
     assert_eq!(group.delivered().len() as u64, COUNT);
 
@@ -2037,22 +2034,16 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
     }];
     group.hears(
         from,
-        ToLeader::Claim {
+        ToLeader::Reattach {
             next: 2,
             last: 2,
             asked: 0,
             claims,
         },
     );
-    let acks = |number, first, count: u64| ToLeader::Batch {
-        number,
-        settles: vec![SettleSeqs {
-            queue: QUEUE,
-            consumer: Some(7),
-            how: Settle::Ack,
-            items: vec![(first, first, count as u32)],
-        }],
-        entry: Bytes::new(),
+    let acks = |number, first, count: u64| {
+        let ack = settlement(QUEUE, Settle::Ack, first, first, count as u32);
+        settles_batch(number, vec![ack], SettleMode::Prompt)
     };
     group.hears(from, acks(2, COUNT / 2 + 1, COUNT / 2 - 1));
     group.hears(from, acks(3, 1, COUNT / 2));
@@ -2071,15 +2062,9 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
 #[test]
 fn handover_commits_delivery_counts_and_pauses_only_queues_with_a_limit() {
     let (group, from) = claimed();
-    let requeue = |number, delivery| ToLeader::Batch {
-        number,
-        settles: vec![SettleSeqs {
-            queue: LIMITED,
-            consumer: Some(7),
-            how: Settle::Requeue,
-            items: vec![(delivery, 1, 1)],
-        }],
-        entry: Bytes::new(),
+    let requeue = |number, delivery| {
+        let requeue = settlement(LIMITED, Settle::Requeue, delivery, 1, 1);
+        settles_batch(number, vec![requeue], SettleMode::Prompt)
     };
     group.consumes(from, 7, LIMITED);
     group.consumes(from, 8, QUEUE);
@@ -2143,8 +2128,5 @@ fn handover_defers_a_get_from_a_queue_with_a_limit() {
     drop(pause);
     group.commit();
     let told = group.world.told.lock();
-    assert!(matches!(
-        told[..],
-        [(_, FromLeader::Got { got: Some(_), .. })]
-    ));
+    assert!(matches!(told[..], [(_, FromLeader::Got { .. })]));
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use leveret_config::Limit;
-use leveret_node::{Maintenance, Node};
+use leveret_node::Node;
 use leveret_protocol::Method;
 use leveret_protocol::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_queue::entry::EntryReader;
@@ -37,7 +37,8 @@ fn visible_queue_accepts_messages() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for name in names {
-                let group = &node.groups()[node.choose_group("/", &name, true, false) as usize - 1];
+                let group = &node.queues().groups()
+                    [node.queues().choose_group("/", &name, true, false) as usize - 1];
                 let takes = loop {
                     if let Some(queue) = node.topology().queue("/", &name) {
                         break group.view(queue.id.0).is_some();
@@ -73,7 +74,7 @@ fn a_body_fits_into_a_record() {
     config.limits.max_message_size = 512 << 20;
     let (node, _) = crate::start_node(config, 1 << 30).unwrap();
     // The record also holds the properties and the earlier content of the entry.
-    assert!(node.message_bytes_max() + (8 << 20) < 256 << 20);
+    assert!(node.queues().message_bytes_max() + (8 << 20) < 256 << 20);
 }
 
 /// An unread queue has a message in every pager segment that other queues fill.
@@ -115,7 +116,7 @@ fn sparse_pages_do_not_pin_segments() {
     assert!(segments() > 30);
     while segments() > 12 {
         assert!(begun.elapsed() < Duration::from_secs(40), "{}", segments());
-        node.trim_pager();
+        node.storage().trim_pager();
         std::thread::sleep(Duration::from_millis(1));
     }
     assert_eq!(wire.drain(1, "unread"), unread);
@@ -142,10 +143,14 @@ fn basic_get_skips_a_large_expired_backlog() {
     for _ in 0..20_000 {
         entry.enqueue(&[queue.id.0], &expired, false);
     }
-    let submitted = node.submit(queue.group, Some(entry), &[], false, node.now_ms());
-    submitted.unwrap();
+    let mut groups = node.queues().groups().iter();
+    let group = groups.find(|group| group.id() == queue.group).unwrap();
+    let (_, follow_up) = group
+        .submit(Some(entry), &[], false, node.now_ms())
+        .unwrap();
+    node.queues().run_follow_up(follow_up, node.now_ms());
     wire.publish(1, "q", b"new");
-    assert!(node.counts(&queue).0 > 10_000);
+    assert!(node.queues().counts(&queue).0 > 10_000);
     let got = wire.get(1, "q").map(|came| came.body);
     assert_eq!(got, Some(b"new".to_vec()));
     assert!(wire.get(1, "q").is_none());
@@ -167,13 +172,13 @@ fn a_queue_that_is_declared_again_as_it_expires_stays() {
     let mut now_ms = node.now_ms();
     for used_again in [true, false] {
         now_ms += 2 * EXPIRES_MS;
-        let groups = node.groups().iter();
+        let groups = node.queues().groups().iter();
         let expired: Vec<_> = groups.map(|group| group.tick(now_ms)).collect();
         if used_again {
             declare_it();
         }
         for after in expired {
-            node.run_follow_up(after, now_ms);
+            node.queues().run_follow_up(after, now_ms);
         }
         assert_eq!(node.topology().queue("/", "q").is_some(), used_again);
     }
@@ -196,10 +201,15 @@ fn dead_letters_keep_their_order_when_workers_overtake_each_other() {
     for body in [b"1", b"2"] {
         wire.publish(1, "q", body);
         let later_ms = node.now_ms() + 700_000;
-        follow_ups.extend(node.groups().iter().map(|group| group.tick(later_ms)));
+        follow_ups.extend(
+            node.queues()
+                .groups()
+                .iter()
+                .map(|group| group.tick(later_ms)),
+        );
     }
     for follow_up in follow_ups.into_iter().rev() {
-        node.run_follow_up(follow_up, node.now_ms());
+        node.queues().run_follow_up(follow_up, node.now_ms());
     }
     assert_eq!(
         wire.drain(1, "dead"),
@@ -242,7 +252,7 @@ fn dead_letters_in_overflowed_entries_are_recovered_once() {
         journal.wait_durable(at.unwrap()).unwrap();
     }
     drop((wire, node));
-    assert_eq!(wire::node(dir.path()).counts(&queue).0, 2);
+    assert_eq!(wire::node(dir.path()).queues().counts(&queue).0, 2);
     assert_eq!(
         client(&wire::node(dir.path())).drain(1, "q"),
         [b"first ", b"second"].map(|body| (body.to_vec(), true))
@@ -421,13 +431,13 @@ fn full_disk_refuses_only_the_writes_that_do_not_fit() {
     disk.set_capacity(1 << 30);
     until(&mut || is_taken(&mut wire));
     let dead = node.topology().queue("/", "dead").cloned().unwrap();
-    assert_eq!(node.counts(&dead).0, 0);
+    assert_eq!(node.queues().counts(&dead).0, 0);
     let now_ms = node.now_ms() + 10_000;
-    for group in node.groups() {
-        node.run_follow_up(group.tick(now_ms), now_ms);
+    for group in node.queues().groups() {
+        node.queues().run_follow_up(group.tick(now_ms), now_ms);
     }
-    assert_eq!(node.counts(&dead).0, 1);
-    node.checkpoint().unwrap();
+    assert_eq!(node.queues().counts(&dead).0, 1);
+    node.storage().checkpoint().unwrap();
     drop((wire, other));
     drop(Arc::into_inner(node).expect("nobody else has it"));
     assert_eq!(client(&start()).drain(1, "q").len(), 1);
@@ -504,11 +514,14 @@ fn stalled_disk_delays_no_alarm() {
     std::thread::scope(|scope| {
         let hangs = disk.answers.lock();
         disk.asked.store(false, Ordering::Release);
-        scope.spawn(|| node.set_disk_free_limit(Limit::Absolute(1)));
+        scope.spawn(|| node.monitor().set_disk_free_limit(Limit::Absolute(1)));
         until(&|| disk.asked.load(Ordering::Acquire));
-        scope.spawn(|| node.set_memory_high_watermark(Limit::Relative(0.0)));
+        scope.spawn(|| {
+            node.monitor()
+                .set_memory_high_watermark(Limit::Relative(0.0))
+        });
         until(&|| node.alarms().memory());
-        scope.spawn(|| node.set_peer_alarms(2, false, true));
+        scope.spawn(|| node.base().set_peer_alarms(2, false, true));
         until(&|| node.alarms().others().len() == 1);
         drop(hangs);
     });
@@ -518,7 +531,8 @@ fn stalled_disk_delays_no_alarm() {
 fn new_watermark_applies_to_the_budgets_before_the_next_sample() {
     let config = leveret_config::Config::default();
     let (node, _) = crate::start_node_on(config, Arc::new(Hanging::default())).unwrap();
-    node.set_memory_high_watermark(Limit::Absolute(123 << 20));
+    node.monitor()
+        .set_memory_high_watermark(Limit::Absolute(123 << 20));
     assert_eq!(node.bodies().memory_budget().watermark(), 123 << 20);
 }
 
@@ -533,7 +547,7 @@ fn failed_checkpoint_is_retried_on_an_idle_node() {
     let (node, _) = crate::start_node_on(config, Arc::new(disk.clone())).unwrap();
     let node = Arc::new(node);
     disk.full.store(true, Ordering::Release);
-    let _maintenance = Maintenance::start(Arc::clone(&node)).unwrap();
+    let _maintenance = node.start_maintenance().unwrap();
     let mut wire = client(&node);
     let begun = Instant::now();
     let wait = |time: Duration, holds: &dyn Fn() -> bool| {
@@ -570,6 +584,6 @@ fn alarms_are_current_once_the_maintenance_has_started() {
     config.node.data_dir = dir.path().to_path_buf();
     config.resources.disk_free_limit = Limit::Absolute(1 << 60);
     let node = Arc::new(crate::start_node(config, 1 << 20).unwrap().0);
-    let _maintenance = Maintenance::start(Arc::clone(&node)).unwrap();
+    let _maintenance = node.start_maintenance().unwrap();
     assert_eq!((node.alarms().disk(), node.alarms().memory()), (true, true));
 }

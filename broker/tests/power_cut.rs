@@ -174,7 +174,7 @@ fn work(node: &Arc<Node>, disk: &SimDisk, bytes: usize, told: &mut Told) -> Opti
             return None;
         }
         if transaction == CHECKPOINT_AFTER
-            && let Err(error) = node.checkpoint()
+            && let Err(error) = node.storage().checkpoint()
         {
             assert!(disk.power_is_cut(), "{error}");
             return None;

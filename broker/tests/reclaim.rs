@@ -126,10 +126,10 @@ fn messages_move_out_of_a_segment_whose_successor_was_removed() {
     client.fill_segment(&node);
     client.keep(&node, &kept);
     // Removes the second segment, and moves the only message of the first.
-    let round = node.checkpoint().expect("a round");
+    let round = node.storage().checkpoint().expect("a round");
     assert!(round.removed > 0 && round.relocated_bytes > 0, "{round:?}");
     client.fill_segment(&node);
-    node.checkpoint().expect("a round");
+    node.storage().checkpoint().expect("a round");
     let segments = node.store().journal().segments();
     assert!(segments.iter().all(|s| s.id != first), "{segments:?}");
     client.keep(&node, &kept);
@@ -145,7 +145,7 @@ fn messages_relocated_out_of_order_are_read_in_order() {
     let mut client = Client::new(&node);
     let relocate = |client: &mut Client, kept: &[u32]| {
         client.keep(&node, kept);
-        let round = node.checkpoint().expect("a round");
+        let round = node.storage().checkpoint().expect("a round");
         assert!(round.relocated_bytes > 0, "{round:?}");
     };
     // Keep the end of one segment and the start of the next, which is still full when the first is
@@ -162,7 +162,7 @@ fn messages_relocated_out_of_order_are_read_in_order() {
     // Then both move from one segment into one record, in that order.
     client.fill_segment(&node);
     relocate(&mut client, kept);
-    node.checkpoint().expect("a round");
+    node.storage().checkpoint().expect("a round");
     drop(client);
     let node = restart(node, dir.path());
     assert_eq!(Client::new(&node).numbers(), kept);
@@ -185,10 +185,10 @@ fn damaged_dead_record_does_not_pin_its_segment() {
     segment
         .write_all_at(b"damage", 3 * BODY_BYTES as u64)
         .unwrap();
-    let round = node.checkpoint().expect("a round");
+    let round = node.storage().checkpoint().expect("a round");
     assert!(round.relocated_bytes > 0, "{round:?}");
     client.fill_segment(&node);
-    node.checkpoint().expect("a round");
+    node.storage().checkpoint().expect("a round");
     let segments = node.store().journal().segments();
     let there = |id| segments.iter().any(|segment| segment.id == id);
     assert!(!there(first) && !there(first + 1), "{segments:?}");
@@ -204,7 +204,7 @@ fn reading_a_message_does_not_map_its_segment() {
     let path = format!("journal/{:010}.journal", active(&node));
     let path = dir.path().join(path);
     let kept = client.fill_segment(&node);
-    node.checkpoint().expect("a round");
+    node.storage().checkpoint().expect("a round");
     drop(client);
     let node = restart(node, dir.path());
     Client::new(&node).keep(&node, &kept);
@@ -232,7 +232,12 @@ fn message_that_is_larger_than_its_body_is_not_moved() {
         wire.publish(1, &name, b"small");
         wire.expect("basic.ack");
     }
-    let rounds = [(); 4].map(|()| node.checkpoint().expect("a round").relocated_bytes);
+    let rounds = [(); 4].map(|()| {
+        node.storage()
+            .checkpoint()
+            .expect("a round")
+            .relocated_bytes
+    });
     assert_eq!(rounds, [0; 4]);
 }
 
@@ -249,7 +254,12 @@ fn message_that_is_larger_than_the_others_of_its_queue_is_not_moved() {
         client.wire.publish(1, "q", b"small");
         client.wire.expect("basic.ack");
     }
-    let rounds = [(); 4].map(|()| node.checkpoint().expect("a round").relocated_bytes);
+    let rounds = [(); 4].map(|()| {
+        node.storage()
+            .checkpoint()
+            .expect("a round")
+            .relocated_bytes
+    });
     assert_eq!(rounds, [0; 4]);
 }
 
@@ -266,7 +276,7 @@ impl Fanout {
         let mut wire = Wire::open(node);
         wire.open_channel(1);
         let names = (0..).map(|number| format!("gone{number}"));
-        let names = names.filter(|name| node.choose_group("/", name, durable, false) == 1);
+        let names = names.filter(|name| node.queues().choose_group("/", name, durable, false) == 1);
         let names: Vec<String> = names.take(queues).collect();
         for name in names.iter().map(String::as_str).chain(["busy"]) {
             let declare = declare(name);
@@ -326,7 +336,7 @@ impl Fanout {
 /// Runs rounds until one frees and moves nothing.
 fn settle(node: &Node) {
     for _ in 0..20 {
-        let round = node.checkpoint().expect("a round");
+        let round = node.storage().checkpoint().expect("a round");
         if round.removed == 0 && round.relocated_bytes == 0 {
             return;
         }
@@ -348,7 +358,7 @@ fn shared_messages_count_and_move_once() {
         let live = u64::from(MESSAGES) * (BODY_BYTES + 128 + 26 * queues) as u64;
         let check = |node: &Node, written: u64| {
             settle(node);
-            let space = node.journal_space();
+            let space = node.monitor().journal_space();
             let is_bounded = space.disk_bytes <= 2 * space.live_bytes + SEGMENT_BYTES;
             assert!(
                 is_bounded && space.live_bytes <= live,
@@ -372,7 +382,7 @@ fn shared_messages_count_and_move_once() {
             fanout.drain_one(MESSAGES);
         }
         settle(&node);
-        assert_eq!(node.journal_space().disk_bytes, SEGMENT_BYTES);
+        assert_eq!(node.monitor().journal_space().disk_bytes, SEGMENT_BYTES);
     }
 }
 
@@ -388,14 +398,14 @@ fn relocation_writes_less_than_the_clients_did() {
         kept = spared.map(|(_, number)| *number).collect();
         client.keep(&node, &kept);
         settle(&node);
-        let disk_bytes = node.journal_space().disk_bytes;
+        let disk_bytes = node.monitor().journal_space().disk_bytes;
         let live = (kept.len() * (BODY_BYTES + 128)) as u64;
         assert!(
             disk_bytes <= 2 * live + SEGMENT_BYTES,
             "{disk_bytes} {live}"
         );
     }
-    let relocated = node.journal_space().relocated_bytes;
+    let relocated = node.monitor().journal_space().relocated_bytes;
     let written = node.store().journal().stats().append_bytes - relocated;
     assert!((written / 2..written).contains(&relocated), "{relocated}");
 }
@@ -411,14 +421,14 @@ fn plain_backlog_is_not_read_again() {
     (0..1100).for_each(|n| client.wire.publish(1, "q", &body(n)));
     active(&node);
     settle(&node);
-    let space = node.journal_space();
+    let space = node.monitor().journal_space();
     assert!(
         (3_900_000..4_200_000).contains(&space.live_bytes),
         "{space:?}"
     );
     assert!(space.surveyed_bytes < space.live_bytes / 8, "{space:?}");
     settle(&node);
-    assert_eq!(node.journal_space(), space);
+    assert_eq!(node.monitor().journal_space(), space);
 }
 
 #[test]
@@ -431,9 +441,9 @@ fn shared_messages_are_evicted_from_memory_once() {
     let pager = node.store().pager();
     assert_eq!(pager.stats().append_bytes, 0);
     node.bodies().set_budget(0);
-    let _maintenance = leveret_node::Maintenance::start(Arc::clone(&node)).unwrap();
+    let _maintenance = node.start_maintenance().unwrap();
     fanout.wire.until("all bodies are evicted", |_| {
-        let views = node.groups()[0].views();
+        let views = node.queues().groups()[0].views();
         views.iter().all(|view| view.hot_messages <= 1)
     });
     (0..2).for_each(|_| fanout.drain_one(MESSAGES));
@@ -460,7 +470,7 @@ fn shared_messages_are_paged_out_and_compacted_once() {
     pager.wait_durable(pager.end()).unwrap();
     assert!(pager.segments().len() > 60);
     fanout.wire.until("the pager shrinks", |_| {
-        node.trim_pager();
+        node.storage().trim_pager();
         pager.segments().len() <= 14
     });
     let moved = pager.stats().append_bytes - written;
@@ -470,6 +480,6 @@ fn shared_messages_are_paged_out_and_compacted_once() {
         fanout.purge(&name);
     }
     pager.wait_durable(pager.end()).unwrap();
-    node.trim_pager();
+    node.storage().trim_pager();
     assert_eq!(pager.segments().len(), 1);
 }

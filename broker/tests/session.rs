@@ -367,7 +367,7 @@ fn permissions_and_limits_apply() {
             limits: limits.into_iter().collect(),
         }),
     ] {
-        node.metadata().propose_and_wait(&command).unwrap();
+        node.metadata().submit_and_wait(&command).unwrap();
     }
     client
         .publish(("amq.topic", "sensor"), &[], &[&[1]])

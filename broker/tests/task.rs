@@ -28,7 +28,7 @@ fn waiting_methods_apply_backpressure() {
         let mut begin = handshake();
         encode::put_method(&mut begin, 1, &ChannelOpen::default().into());
         client.write_all(&begin).await.unwrap();
-        let (before, mut sent) = (node.metadata_index(), 0);
+        let (before, mut sent) = (node.base().metadata_index(), 0);
         for number in 100..400 {
             // Each method waits for the disk.
             let mut durable = QueueDeclare {
@@ -41,7 +41,7 @@ fn waiting_methods_apply_backpressure() {
             encode::put_method(&mut frame, 1, &durable.into());
             client.write_all(&frame).await.unwrap();
             sent += frame.len();
-            let done = (node.metadata_index() - before) as usize * frame.len();
+            let done = (node.base().metadata_index() - before) as usize * frame.len();
             assert!(
                 sent <= done + BEHIND_BYTES_MAX,
                 "{sent} bytes are taken, {done} are done"
@@ -58,7 +58,7 @@ fn blocked_publisher_has_no_heartbeat_timeout() {
     runtime.block_on(async {
         let (mut client, broker) = tokio::io::duplex(PIPE_BYTES);
         tokio::spawn(serve_stream(Arc::clone(&node), broker, peer()));
-        node.set_peer_alarms(2, true, false);
+        node.base().set_peer_alarms(2, true, false);
         let mut all = handshake_with(1);
         encode::put_method(&mut all, 1, &ChannelOpen::default().into());
         encode::put_method(&mut all, 1, &declare("q").into());
@@ -66,10 +66,10 @@ fn blocked_publisher_has_no_heartbeat_timeout() {
         client.write_all(&all).await.unwrap();
         // Any other connection is closed after two heartbeat intervals.
         tokio::time::sleep(Duration::from_secs(4)).await;
-        node.set_peer_alarms(2, false, false);
+        node.base().set_peer_alarms(2, false, false);
         let queue = node.topology().queue("/", "q").cloned().unwrap();
         let until = Instant::now() + Duration::from_secs(10);
-        while node.counts(&queue).0 == 0 {
+        while node.queues().counts(&queue).0 == 0 {
             assert!(Instant::now() < until, "the message is gone");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

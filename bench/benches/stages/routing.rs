@@ -20,18 +20,15 @@ fn bound(kind: &str, binding: impl Fn(usize) -> (String, Arguments)) -> Topology
     let mut index = 0;
     let mut apply = |topology: &mut Topology, command: Command| {
         index += 1;
-        topology.apply(index, &command).unwrap();
+        command.apply(topology, index).unwrap();
     };
     for command in DefaultContent::default().commands([1, 2, 3, 4]) {
         apply(&mut topology, command);
     }
-    apply(
-        &mut topology,
-        Command::DeclareExchange(DeclareExchange::new("/", "x", kind)),
-    );
+    apply(&mut topology, DeclareExchange::new("/", "x", kind).into());
     for n in 0..QUEUES {
         let declare = DeclareQueue::new("/", &format!("queue-{n}"));
-        apply(&mut topology, Command::DeclareQueue(declare));
+        apply(&mut topology, declare.into());
     }
     for n in 0..BINDINGS {
         let (key, arguments) = binding(n);

@@ -15,7 +15,6 @@ mod socket;
 
 pub use handlers::node::FEATURE_FLAGS;
 pub(crate) use handlers::node_details;
-pub(crate) use handlers::plugins::enabled as enabled_plugins;
 pub(crate) use handlers::upgrade::fixed_flags;
 pub(crate) use peers::register;
 pub use peers::{answer_command, answer_here};

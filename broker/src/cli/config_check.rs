@@ -13,7 +13,7 @@ use leveret_ctl::enabled_plugins::implies;
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::data_dir::join_file;
-use leveret_node::events::explicit_plugins;
+use leveret_node::event_backlog::explicit_plugins;
 use leveret_node::{DefinitionsTrial, inter_node_address};
 use leveret_shovel::registry::check_import;
 use leveret_tls::chain_gap;

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use leveret_doctor::facts::{Channel, Connection, MoreFacts, Publishing, Unroutable};
 use leveret_doctor::{Facts, Scope};
-use leveret_management::{ChannelReport, Channels, Counted, Flow, Numbers, Reach, Window};
+use leveret_management::Reach;
 use leveret_node::Node;
-use leveret_stats::{ConnectionReport, DetailedChannel, ExchangeReport, Exchanges};
+use leveret_stats::{
+    ChannelReport, Channels, ConnectionReport, Counted, DetailedChannel, ExchangeReport, Exchanges,
+    Flow, Numbers, Window,
+};
 
 use crate::status::queries;
 
@@ -61,7 +64,7 @@ fn client(report: &ConnectionReport) -> ((String, String), Connection) {
                     .to_owned(),
             )
         }),
-        pid: leveret_node::events::pid(&report.node, report.id, 0),
+        pid: leveret_node::event_backlog::pid(&report.node, report.id, 0),
         user: report.user.clone(),
         vhost: report.vhost.clone(),
         node: report.node.clone(),

@@ -24,8 +24,9 @@ use leveret_bytes::ClusterFeature;
 use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
-use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
+use leveret_management::{ApiSlot, Past, Reach, entries_behind};
 use leveret_node::Node;
+use leveret_stats::{MessageStats, NodeReport};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 
 use crate::status::queries;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use leveret_doctor::facts::Probe;
-use leveret_management::{ListenerReport, Series};
 use leveret_node::Node;
+use leveret_stats::{ListenerReport, Series};
 use leveret_storage::Location;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_config::Service as Listener;
 use leveret_doctor::service::{Refusal, Service, Session, Step};
-use leveret_management::Window;
 use leveret_node::outbox::ChannelReport;
 use leveret_node::session::{Holds, RefusedStep};
 use leveret_node::{ConnectionInfo, Node};
+use leveret_stats::Window;
 
 use super::clients::{counter, increase};
 use crate::listeners::{admission, optional};
@@ -111,7 +111,7 @@ fn session(
     window_s: u64,
 ) -> Session {
     let mut session = Session::default();
-    session.pid = leveret_node::events::pid(node.name(), info.id, 0);
+    session.pid = leveret_node::event_backlog::pid(node.name(), info.id, 0);
     session.wait = holds.wait.map(|(ms, what)| (ms, what.to_owned()));
     for consumer in channels.iter().flat_map(|channel| &channel.consumers) {
         session.closing_discards |=

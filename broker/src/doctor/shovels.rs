@@ -2,9 +2,9 @@
 
 use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::MoreFacts;
-use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;
+use leveret_stats::ShovelReport;
 
 use crate::shovels::{COMPONENT, configured};
 use crate::status::queries;

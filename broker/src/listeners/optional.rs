@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_config::{NetConfig, Protocols, Service};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
-use leveret_node::events::explicit_plugins;
+use leveret_node::event_backlog::explicit_plugins;
 use leveret_node::{Node, service_of};
 use litemap::LiteMap;
 use tokio::runtime::Handle;

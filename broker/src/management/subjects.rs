@@ -10,19 +10,20 @@ use leveret_calls::{Metrics, Summary};
 use leveret_config::Restrictions;
 use leveret_ctl::salt;
 use leveret_management::{
-    Calls, ChannelReport, Channels, Cluster, Commands, Connections, Cursors, ExchangeReport,
-    Exchanges, GroupChanges, Links, LocalNode, LogLine, LogQuery, LoginReport, Logins, Look,
-    Messages, Metadata, NodeReport, Peek, Place, QueueReport, QueueRow, Queues, Reach, Samples,
-    Security, Settings, ShovelReport, Streams, TraceQuestion, Traffic, VhostReport, Window,
+    Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
+    LogQuery, Messages, Metadata, Peek, QueueRow, Queues, Reach, Security, Settings, Streams,
+    TraceRequest, Traffic,
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::{
-    ChannelTotals, ConnectionReport, Counted, DetailedChannel, MessageStats, NodeDetails,
-    NodeTotals, QueueActivity, QueueDetails, SoleConsumer, StreamConsumerReport,
-    StreamPublisherReport, StreamTrackingReport, WaitReport,
+    ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DetailedChannel,
+    ExchangeReport, Exchanges, LoginReport, Logins, Look, MessageStats, NodeDetails, NodeReport,
+    NodeTotals, Place, QueueActivity, QueueDetails, QueueReport, Samples, ShovelReport,
+    SoleConsumer, StreamConsumerReport, StreamPublisherReport, StreamTrackingReport, VhostReport,
+    WaitReport, Window,
 };
 use leveret_storage::Location;
 use leveret_topology::{
@@ -130,10 +131,6 @@ impl Settings for NodeSubjects {
 
     fn restrictions(&self) -> &Restrictions {
         self.node.rules().restrictions()
-    }
-
-    fn enabled_plugins(&self) -> Vec<&'static str> {
-        crate::admin::enabled_plugins(&self.node)
     }
 
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
@@ -305,13 +302,14 @@ impl Cluster for NodeSubjects {
     }
 
     fn finalize_upgrade(&self) -> Result<(), String> {
-        Ok(self.node.upgrade().finalize_upgrade().map(drop)?)
+        let finalized = self.node.upgrade().finalize_upgrade();
+        finalized.map(drop).map_err(|e| e.to_string())
     }
 
     fn traces_of(
         &self,
         node: &str,
-        question: TraceQuestion,
+        question: TraceRequest,
     ) -> Option<Result<serde_json::Value, String>> {
         queries::traces_of(&self.node, node, question)
     }

@@ -110,7 +110,7 @@ async fn convert(
         .formation()
         .wait_for_empty_peers(external_commands(&node));
     let waited = tokio::select! {
-        waited = empty => waited.map(|()| true).map_err(String::from),
+        waited = empty => waited.map(|()| true).map_err(|e| e.to_string()),
         () = ctl.stop_requested() => Ok(false),
         () = node.stop().rejoin_requested() => Ok(false),
         signal = &mut signals => signal.map(|_| false),
@@ -125,7 +125,7 @@ async fn convert(
             return waited.map(drop);
         }
         closing.stop().request_restart(presence);
-        Ok(closing.formation().convert()?)
+        closing.formation().convert().map_err(|e| e.to_string())
     });
     let closed = tokio::select! {
         closed = &mut closed => closed,

@@ -36,7 +36,9 @@ pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), Strin
     };
     // A single pod runs standalone until the set grows. As the only name in a list, it would form
     // a second cluster whenever it lost its volume.
-    if members == [name.as_str()] && !is_member_dir(&config.node.data_dir)? {
+    if members == [name.as_str()]
+        && !is_member_dir(&config.node.data_dir).map_err(|e| e.to_string())?
+    {
         return Ok(());
     }
     tracing::info!(

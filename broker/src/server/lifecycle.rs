@@ -1,6 +1,7 @@
 //! One run of a node, from its data directory to its shutdown. The binary, the library and the
 //! simulation all call [`run`], which uses the machine only through `leveret_host`.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,13 +81,13 @@ impl Exit {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
-pub(super) fn run(
+pub fn run_node(
     mut config: Config,
     presence: Presence,
     mut signals: Signals,
     runtime: &Handle,
     frontend: &dyn Frontend,
-) -> Result<Exit, String> {
+) -> Result<Exit, Box<dyn Error + Send + Sync>> {
     let started = leveret_host::now();
     let memory_bytes = config
         .resources
@@ -101,14 +102,14 @@ pub(super) fn run(
     let is_listed =
         !config.cluster.nodes.is_empty() || !join_via.is_empty() || discovers_as_member(&config)?;
     if !is_listed && is_member_dir(&config.node.data_dir)? {
-        return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
+        return Err(MEMBER_NEEDS_NODE_LIST.into());
     }
     if !is_listed {
         let probed = block_on(runtime, async {
             tokio::select! {
                 biased;
                 probed = wait_for_earlier_cluster(&config) => probed.map(|()| true),
-                signal = &mut signals => signal.map(|_| false),
+                signal = &mut signals => Ok(signal.map(|_| false)?),
             }
         });
         if !probed? {
@@ -117,8 +118,7 @@ pub(super) fn run(
         join_via = apply_join_file(&config)?;
     }
     let (node, report, ctl, signals) = if !is_listed && join_via.is_empty() {
-        let (node, report) = start_standalone(config, memory_bytes, frontend.disk(), check_import)
-            .map_err(|e| e.to_string())?;
+        let (node, report) = start_standalone(config, memory_bytes, frontend.disk(), check_import)?;
         crate::admin::register(&node);
         node.serving_state().set(presence);
         let node = Arc::new(node);
@@ -132,7 +132,8 @@ pub(super) fn run(
         if let Some(why) = node.formation().refusal()? {
             let served = block_on(runtime, serve_control_only(&node, why, signals, frontend));
             block_on(runtime, node.stop().cancel_blocked_threads());
-            return served.map(|()| Exit::after(node.stop()));
+            served?;
+            return Ok(Exit::after(node.stop()));
         }
         (node, report, None, signals)
     } else {
@@ -150,12 +151,13 @@ pub(super) fn run(
     let stop = Arc::clone(node.stop());
     let served = block_on(runtime, serve(node, ctl, signals, frontend));
     block_on(runtime, stop.cancel_blocked_threads());
-    served.map(|()| Exit::after(&stop))
+    served?;
+    Ok(Exit::after(&stop))
 }
 
 /// Before a node starts standalone without data, finds out whether it has been a member. If so, the
 /// join file then names its cluster.
-async fn wait_for_earlier_cluster(config: &Config) -> Result<(), String> {
+async fn wait_for_earlier_cluster(config: &Config) -> Result<(), Box<dyn Error + Send + Sync>> {
     if config.discovers_peers() {
         wait_as_first_pod(config).await?;
     } else if may_be_member(config)? {

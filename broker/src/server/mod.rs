@@ -19,7 +19,7 @@ pub use crate::logging;
 pub(crate) use ephemeral::Ephemeral;
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
-pub use lifecycle::{Exit, Frontend};
+pub use lifecycle::{Exit, Frontend, run_node};
 pub(crate) use signal::end_first_process_on_signals;
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
 
@@ -115,7 +115,7 @@ fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, Str
     let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
     // Check the lock first: a second process started by mistake would overwrite the running node's
     // pid file and then remove it.
-    reset::check_unlocked(&config.node.data_dir)?;
+    reset::check_unlocked(&config.node.data_dir).map_err(|e| e.to_string())?;
     let pid_file = config.node.pid_file.as_deref().map(PidFile::write);
     let _pid_file = pid_file.transpose()?;
     let presence = initial_presence();
@@ -132,7 +132,8 @@ fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, Str
         ephemeral,
         watchdog: Watchdog::start(&config, runtime.handle())?,
     };
-    let exit = lifecycle::run(config, presence, signals, runtime.handle(), &process);
+    let exit =
+        run_node(config, presence, signals, runtime.handle(), &process).map_err(|e| e.to_string());
     // Restart at once: from here on a termination signal would not be handled.
     if let Ok(Exit::Restart(presence)) = exit {
         return Err(restart(

@@ -150,7 +150,7 @@ pub(super) async fn serve(
             if noted.is_ok() {
                 node.stop().request_restart(node.serving_state().presence());
             }
-            noted.err().map(String::from)
+            noted.err().map(|e| e.to_string())
         }
     };
     if signalled {

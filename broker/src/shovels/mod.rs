@@ -21,12 +21,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_host::spawn_on;
-use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_shovel::definition::{Definition, Source, Target};
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
+use leveret_stats::ShovelReport;
 use leveret_topology::{ClearParameter, Command, LINK_IS_PAUSED, LinkId, Name, ShovelId};
 use parking_lot::Mutex;
 use serde_json::Value;

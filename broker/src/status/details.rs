@@ -58,8 +58,11 @@ pub(crate) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u6
                 {
                     let mut sole = SoleConsumer::default();
                     sole.tag = String::from_utf8_lossy(&consumer.tag).into_owned();
-                    sole.channel_pid =
-                        leveret_node::events::pid(node.name(), connection.id, channel.number);
+                    sole.channel_pid = leveret_node::event_backlog::pid(
+                        node.name(),
+                        connection.id,
+                        channel.number,
+                    );
                     sole.is_exclusive = view.exclusive;
                     found.push((id, sole));
                 }

@@ -7,17 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::ClusterFeature;
-use leveret_management::{
-    Channels, Exchanges, LogLine, LogQuery, LoginReport, NodeReport, Peek, Reach, Samples, Shown,
-    TraceQuestion, Window,
-};
+use leveret_management::{LogLine, LogQuery, Peek, Reach, Shown, TraceRequest};
 use leveret_node::Node;
 use leveret_node::outbox::Event;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
 use leveret_stats::{
-    ConnectionProfile, ConnectionReport, DetailedChannel, ExchangeReport, ProtocolName,
-    QueueReport, VhostReport,
+    Channels, ConnectionProfile, ConnectionReport, DetailedChannel, ExchangeReport, Exchanges,
+    LoginReport, NodeReport, ProtocolName, QueueReport, Samples, VhostReport, Window,
 };
 use leveret_topology::{OwnerId, QueueInfo};
 use litemap::LiteMap;
@@ -285,7 +282,7 @@ pub(crate) fn recent_log(node: &Node, name: &str, query: &LogQuery) -> Option<Ve
 pub fn traces_of(
     node: &Node,
     name: &str,
-    question: TraceQuestion,
+    question: TraceRequest,
 ) -> Option<Result<serde_json::Value, String>> {
     ask_one(node, name, &StatusQuery::Traces(question))
 }
@@ -314,7 +311,7 @@ pub fn forget_samples(node: &Node, name: Option<&str>) {
 }
 
 /// The shovels of all nodes.
-pub fn shovels(node: &Node) -> Vec<leveret_management::ShovelReport> {
+pub fn shovels(node: &Node) -> Vec<leveret_stats::ShovelReport> {
     gather(
         node,
         Reach::Everywhere,
@@ -325,7 +322,7 @@ pub fn shovels(node: &Node) -> Vec<leveret_management::ShovelReport> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_management::{ChannelReport, GroupReport, Histogram, MessageStats};
+    use leveret_stats::{ChannelReport, GroupReport, Histogram, MessageStats};
     use serde_json::json;
 
     use super::*;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_management::{LogQuery, Peek, TraceQuestion};
+use leveret_management::{LogQuery, Peek, TraceRequest};
 use leveret_node::trace::TracePoll;
 use leveret_stats::{Channels, Exchanges, Samples, Window};
 use leveret_topology::OwnerId;
@@ -57,7 +57,7 @@ pub(crate) enum StatusQuery {
     /// Resets the samples from which rates are computed. Returns nothing.
     ForgetSamples,
     /// A request to the node's trace files. Returns the result or an error text.
-    Traces(TraceQuestion),
+    Traces(TraceRequest),
     /// Peeks at ready messages, by group and queue id. Returns them in the API's format, or nothing
     /// if the node is not the leader.
     Peek(u32, u64, Peek),
@@ -115,7 +115,7 @@ mod tests {
             StatusQuery::Logins { by_source: true },
             StatusQuery::ForgetLogins,
             StatusQuery::ForgetSamples,
-            StatusQuery::Traces(TraceQuestion::Files),
+            StatusQuery::Traces(TraceRequest::Files),
             StatusQuery::Peek(
                 256,
                 7,

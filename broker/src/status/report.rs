@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_management::{
-    AlarmReport, ChannelReport, Channels, Churn, ConsumerReport, Flow, Histogram, ListenerReport,
-    MessageStats, NodeReport, QueueReport, Samples, Window,
-};
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_protocol::FieldTable;
 use leveret_queue::QueueView;
 use leveret_stats::{
-    ChannelDetails, ConnectionProfile, ConnectionReport, DetailedChannel, idle_since,
+    AlarmReport, ChannelDetails, ChannelReport, Channels, Churn, ConnectionProfile,
+    ConnectionReport, ConsumerReport, DetailedChannel, Flow, Histogram, ListenerReport,
+    MessageStats, NodeReport, QueueReport, Samples, Window, idle_since,
 };
 use leveret_topology::{OwnerId, arguments_to_json};
 use rustc_hash::FxHashSet;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leveret_config::Config;
-use leveret_node::damage::offline::{Verdict, check};
+use leveret_node::local_damage::offline::{Verdict, check};
 use leveret_node::{Node, StartError};
 use leveret_protocol::method::QueueDeclare;
 use leveret_storage::disk::Disk;
@@ -33,7 +33,7 @@ fn start(disk: &SimDisk) -> Arc<Node> {
 }
 
 fn stop(node: Arc<Node>) {
-    node.checkpoint_and_close_store();
+    node.storage().checkpoint_and_close_store();
     drop(Arc::into_inner(node).expect("no client is left"));
 }
 
@@ -118,7 +118,7 @@ fn injure(disk: &SimDisk, seed: u64) {
 
 /// The numbers of a queue that the node's losses name.
 fn reported(node: &Node, queue: &str) -> BTreeSet<u64> {
-    let losses = node.damage_report().losses;
+    let losses = node.damage().damage_report().losses;
     let losses = losses.iter().filter(|loss| loss.queue == queue);
     let ranges = losses.flat_map(|loss| loss.numbers.split(", "));
     let numbers = ranges.flat_map(|range| {
@@ -146,7 +146,7 @@ fn drain_and_check(node: &Arc<Node>, is_exact: bool) -> usize {
         );
         lost += missing.len();
     }
-    assert!(lost == 0 || !node.damage_report().is_healthy());
+    assert!(lost == 0 || !node.damage().damage_report().is_healthy());
     lost
 }
 
@@ -170,22 +170,26 @@ fn nothing_is_lost_silently_and_nothing_damaged_is_delivered() {
             injure(&disk, seed);
         }
         if seed % 5 < 2 {
-            assert!(!node.scrub(true).unwrap().damage.is_empty());
+            assert!(!node.scrubber().scrub(true).unwrap().damage.is_empty());
             stop(node);
             node = start(&disk);
         }
         let lost = drain_and_check(&node, true);
         assert!(lost > 0 && (lost == 1 || seed % 4 > 0), "seed {seed}");
-        let mut views = node.groups().iter().flat_map(|group| group.views());
+        let mut views = node
+            .queues()
+            .groups()
+            .iter()
+            .flat_map(|group| group.views());
         assert!(views.all(|view| view.depth.ready_bytes == 0));
         drop(views);
-        node.checkpoint().unwrap();
+        node.storage().checkpoint().unwrap();
         assert!(!node.store().journal().has_segment(1), "reclaim continues");
         stop(node);
         let node = start(&disk);
-        assert_eq!(node.damage_report().lost_messages(), lost as u64);
-        node.acknowledge_damage().unwrap();
-        assert!(node.damage_report().is_healthy());
+        assert_eq!(node.damage().damage_report().lost_messages(), lost as u64);
+        node.scrubber().acknowledge_damage().unwrap();
+        assert!(node.damage().damage_report().is_healthy());
     }
 }
 
@@ -195,7 +199,7 @@ fn message_that_is_still_in_memory_is_written_again() {
     let node = start(&disk);
     fill(&node);
     flip_in(&disk, b"<b0007>");
-    let scrubbed = node.scrub(true).unwrap();
+    let scrubbed = node.scrubber().scrub(true).unwrap();
     assert_eq!((scrubbed.repaired_messages, scrubbed.damage.len()), (1, 1));
     stop(node);
     assert_eq!(drain_and_check(&start(&disk), true), 0);
@@ -206,15 +210,15 @@ fn temporary_io_error_loses_nothing_and_a_lasting_one_is_reported() {
     let disk = filled(true);
     let node = start(&disk);
     disk.set_unreadable(&segment(2), 20_480..24_576);
-    assert!(node.scrub(true).unwrap().waiting_messages > 0);
-    assert!(!node.damage_report().is_healthy());
+    assert!(node.scrubber().scrub(true).unwrap().waiting_messages > 0);
+    assert!(!node.damage().damage_report().is_healthy());
     disk.set_unreadable(&segment(2), 0..0);
     assert_eq!(drain_and_check(&node, true), 0);
 
     let disk = filled(true);
     let node = start(&disk);
     disk.set_unreadable(&segment(2), 20_480..24_576);
-    assert!((0..5).any(|_| node.scrub(true).unwrap().set_aside_messages > 0));
+    assert!((0..5).any(|_| node.scrubber().scrub(true).unwrap().set_aside_messages > 0));
     assert!(drain_and_check(&node, true) <= 3);
 }
 
@@ -223,9 +227,9 @@ fn health_returns_when_a_scrub_ends_the_wait_before_the_retry() {
     let disk = filled(true);
     let node = start(&disk);
     disk.set_unreadable(&segment(2), 20_480..24_576);
-    assert!(node.scrub(true).unwrap().waiting_messages > 0);
-    assert!((0..5).any(|_| node.scrub(true).unwrap().set_aside_messages > 0));
-    assert_eq!(node.damage_report().waiting_messages, 0);
+    assert!(node.scrubber().scrub(true).unwrap().waiting_messages > 0);
+    assert!((0..5).any(|_| node.scrubber().scrub(true).unwrap().set_aside_messages > 0));
+    assert_eq!(node.damage().damage_report().waiting_messages, 0);
 }
 
 #[test]

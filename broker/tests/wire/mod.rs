@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test file uses a part")]
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use leveret_amqp::connection::{Connection, Peer, Reading};
 use leveret_config::Config;
 use leveret_node::Node;
+use leveret_node::session::ProtocolConnection;
 use leveret_protocol::frame::PROTOCOL_HEADER;
 use leveret_protocol::method::{
     BasicAck, BasicConsume, BasicGet, BasicPublish, ChannelOpen, ConfirmSelect, ConnectionOpen,
@@ -102,7 +104,14 @@ impl Wire {
     }
 
     pub fn take_output(&mut self) {
-        let out = std::mem::take(self.connection.output());
+        let mut out = Vec::new();
+        while self.connection.has_output() {
+            let mut slices = [IoSlice::new(&[])];
+            assert_eq!(self.connection.output_slices(&mut slices), 1);
+            let count = slices[0].len();
+            out.extend_from_slice(&slices[0]);
+            self.connection.advance_output(count);
+        }
         let mut at = 0;
         while let Some((frame, size)) = parse_frame(&out[at..], 0).expect("well formed") {
             at += size;
@@ -123,9 +132,11 @@ impl Wire {
         assert_eq!(at, out.len(), "half a frame");
     }
 
-    /// The raw output.
-    pub fn output_len(&mut self) -> usize {
-        self.connection.output().len()
+    /// The number of bytes that the client has not read.
+    pub fn output_len(&self) -> usize {
+        let mut slices = [IoSlice::new(&[]); 1024];
+        assert!(self.connection.output_slices(&mut slices) < slices.len());
+        slices.iter().map(|slice| slice.len()).sum()
     }
 
     pub fn send(&mut self, channel: u16, method: impl Into<Method>) {

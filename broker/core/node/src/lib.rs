@@ -40,16 +40,16 @@ mod tools;
 mod wiring;
 
 // Other crates use these paths, not those of the folders.
-pub use base::{data_dir, event_backlog as events, panic_scope, scheduler};
+pub use base::{data_dir, event_backlog, panic_scope, scheduler};
 pub use clients::{outbox, pending_reply, traffic};
 #[doc(inline)]
 pub use membership::{formation, members, placement};
 pub use metadata::link_tls;
-pub use recovery::local_damage as damage;
+pub use recovery::local_damage;
 pub use replicas::lease;
-pub use session::{principal as auth, publisher};
+pub use session::publisher;
 pub use tools::{backup, messages};
-pub use wiring::{cluster_node as cluster, trace};
+pub use wiring::{cluster_node, trace};
 
 pub use admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use admin::moves::{PlannedMove, QueueMoves};

@@ -178,7 +178,7 @@ mod tests {
     fn check_payload_round_trips_and_is_not_a_command() {
         let payload = id(9).encode();
         assert_eq!(CheckId::decode(&payload), Some(id(9)));
-        assert!(crate::metadata_entry_head(&payload).is_none());
+        assert!(crate::proposals::entry_head(&payload).is_none());
         for end in 0..payload.len() {
             assert_eq!(CheckId::decode(&payload[..end]), None);
         }

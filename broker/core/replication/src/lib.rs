@@ -6,10 +6,7 @@
 //! sockets nor Raft itself. The node supplies them through [`Transport`] and [`GroupHost`].
 //!
 //! The module comments define the terms: [`session`] has *session*, *batch* and *reattach*,
-//! [`leader`] has *era*, and [`message`] has *sequence number* and *delivery number*.
-//!
-//! The broker itself uses the message types in `protocol/`, through `internal.rs`. The types in
-//! [`message`], and the traits and methods that name them, convert to those (`compat/`).
+//! [`leader`] has *era*, and `protocol/mod.rs` has *sequence number* and *delivery number*.
 //!
 //! # A publish
 //!
@@ -97,10 +94,10 @@ pub use budget::MemoryBudget;
 pub use leader::host::GroupHost;
 pub use leader::moves::{Bundle, GroupMoves, Outgoing, Round, Step, StepState};
 pub use pins::{Pins, SegmentPin};
-pub use proposals::entry::head as metadata_entry_head;
 pub use protocol::{
-    Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
-    RefusedPublishes, SettleMode, Settlement, ToLeader,
+    Annotations, Attach, BatchContent, Claim, ConsumerEvent, ConsumerKey, FromLeader,
+    InitialCredit, Item, Malformed, ReceivedBodies, RefusedPublishes, SettleMode, Settlement,
+    ToLeader, packed,
 };
 pub use reader::LocatorBuilder;
 pub use reader::blocks::{Block, BlockRequest};

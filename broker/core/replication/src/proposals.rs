@@ -13,7 +13,7 @@
 //! node await their commit, further commands wait and then go as one batch. A lone command never
 //! waits.
 
-pub(crate) mod entry;
+mod entry;
 mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;
 
 use self::entry::BATCH_BYTES_MAX;
-pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, split_entry};
+pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, entry_head, split_entry};
 use super::session::Leader;
 
 /// Limit on this node's commands in flight.
@@ -491,7 +491,7 @@ mod tests {
 
     impl Carrier for Carried {
         fn carry(&self, to: Leader, payload: Bytes) {
-            let (_, number) = entry::head(&payload).expect("a head");
+            let (_, number) = entry_head(&payload).expect("a head");
             self.0.lock().push((to, number));
         }
     }
@@ -514,7 +514,7 @@ mod tests {
         for number in 1..=count {
             let completed = Arc::clone(completed);
             let on_done = Box::new(move |_| completed.lock().push(number));
-            proposals.propose(&command(), on_done);
+            proposals.submit(&command(), on_done);
         }
         (proposals, carried)
     }
@@ -527,7 +527,7 @@ mod tests {
             json: &command().encode(),
         }];
         let payload = entry::encode(SESSION, &encoded);
-        assert_eq!(entry::head(&payload), Some((SESSION, 9)));
+        assert_eq!(entry_head(&payload), Some((SESSION, 9)));
         assert_eq!(commands_of(&payload), [command()]);
         for end in 0..entry::HEADER_BYTES {
             assert!(split_entry(&payload[..end]).is_err());
@@ -580,7 +580,7 @@ mod tests {
         let client = Arc::new(());
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
-        proposals.propose_while(&command(), wanted, Box::new(|_| ()));
+        proposals.submit_while(&command(), wanted, Box::new(|_| ()));
         proposals.set_leader(Some(leader(2, 4)));
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);

@@ -344,8 +344,8 @@ mod tests {
     use super::*;
     use crate::BodyStore;
     use crate::damage::Unreadable;
-    use crate::{FromLeader, GroupHost};
     use crate::session::Leader;
+    use crate::{FromLeader, GroupHost};
 
     const GROUP: GroupId = 256;
     const QUEUE: QueueId = 5;
@@ -356,10 +356,10 @@ mod tests {
 
     impl GroupHost for NullHost {
         fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
-        fn tell(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
+        fn send_reply(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
         fn unused(&self, _: GroupId, _: QueueId) {}
-        fn is_sure(&self, _: GroupId) -> bool {
+        fn has_leader_lease(&self, _: GroupId) -> bool {
             true
         }
         fn timer(&self, _: GroupId, _: u64) {}

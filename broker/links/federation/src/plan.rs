@@ -198,7 +198,7 @@ pub(crate) mod tests {
         };
         let steps = plan_import(definitions.to_string().as_bytes(), options).unwrap();
         for (index, step) in (1..).zip(steps) {
-            topology.apply(index, &step.command).unwrap();
+            step.command.apply(&mut topology, index).unwrap();
         }
         plan(&topology)
     }

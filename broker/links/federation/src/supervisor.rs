@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use leveret_cluster::ClusterFeature;
 use leveret_node::backup::is_held;
-use leveret_node::cluster::Assignment;
+use leveret_node::cluster_node::Assignment;
 use leveret_node::{GroupId, Node};
 use leveret_shovel::shovel::Host;
 use parking_lot::Mutex;

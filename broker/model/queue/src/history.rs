@@ -13,7 +13,12 @@ use crate::{EntryBuilder, Message, QueueId, Seq};
 #[derive(Debug)]
 pub enum Event<'a> {
     /// The metadata has created the queue. Each node reports it, also when it replays its log.
-    Declared { vhost: &'a str, name: &'a str },
+    Declared {
+        /// The queue's virtual host.
+        vhost: &'a str,
+        /// The queue's name.
+        name: &'a str,
+    },
     /// The metadata has deleted the queue, with all its messages.
     Deleted,
     /// A machine has taken over the queue, which is empty until [`Event::Restored`].

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use leveret_ctl::options::flag;
 use leveret_ctl::protocol::exit;
-use leveret_node::damage::offline::{Verdict, check_dir};
+use leveret_node::local_damage::offline::{Verdict, check_dir};
 
 /// The subcommand `check` of the `leveret` command line.
 pub fn command() -> Command {

@@ -80,6 +80,6 @@ pub use subjects::{
     Queues, Reach, Security, Settings, Streams, Traffic,
 };
 pub use text::plain_time;
-pub use trace_request::TraceRequest as TraceQuestion;
+pub use trace_request::TraceRequest;
 pub use traces::{THREADS as TRACE_THREADS, Traces};
 pub use waiting::{Peek, Shown};

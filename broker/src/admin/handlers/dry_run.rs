@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::{Channels, Reach};
+use leveret_management::Reach;
 use leveret_node::admin::{AdminError, StopRisk};
 use leveret_node::{DryRun, Extent, Node, QueueLoss, check_delete};
+use leveret_stats::Channels;
 use leveret_topology::QueueId;
 use serde_json::{Value, json};
 

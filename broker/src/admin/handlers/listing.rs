@@ -54,7 +54,7 @@ pub(super) fn columns(request: &Request) -> Result<Vec<String>> {
 
 /// The identifier shown in place of an Erlang pid. Channel 0 stands for the connection itself.
 pub(super) fn pid(node: &Node, connection: OwnerId, channel: u16) -> String {
-    leveret_node::events::pid(node.name(), connection, channel)
+    leveret_node::event_backlog::pid(node.name(), connection, channel)
 }
 
 /// Parses the connection out of an identifier made by [`pid`].

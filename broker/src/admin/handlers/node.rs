@@ -5,8 +5,8 @@ use std::fmt::Write;
 use leveret_config::{Limit, LogLevel};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
-use leveret_management::ListenerReport;
 use leveret_node::Node;
+use leveret_stats::ListenerReport;
 use serde_json::{Value, json};
 
 use super::{Result, arg};

@@ -11,7 +11,7 @@ use leveret_ctl::plugin_listing::{self, Enabled};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
-use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
+use leveret_node::event_backlog::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{RealDisk, small};
 use serde_json::json;
 
@@ -28,7 +28,7 @@ fn file_error(error: std::io::Error) -> Failure {
 
 /// The plugins that the data directory names.
 fn stored(node: &Node) -> Result<BTreeSet<String>> {
-    events::explicit_plugins(&node.configuration().node.data_dir).map_err(file_error)
+    event_backlog::explicit_plugins(&node.configuration().node.data_dir).map_err(file_error)
 }
 
 /// The switched plugins in the list of `rabbitmq-server`.
@@ -71,8 +71,8 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
     http::follow_plugins(node).map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
     let mut are_on = enabled(node);
     if let Some(on) = events_on {
-        are_on.retain(|name| *name != events::PLUGIN);
-        are_on.extend(on.then_some(events::PLUGIN));
+        are_on.retain(|name| *name != event_backlog::PLUGIN);
+        are_on.extend(on.then_some(event_backlog::PLUGIN));
     }
     let mut lines = Vec::new();
     for (verb, with, without) in [
@@ -121,7 +121,10 @@ fn is_switched(name: &str) -> bool {
 }
 
 fn names_events(request: &Request) -> bool {
-    request.args.iter().any(|name| name == events::PLUGIN)
+    request
+        .args
+        .iter()
+        .any(|name| name == event_backlog::PLUGIN)
 }
 
 /// The enabled plugins.
@@ -150,7 +153,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
             serves("http") && plugin_is_enabled(node, "rabbitmq_stream")
         }
         _ if name.ends_with("_management") => serves("http"),
-        events::PLUGIN => node.events().is_on(),
+        event_backlog::PLUGIN => node.events().is_on(),
         "rabbitmq_prometheus" => serves("http/prometheus"),
         "rabbitmq_web_dispatch" => !node.admin().addresses().http_listeners().is_empty(),
         _ if name.starts_with("rabbitmq_auth_backend_") => {

@@ -26,7 +26,7 @@ const COLUMNS: &[&str] = &[
 pub fn status(node: &Node) -> Result {
     let mut all = queries::shovels(node);
     all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
-    let row = |shovel: leveret_management::ShovelReport| {
+    let row = |shovel: leveret_stats::ShovelReport| {
         vec![
             json!(shovel.name),
             json!(shovel.vhost),

@@ -37,7 +37,7 @@ pub fn connections(node: &Node, request: &Request) -> Result {
 
 fn endpoint_cell(endpoint: &StreamEndpoint, column: &str) -> Value {
     match column {
-        "connection_pid" => json!(leveret_node::events::pid(
+        "connection_pid" => json!(leveret_node::event_backlog::pid(
             &endpoint.node,
             endpoint.connection,
             0

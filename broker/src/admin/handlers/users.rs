@@ -3,8 +3,9 @@
 use leveret_ctl::format::table;
 use leveret_ctl::offline::try_salt;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::{LoginReport, OperationError, named_limits};
+use leveret_management::{OperationError, named_limits};
 use leveret_node::Node;
+use leveret_stats::LoginReport;
 use leveret_topology::PasswordHash;
 use serde_json::{Map, Value, json};
 

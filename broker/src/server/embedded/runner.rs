@@ -138,7 +138,7 @@ impl Embedded {
 
     fn run_once(&self, mut config: Config, presence: Presence) -> Result<Exit, String> {
         config.node.data_dir = self.data.path().to_owned();
-        reset::check_unlocked(&config.node.data_dir)?;
+        reset::check_unlocked(&config.node.data_dir).map_err(|e| e.to_string())?;
         let runtime = prepare(&config)?;
         let mut must_stop = self.must_stop.clone();
         let stop_request = Box::pin(async move {
@@ -146,7 +146,8 @@ impl Embedded {
             let _ = must_stop.wait_for(|must_stop| *must_stop).await;
             Ok("a request of the program")
         });
-        let exit = lifecycle::run(config, presence, stop_request, runtime.handle(), self);
+        let exit = lifecycle::run_node(config, presence, stop_request, runtime.handle(), self)
+            .map_err(|e| e.to_string());
         runtime.shut_down(RELEASE_TIMEOUT);
         let node = self.node.lock().take();
         let released = node.map_or(Ok(()), release);
@@ -181,7 +182,7 @@ fn drop_last<T>(mut shared: Arc<T>, deadline: Instant) -> Result<(), String> {
 impl Frontend for Embedded {
     fn control(&self, node: &Arc<Node>) -> Result<CtlServer, String> {
         // Such a node would wait for an operator, and the start would never return.
-        if let Some(reason) = node.formation().refusal()? {
+        if let Some(reason) = node.formation().refusal().map_err(|e| e.to_string())? {
             return Err(reason);
         }
         CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use leveret_cluster::METADATA_GROUP;
-use leveret_node::damage::offline::check_dir;
+use leveret_node::local_damage::offline::check_dir;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::offline::{Covered, read_watermark, survey};

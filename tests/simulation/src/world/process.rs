@@ -84,7 +84,7 @@ impl Frontend for ControlSlot {
     }
 
     fn http(&self, node: &Arc<Node>) -> Result<Option<Management>, String> {
-        let listener = node.config().management.tcp_listener();
+        let listener = node.configuration().management.tcp_listener();
         listener
             .map(|_| management::start(node, &Handle::current()))
             .transpose()
@@ -350,7 +350,8 @@ impl World {
         });
         process.spawn(async move {
             let (config, runtime) = (world.config(node), Handle::current());
-            let exit = run_node(config, presence, signals, &runtime, &server.control);
+            let exit = run_node(config, presence, signals, &runtime, &server.control)
+                .map_err(|e| e.to_string());
             world.on_exit(node, exit, server.is_terminated.get());
         });
     }

@@ -222,6 +222,11 @@ impl Base {
         &self.alarms
     }
 
+    /// Records a peer's alarms, and blocks or unblocks this node's publishers.
+    pub fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
+        self.blocker.set_peer_alarms(node, memory, disk);
+    }
+
     /// This node's audit trail.
     pub fn audit(&self) -> &leveret_audit::Trail {
         &self.audit

@@ -223,7 +223,6 @@ impl MetadataLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Node;
 
     #[test]
     fn slow_policy_pattern_is_refused() {

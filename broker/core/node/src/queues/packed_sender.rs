@@ -1,4 +1,4 @@
-//! Sends [packed deliveries](leveret_replication::message::packed) to the sessions of other nodes.
+//! Sends [packed deliveries](leveret_replication::packed) to the sessions of other nodes.
 //!
 //! A frame with references is also a request. Unless the peer responds that it has found their
 //! messages, this node sends them on the same connection.
@@ -13,7 +13,7 @@ use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::BARRIER_GROUP;
 use leveret_queue::Message;
 use leveret_replication::FromLeader;
-use leveret_replication::message::packed::{Packer, Packing, encode_bodies};
+use leveret_replication::packed::{Packer, Packing, encode_bodies};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 

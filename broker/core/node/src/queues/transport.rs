@@ -13,7 +13,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::leader::Flow;
-use leveret_replication::message::packed::Packing;
+use leveret_replication::packed::Packing;
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::Leader;
 use leveret_replication::{Forwarding, FromLeader, GroupHost, LeasePeriod, ToLeader, Transport};

@@ -273,7 +273,7 @@ impl ClientSession {
         }
     }
 
-    pub fn with_principal(
+    pub(crate) fn with_principal(
         parts: &Arc<Sessions>,
         outbox: Arc<Outbox>,
         id: OwnerId,

@@ -221,19 +221,4 @@ impl WriteProgress {
     pub fn discard(&mut self, buffer: &mut Vec<u8>) {
         (*self, *buffer) = Default::default();
     }
-
-    /// Copies the shared bodies into the buffer, drops its written prefix and forgets the noted
-    /// offsets. The owner may then remove bytes from the buffer.
-    pub fn flatten(&mut self, buffer: &mut Vec<u8>) {
-        self.first_deliveries.clear();
-        if self.written == 0 && self.bodies.is_empty() {
-            return;
-        }
-        let mut flat = Vec::with_capacity(self.unwritten_bytes(buffer));
-        self.visit(buffer, |bytes| {
-            flat.extend_from_slice(bytes);
-            true
-        });
-        (*self, *buffer) = (WriteProgress::default(), flat);
-    }
 }

@@ -17,7 +17,10 @@ pub fn open_listed(config: &Config, memory_bytes: u64) -> Result<Option<Node>, S
     let dir = &config.node.data_dir;
     let has_peers = !config.cluster.nodes.is_empty() || config.discovers_peers();
     let is_listed = has_peers && config.cluster.cookie_file.is_some();
-    if !is_listed || is_member_dir(dir)? || !reset::has_store(dir)? {
+    if !is_listed
+        || is_member_dir(dir).map_err(|e| e.to_string())?
+        || !reset::has_store(dir).map_err(|e| e.to_string())?
+    {
         return Ok(None);
     }
     let open =
@@ -42,6 +45,6 @@ pub fn open_listed(config: &Config, memory_bytes: u64) -> Result<Option<Node>, S
     tracing::info!(
         "this node ran standalone and has only the default user and virtual host; starting as an empty node"
     );
-    reset::erase(dir)?;
+    reset::erase(dir).map_err(|e| e.to_string())?;
     Ok(None)
 }

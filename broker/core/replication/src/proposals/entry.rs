@@ -57,7 +57,7 @@ pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Byt
 }
 
 /// Decodes the session and the first number. Returns `None` if the entry holds no commands.
-pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
+pub fn entry_head(payload: &[u8]) -> Option<(SessionId, u64)> {
     let mut input = ByteReader::new(payload);
     let Ok([1, SINGLE | BATCH, 0, 0, 0, 0, 0, 0]) = input.array() else {
         return None;
@@ -71,7 +71,7 @@ pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
 /// # Errors
 /// Returns the reason if the entry holds no commands or is malformed.
 pub fn split_entry(payload: &[u8]) -> Result<(SessionId, Vec<EncodedCommand<'_>>), &'static str> {
-    let (session, first) = head(payload).ok_or("unknown kind of entry")?;
+    let (session, first) = entry_head(payload).ok_or("unknown kind of entry")?;
     let mut rest = payload.get(HEADER_BYTES..).unwrap_or_default();
     let mut commands = Vec::new();
     let mut add = |is_chained, json| {

@@ -52,8 +52,8 @@ use self::forwarding::{Forwarding, Split};
 use self::state::{Batch, SessionState};
 use self::transport::Transport;
 use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
+pub use crate::protocol::overloads::OUTCOME_UNKNOWN;
 use crate::protocol::overloads::key_generation;
-pub use crate::protocol::overloads::{EARLY_ACKS, OUTCOME_UNKNOWN};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;

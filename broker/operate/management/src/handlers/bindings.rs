@@ -1,6 +1,5 @@
 //! Bindings.
 
-use std::hash::Hasher;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -10,7 +9,6 @@ use leveret_protocol::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnb
 use leveret_topology::{
     Arguments, Binding, BindingId, Destination, Key, Name, QueueInfo, VHost, arguments_to_json,
 };
-use rustc_hash::FxHasher;
 use serde_json::{Value, json};
 
 use super::amqp::{refused, short};

@@ -1,7 +1,7 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
 use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
-use leveret_node::session::generations;
+use leveret_node::session::{ProtocolConnection, generations};
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::{
     BODY, FRAME_HEAD, HEADER, METHOD, unexpected_frame_text, unknown_frame_text,

@@ -6,7 +6,7 @@
 
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Negotiated};
+use leveret_node::session::{ClientSession, Credentials, Negotiated, ProtocolConnection};
 use leveret_protocol::content::CONTENT_HEADER_HEAD;
 use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{

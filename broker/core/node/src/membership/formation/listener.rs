@@ -109,7 +109,9 @@ impl Formation {
             let base = base.upgrade();
             Box::pin(async move {
                 let base = base.ok_or("it is shutting down")?;
-                Ok(roster::answer_standalone(base, disk_id, &request).await?)
+                roster::answer_standalone(base, disk_id, &request)
+                    .await
+                    .map_err(|e| e.to_string())
             })
         })
     }

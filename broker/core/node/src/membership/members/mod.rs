@@ -47,7 +47,6 @@ pub use crate::replicas::groups::member_ids::{current_change, generation, member
 pub(crate) use admit::peers_of;
 pub use error::MembershipError;
 pub use forget::FORGOTTEN;
-pub(crate) use plan::completing_command;
 
 /// Admits and removes nodes, and keeps the members of each group in line with the metadata.
 pub struct Membership {

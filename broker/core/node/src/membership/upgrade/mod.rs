@@ -277,16 +277,16 @@ mod tests {
             .unwrap()
             .0
         };
-        assert_eq!(start().cluster_version(), NEWEST);
+        assert_eq!(start().base().cluster_version(), NEWEST);
         // Without this file the directory is as release 0.1.0 writes it.
         std::fs::remove_file(dir.path().join("checkpoints/group-4294967295.checkpoint")).unwrap();
 
         let node = start();
-        let refusal = node.require_version(V2, "a feature").unwrap_err();
+        let refusal = node.base().require_version(V2, "a feature").unwrap_err();
         assert!(refusal.text.contains("leveret ctl finalize_upgrade"));
-        assert!(node.version_report().finalize_due);
-        assert_eq!(node.finalize_upgrade(), Ok(NEWEST));
+        assert!(node.upgrade().version_report().finalize_due);
+        assert_eq!(node.upgrade().finalize_upgrade().unwrap(), NEWEST);
         drop(node);
-        assert_eq!(start().require_version(V2, "a feature"), Ok(()));
+        assert_eq!(start().base().require_version(V2, "a feature"), Ok(()));
     }
 }

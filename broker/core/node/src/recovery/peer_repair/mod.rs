@@ -31,7 +31,7 @@ use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::rpc::PeerRpc;
 
-pub(crate) use start::{RepairError, repair_store};
+pub(crate) use start::repair_store;
 
 /// The repair of this node's store at its start, and what it did.
 pub(crate) type Repaired = (Arc<Salvage>, Salvaged);
@@ -78,8 +78,7 @@ pub(crate) struct Repair {
     directory: Arc<Directory>,
     rpc: Arc<PeerRpc>,
     damage: Arc<Damage>,
-    /// `None` in a runtime that a program assembles with `Node::set_cluster`. No group is
-    /// restricted then.
+    /// `None` only in unit tests. No group is restricted then.
     state: Option<State>,
 }
 

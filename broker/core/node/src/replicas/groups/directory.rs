@@ -33,7 +33,7 @@ pub struct AddressSources {
 /// This node's identity and the addresses of the members.
 #[derive(Default)]
 pub struct Directory {
-    /// Empty only in a runtime that a program assembles in steps, until `Directory::begin`.
+    /// Empty only in unit tests.
     pub(crate) stored: OnceLock<(AddressSources, Identity)>,
     /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,

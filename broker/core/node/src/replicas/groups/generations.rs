@@ -34,9 +34,9 @@ pub struct Generations(pub(crate) Arc<Shared>);
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Empty only in a runtime that a program assembles in steps, until `Generations::begin`.
+    /// Empty only in unit tests.
     pub power: OnceLock<Power>,
-    /// Empty only in a runtime that a program assembles in steps, until `Generations::connect`.
+    /// Empty only in unit tests.
     pub network: OnceLock<(Network, Arc<RaftService>)>,
     losses: Mutex<LossReports>,
     /// Number of groups that are being recreated. No journal segment is removed while it is

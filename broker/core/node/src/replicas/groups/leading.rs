@@ -9,7 +9,7 @@ use leveret_cluster::raft::types::Payload;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_replication::metadata_entry_head;
+use leveret_replication::proposals::entry_head;
 use leveret_replication::session::Leader;
 use leveret_storage::Histogram;
 
@@ -63,7 +63,7 @@ impl Groups {
         let (Some(raft), Some(payload)) = (self.metadata.get(), Payload::new(payload)) else {
             return;
         };
-        if led != term || metadata_entry_head(payload.encoded()).is_none() {
+        if led != term || entry_head(payload.encoded()).is_none() {
             return;
         }
         // A session resends unapplied commands to the next leader, or when this leader announces

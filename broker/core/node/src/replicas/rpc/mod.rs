@@ -48,7 +48,7 @@ pub(crate) struct PeerNetwork {
 pub struct PeerRpc {
     base: Arc<Base>,
     id: u64,
-    /// Empty only in a runtime that a program assembles in steps, until `ClusterNode::begin`.
+    /// Empty only in unit tests.
     pub(crate) network: OnceLock<PeerNetwork>,
     requests: PendingRequests,
     /// Counter that numbers the `session` connections.

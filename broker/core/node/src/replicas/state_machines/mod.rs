@@ -5,4 +5,4 @@ mod queue;
 
 pub(crate) use metadata::NumberedCommand;
 pub use metadata::{MetadataHost, MetadataMachine};
-pub use queue::{NowMs, QueueMachine};
+pub use queue::QueueMachine;

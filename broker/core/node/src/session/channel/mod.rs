@@ -91,7 +91,7 @@ pub struct SessionChannel {
 }
 
 impl SessionChannel {
-    pub fn new(number: u16, generation: u32) -> SessionChannel {
+    pub(crate) fn new(number: u16, generation: u32) -> SessionChannel {
         SessionChannel {
             number,
             generation,

@@ -58,7 +58,8 @@ impl ClusterFiles {
         let (disk, dir) = (&*self.disk, &self.dir);
         let journal = node.store().journal().uuid();
         let mut identity = Identity::open(disk, dir, name, journal).map_err(|e| e.to_string())?;
-        let is_forced = force_standalone::begin(disk, dir, &mut identity, node.store(), recovered)?;
+        let is_forced = force_standalone::begin(disk, dir, &mut identity, node.store(), recovered)
+            .map_err(|e| e.to_string())?;
         if identity.phase == Phase::Candidate && !fresh {
             return Err(standalone_data_error(&node.base.config.node.data_dir));
         }

@@ -87,15 +87,18 @@ pub(crate) async fn start(
         starts.push(cluster.replicas().run_group(mirrored, me, found));
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
-    try_join_all(starts).await?;
+    try_join_all(starts).await.map_err(|e| e.to_string())?;
     cluster
         .replicas()
         .resume_placed_groups(&mut recovered)
-        .await?;
+        .await
+        .map_err(|e| e.to_string())?;
     let answering = Arc::downgrade(cluster.repair());
     service.on_status(Box::new(move |peer, request| {
         let repair = answering.upgrade().ok_or("this node has stopped")?;
-        Ok(repair.answer_status(peer, request)?)
+        repair
+            .answer_status(peer, request)
+            .map_err(|e| e.to_string())
     }));
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first

@@ -74,7 +74,11 @@ impl Host for ClusterHost {
         let cluster = self.mirror.get().cloned();
         Box::pin(async move {
             match cluster {
-                Some(cluster) => Ok(cluster.membership().admit(joiner).await?),
+                Some(cluster) => cluster
+                    .membership()
+                    .admit(joiner)
+                    .await
+                    .map_err(|e| e.to_string()),
                 None => Err("the member is still starting".to_owned()),
             }
         })
@@ -95,7 +99,10 @@ impl Host for ClusterHost {
             let cluster = cluster.ok_or("the member is still starting")?;
             let answer =
                 leveret_host::spawn_blocking(move || cluster.repair().answer_fetch(&request));
-            Ok(answer.await.map_err(|error| error.to_string())??)
+            answer
+                .await
+                .map_err(|error| error.to_string())?
+                .map_err(|e| e.to_string())
         })
     }
 
@@ -107,10 +114,11 @@ impl Host for ClusterHost {
         let cluster = self.mirror.get().cloned();
         Box::pin(async move {
             let cluster = cluster.ok_or("the member is still starting")?;
-            Ok(cluster
+            cluster
                 .membership()
                 .answer_roster(&sender, &request)
-                .await?)
+                .await
+                .map_err(|e| e.to_string())
         })
     }
 

@@ -7,13 +7,14 @@ mod first_pod;
 pub(crate) mod groups;
 pub(crate) mod host;
 
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
 use bootstrap::Joining;
 use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, TryFutureExt};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -97,7 +98,9 @@ pub async fn open_member(
     let mut opened = Node::open_member_store(config.clone(), memory_bytes);
     let mut repaired = None;
     if let Err(error) = &opened {
-        repaired = repair_store(&config, error).await?;
+        repaired = repair_store(&config, error)
+            .await
+            .map_err(|e| e.to_string())?;
     }
     if repaired.is_some() {
         opened = Node::open_member_store(config.clone(), memory_bytes);
@@ -157,10 +160,10 @@ impl Member {
     /// would get a second copy of openraft.
     #[inline(never)]
     fn start_boxed(self) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(self.start())
+        Box::pin(self.start().map_err(|e| e.to_string()))
     }
 
-    async fn start(self) -> Result<(), String> {
+    async fn start(self) -> Result<(), Box<dyn Error + Send + Sync>> {
         let Member {
             node,
             fresh,
@@ -279,7 +282,7 @@ impl Member {
         }
         cluster.placement().describe_self().await;
         ensure_defaults(&node, &identity, members.new).await?;
-        bootstrap.mark_member().await
+        Ok(bootstrap.mark_member().await?)
     }
 }
 
@@ -300,7 +303,7 @@ mod tests {
             )
             .expect("a node alone");
             if has_checkpoint {
-                alone.checkpoint().expect("written");
+                alone.storage().checkpoint().expect("written");
             }
             drop(alone);
             let error = begin().expect_err("no data of a cluster's");

@@ -126,7 +126,6 @@ mod tests {
     use leveret_topology::{DeleteVhost, HashingAlgorithm, Name};
 
     use super::*;
-    use crate::Node;
 
     #[test]
     fn deleted_vhost_and_changed_password_survive_a_restart() {

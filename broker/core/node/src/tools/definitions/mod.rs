@@ -351,6 +351,7 @@ mod tests {
         assert_eq!(node.topology().vhost("/").unwrap().bindings().len(), 1);
         let misspelt = bindings("order");
         let (_, warnings) = node
+            .definitions()
             .import_with_warnings(misspelt.as_bytes(), None, None)
             .unwrap();
         assert!(
@@ -376,9 +377,11 @@ mod tests {
         start(dir, false)
     }
 
-    fn import(node: &Node, definitions: &Value) -> Result<Vec<String>, String> {
-        let imported = node.import_with_warnings(definitions.to_string().as_bytes(), None, None);
-        imported.map(|(_, warnings)| warnings)
+    fn import(node: &Node, definitions: &Value) -> Result<Vec<String>, ImportError> {
+        let imported =
+            node.definitions()
+                .import_with_warnings(definitions.to_string().as_bytes(), None, None);
+        Ok(imported?.1)
     }
 
     #[test]
@@ -408,9 +411,9 @@ mod tests {
         });
         let node = start_with(dir.path(), &file);
         let commands_of = |file: &Value| {
-            let before = node.metadata_index();
+            let before = node.base().metadata_index();
             import(&node, file).unwrap();
-            node.metadata_index() - before
+            node.base().metadata_index() - before
         };
         assert_eq!(commands_of(&file), 0);
         for (field, value) in [
@@ -469,7 +472,11 @@ mod tests {
                 std::sync::Arc::new(leveret_storage::disk::RealDisk),
             )
         };
-        start(&config).unwrap().0.checkpoint_and_close_store();
+        start(&config)
+            .unwrap()
+            .0
+            .storage()
+            .checkpoint_and_close_store();
         let mut wrong = config.clone();
         wrong.definitions.path = Some(dir.path().join("definitions.json"));
         assert!(start(&wrong).is_err());

@@ -35,15 +35,15 @@ pub(super) use parts::Parts;
 
 /// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
 ///
-/// A runtime that `ClusterNode::new` returns has only its groups and its directory.
-/// `Node::set_cluster` builds the other parts, and their accessors panic before that.
+/// A new runtime has only its groups and its directory. `Node::adopt` builds the other parts, and
+/// their accessors panic before that.
 pub struct ClusterNode {
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
     groups: Arc<Groups>,
     directory: Arc<Directory>,
     pub(super) transport: Arc<ClusterTransport>,
-    /// Empty until a node adopts this runtime, because `ClusterNode::new` is given no node.
+    /// Empty until a node adopts this runtime.
     pub(super) parts: OnceLock<Parts>,
 }
 
@@ -78,6 +78,17 @@ impl ClusterNode {
             transport,
             parts: OnceLock::new(),
         })
+    }
+
+    /// The runtime of node 1 in its fifth boot, without peers and without running Raft groups.
+    #[cfg(test)]
+    pub(crate) fn for_test(groups_per_class: u32, bodies: &Arc<BodyStore>) -> Arc<ClusterNode> {
+        let session = SessionId {
+            node: 1,
+            incarnation: 5,
+        };
+        let (generations, directory) = Default::default();
+        ClusterNode::with_groups(session, groups_per_class, bodies, generations, directory)
     }
 
     /// This node's id.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_replication::message::ReceivedBodies;
+use leveret_replication::ReceivedBodies;
 
 use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;
@@ -61,7 +61,7 @@ impl ClusterNode {
 
     #[inline]
     pub(super) fn parts(&self) -> &Parts {
-        self.attached().expect("Node::set_cluster builds the parts")
+        self.attached().expect("Node::adopt builds the parts")
     }
 
     /// The Raft groups, and this node's sessions with their leaders.

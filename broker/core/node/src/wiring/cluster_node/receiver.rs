@@ -1,5 +1,5 @@
 //! Receives the frames of one `session` connection, and completes its
-//! [packed deliveries](leveret_replication::message::packed).
+//! [packed deliveries](leveret_replication::packed).
 //!
 //! To the sessions, a frame that waits here is still in flight, and it is lost with its connection.
 
@@ -14,7 +14,7 @@ use leveret_cluster::wire::frame::Frame;
 use leveret_queue::SessionId;
 use leveret_replication::FromLeader;
 use leveret_replication::leader::{Lookup, LookupState};
-use leveret_replication::message::packed::{References, Unpacked, Unpacker};
+use leveret_replication::packed::{References, Unpacked, Unpacker};
 use leveret_replication::session::Leader;
 use tokio::time::Instant;
 

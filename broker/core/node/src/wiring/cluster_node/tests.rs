@@ -31,6 +31,7 @@ use crate::session::ClientSession;
 use crate::session::principal::Principal;
 use crate::wiring::cluster_node::frames::dispatch;
 use crate::wiring::cluster_node::{ClusterNode, SessionService};
+use crate::wiring::node::admin_handler::peer_network;
 
 /// The runtime of node 1, without peers.
 struct Fixture {
@@ -47,6 +48,14 @@ impl std::ops::Deref for Fixture {
     }
 }
 
+impl Fixture {
+    fn connect(&self, peers: Peers) {
+        self.rpc()
+            .network
+            .get_or_init(|| peer_network(&self.node, peers));
+    }
+}
+
 fn cluster() -> Fixture {
     cluster_of(1)
 }
@@ -56,8 +65,9 @@ fn cluster_of(groups_per_class: u32) -> Fixture {
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_owned();
     let (node, ..) = Node::open_member_store(config, 1 << 30).expect("a member");
-    let cluster = ClusterNode::new(1, 5, groups_per_class, node.bodies());
-    node.set_cluster(Arc::clone(&cluster));
+    let cluster = ClusterNode::for_test(groups_per_class, node.bodies());
+    node.adopt(&cluster, None, None);
+    node.cluster.get_or_init(|| Arc::clone(&cluster));
     Fixture {
         cluster,
         node: Arc::new(node),
@@ -83,7 +93,7 @@ fn lead(group: &ReplicatedGroup) {
 #[tokio::test(start_paused = true)]
 async fn last_node_stops_without_delay() {
     let cluster = cluster();
-    lead(&cluster.groups()[0].group);
+    lead(&cluster.raft_groups().base_groups()[0].group);
     let began = tokio::time::Instant::now();
     cluster.stop().await;
     assert!(began.elapsed() < Duration::from_secs(1));
@@ -98,12 +108,12 @@ fn client_local_placement_prefers_groups_led_here() {
         (0..100).map(place).collect::<BTreeSet<_>>()
     };
     assert_eq!(places(true).len(), 8, "it leads nothing");
-    let led = &cluster.groups()[3].group;
+    let led = &cluster.raft_groups().base_groups()[3].group;
     lead(led);
     assert_eq!(places(true), BTreeSet::from([led.id()]));
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
-    for mirrored in &cluster.groups()[..3] {
+    for mirrored in &cluster.raft_groups().base_groups()[..3] {
         cluster.roles().handle_announcement(
             mirrored.group.id(),
             Leader { node, term, era },
@@ -118,7 +128,7 @@ fn own_groups_are_those_of_one_class_that_the_node_leads() {
     let cluster = cluster_of(8);
     assert!(cluster.raft_groups().own_groups(false).is_empty());
     for at in [0, 9, 12, 15] {
-        lead(&cluster.groups()[at].group);
+        lead(&cluster.raft_groups().base_groups()[at].group);
     }
     assert_eq!(cluster.raft_groups().own_groups(false), [513, 516, 519]);
 }
@@ -177,8 +187,8 @@ async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
         listens.listen(listener);
         dials.set_peers([peer(node, port)]);
     }
-    reporter.begin(&reporter.node, here.clone());
-    reader.begin(&reader.node, there.clone());
+    reporter.connect(here.clone());
+    reader.connect(there.clone());
     let connected = BTreeSet::from([1]);
     let reported = async {
         while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
@@ -239,9 +249,9 @@ async fn new_inbound_connection_fails_earlier_requests() {
 fn announcement_of_earlier_leader_is_ignored() {
     let cluster = cluster();
     let leader = |node, term| Leader { node, term, era: 1 };
-    let known = |group| match cluster.session(group) {
+    let known = |group| match cluster.raft_groups().session(group) {
         Some(session) => session.leader(),
-        None => cluster.proposals().leader(),
+        None => cluster.raft_groups().proposals().leader(),
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
         cluster
@@ -264,7 +274,10 @@ fn announcement_of_earlier_leader_is_ignored() {
 #[test]
 fn leader_frames_are_accepted_after_racing_announcements() {
     let cluster = cluster();
-    let mirrored = cluster.mirrored(MIRRORED_DURABLE).expect("a group");
+    let mirrored = cluster
+        .raft_groups()
+        .mirrored(MIRRORED_DURABLE)
+        .expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
     cluster
         .roles()
@@ -280,7 +293,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         group: MIRRORED_DURABLE as u16,
         ..Header::default()
     };
-    let head = [6, 1, cluster.session_id().incarnation];
+    let head = [6, 1, cluster.raft_groups().session_id().incarnation];
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
@@ -317,7 +330,7 @@ async fn node_with_unreadable_message_declines_leadership() {
     };
     cluster.leadership().transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
-    let group = &cluster.groups()[0].group;
+    let group = &cluster.raft_groups().base_groups()[0].group;
     // A failing disk is slow: the read error arrives after another node has taken over.
     group.mark_unreadable("a damaged record");
     cluster.leadership().transfer_unreadable_groups().await;
@@ -341,8 +354,9 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
         incarnation: 1,
     });
     cluster
+        .raft_groups()
         .proposals()
-        .propose(&command, Box::new(move |_| *sender.lock() = true));
+        .submit(&command, Box::new(move |_| *sender.lock() = true));
     cluster.failover().handle_peer_lost(2);
     let session = SessionId {
         node: 2,
@@ -358,8 +372,9 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     cluster.failover().handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
     cluster
+        .raft_groups()
         .proposals()
-        .applied(10, cluster.session_id(), 1, outcome);
+        .applied(10, cluster.raft_groups().session_id(), 1, outcome);
     assert!(*told.lock());
     assert!(cluster.failover().late_peers.lock().contains(&2));
 }
@@ -369,15 +384,15 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
 async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
     let cluster = cluster();
     let here = Peers::new(config(1), Handlers::default());
-    cluster.begin(&cluster.node, here.clone());
-    cluster.proposals().peer_applied(2, 9);
+    cluster.connect(here.clone());
+    cluster.raft_groups().proposals().peer_applied(2, 9);
     let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
     cluster.directory().connect(&here, &before);
     cluster.membership().update_peers(&[], forgotten, &before);
-    assert!(!cluster.proposals().is_propagated(10));
+    assert!(!cluster.raft_groups().proposals().is_propagated(10));
     crate::replicas::lease::AppliedHistory::default().advance(&**cluster.leases());
-    assert!(!cluster.proposals().is_propagated(10));
-    assert!(!cluster.proposals().waits_for(3));
+    assert!(!cluster.raft_groups().proposals().is_propagated(10));
+    assert!(!cluster.raft_groups().proposals().waits_for(3));
     here.stop().await;
 }
 
@@ -387,16 +402,16 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
     const DELETE_INDEX: u64 = 100;
     let topology = |has_queue: bool| {
         let mut topology = Topology::new();
-        let declare = has_queue.then(|| Command::DeclareQueue(DeclareQueue::new("/", "q")));
+        let declare = has_queue.then(|| Command::from(DeclareQueue::new("/", "q")));
         let defaults = DefaultContent::default().commands([1, 2, 3, 4]);
         for (index, command) in (1..).zip(defaults.into_iter().chain(declare)) {
-            topology.apply(index, &command).expect("applied");
+            command.apply(&mut topology, index).expect("applied");
         }
         topology
     };
     for is_behind in [false, true] {
         let cluster = cluster();
-        let (node, proposals) = (&cluster.node, cluster.proposals());
+        let (node, proposals) = (&cluster.node, cluster.raft_groups().proposals());
         let mut applied = DELETE_INDEX - u64::from(is_behind);
         node.metadata()
             .replace_topology(applied, topology(is_behind));
@@ -420,9 +435,9 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
         if is_behind {
             applied = DELETE_INDEX + 1;
             let mut current = topology(false);
-            let outcome = current.apply(applied, &Command::NoOp);
+            let outcome = Command::NoOp.apply(&mut current, applied);
             node.metadata().replace_topology(applied, current);
-            proposals.applied(applied, cluster.session_id(), 1, outcome);
+            proposals.applied(applied, cluster.raft_groups().session_id(), 1, outcome);
             assert!(waits());
         }
         proposals.peer_applied(2, applied);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_replication::message::ReceivedBodies;
+use leveret_replication::ReceivedBodies;
 
 use crate::Node;
 use crate::membership::drain::Drainer;

@@ -39,7 +39,9 @@ pub fn discovers_as_member(config: &Config) -> Result<bool, String> {
     if !config.discovers_peers() {
         return Ok(false);
     }
-    if config.discovery.registry.is_some() || is_member_dir(&config.node.data_dir)? {
+    if config.discovery.registry.is_some()
+        || is_member_dir(&config.node.data_dir).map_err(|e| e.to_string())?
+    {
         return Ok(true);
     }
     Ok(Pods::of(config, &own_name(config)?)?.rank != Rank::First)
@@ -54,17 +56,19 @@ pub async fn wait_as_first_pod(config: &Config) -> Result<(), String> {
     let dir = &config.node.data_dir;
     // A node that has waited for a list of nodes has a store, but has never served.
     let identity = Identity::read(&RealDisk, &dir.join("cluster")).map_err(|e| e.to_string())?;
-    if identity.is_none() && reset::has_store(dir)? {
+    if identity.is_none() && reset::has_store(dir).map_err(|e| e.to_string())? {
         return Ok(());
     }
     let mut search = Search::new(config, None)?;
     let handler = |disk_id| Standalone::new(disk_id, None);
-    let listening = Listening::listen(config, PORT_DEFAULT, handler).await?;
+    let listening = Listening::listen(config, PORT_DEFAULT, handler)
+        .await
+        .map_err(|e| e.to_string())?;
     let found = search.run(&listening, None).await;
     // Free the address for the next listener.
     listening.peers.stop().await;
     match found {
-        Found::Cluster(nodes) => Ok(join_file::note(dir, &nodes)?),
+        Found::Cluster(nodes) => join_file::note(dir, &nodes).map_err(|e| e.to_string()),
         Found::NoCluster => Ok(()),
     }
 }

@@ -89,7 +89,9 @@ impl Search {
         commands: standalone::Commands,
     ) -> Result<Vec<NodeAddress>, String> {
         let handler = |disk_id| standalone::Standalone::new(disk_id, Some(commands));
-        let listening = Listening::listen(&base.config, PORT_DEFAULT, handler).await?;
+        let listening = Listening::listen(&base.config, PORT_DEFAULT, handler)
+            .await
+            .map_err(|e| e.to_string())?;
         let found = self.run(&listening, Some(base)).await;
         // Free the address for the next listener.
         listening.peers.stop().await;

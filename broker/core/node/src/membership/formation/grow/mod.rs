@@ -56,7 +56,7 @@ impl Formation {
             let accepted = leveret_host::spawn_blocking(move || {
                 let serialized = this.lock();
                 let this = serialized.upgrade().ok_or("it is shutting down")?;
-                Ok(this.accept(&joiner)?)
+                this.accept(&joiner).map_err(|e| e.to_string())
             });
             Box::pin(async move { accepted.await.map_err(|e| e.to_string())? })
         })

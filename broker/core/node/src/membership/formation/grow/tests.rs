@@ -48,7 +48,8 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
     let (node, _) = crate::startup::start_test_node(config(), shared(disk)).expect("no fault");
     // Page out as early as possible.
     node.bodies().set_budget(0);
-    node.import(DEFINITIONS.as_bytes(), None, None)
+    node.definitions()
+        .import(DEFINITIONS.as_bytes(), None, None)
         .expect("valid");
     let queues: Vec<_> = node.topology().queues().cloned().collect();
     for (queue, number) in queues.iter().flat_map(|q| (0..count).map(move |n| (q, n))) {
@@ -103,17 +104,17 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
     let is_member = identity.is_some();
     let (node, _, mut recovered) =
         Node::open_on(config(), 1 << 30, shared(disk), is_member).expect("a whole store");
-    let node = Arc::new(node);
     let mut states = BTreeMap::new();
     if is_member {
         let mut state_of = |group| recovered.take_raft(group).checkpoint.expect("staged").1;
-        let mut metadata = MetadataMachine::new(&node);
+        let mut metadata = MetadataMachine::new(node.metadata());
         leveret_cluster::raft::state_machine::Machine::restore(
             &mut metadata,
             state_of(METADATA_GROUP),
         )
         .expect("valid");
-        for mirrored in ClusterNode::new(1, 1, 1, node.bodies()).groups() {
+        let cluster = ClusterNode::for_test(1, node.bodies());
+        for mirrored in cluster.raft_groups().base_groups() {
             let group = &mirrored.group;
             group.restore(&state_of(group.id())).expect("valid");
             for (id, state) in group.pin_replica().queues() {
@@ -121,12 +122,15 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
             }
         }
     } else {
-        for group in node.groups() {
+        for group in node.queues().groups() {
             let queues = group.lock_machine().snapshot();
             states.extend(queues.into_iter().map(|(id, q)| ((group.id(), id), q)));
         }
     }
-    assert_eq!(node.cluster_version(), leveret_cluster::version::NEWEST);
+    assert_eq!(
+        node.base().cluster_version(),
+        leveret_cluster::version::NEWEST
+    );
     let topology = node.topology();
     assert!(topology.authenticate("guest", b"guest").is_ok());
     let content = topology.queues().map(|queue| {
@@ -202,10 +206,11 @@ fn shared_transient_message_is_copied_once() {
     let transient = transient.expect("declared");
     let names = (0..).map(|number| format!("q{number}"));
     let mut names =
-        names.filter(|name| node.choose_group("/", name, false, false) == transient.group);
+        names.filter(|name| node.queues().choose_group("/", name, false, false) == transient.group);
     let name = names.next().expect("a name");
     let definitions = DEFINITIONS.replace(r#""transient""#, &format!("{name:?}"));
-    node.import(definitions.as_bytes(), None, None)
+    node.definitions()
+        .import(definitions.as_bytes(), None, None)
         .expect("valid");
     let other = node.topology().queue("/", &name).expect("declared").id.0;
     for number in 0..COUNT {
@@ -267,7 +272,9 @@ fn unfinished_restore_or_pending_restart_refuses_the_conversion() {
         is_explicit: false,
         kept_for: Vec::new(),
     };
-    node.propose(&Command::SetPolicy(hold)).expect("valid");
+    node.metadata()
+        .submit_local(&Command::SetPolicy(hold))
+        .expect("valid");
     let refusal = node.formation().accept(&joiner).expect_err("held");
     assert!(
         refusal.to_string().contains("restore is unfinished"),
@@ -310,7 +317,7 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
         let ids = names.iter().filter_map(|name| IndexId::parse(name));
         ids.map(|id| id.group).collect::<Vec<_>>()
     };
-    let round = node.checkpoint().expect("no fault");
+    let round = node.storage().checkpoint().expect("no fault");
     assert!(round.checkpoint_bytes < 4000, "{round:?}");
     assert_eq!(index_groups(), [queue.group]);
     drop(node);
@@ -328,7 +335,7 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
 fn oversized_message_is_found_in_memory_and_on_disk() {
     let disk = SimDisk::new();
     let found = |node: &Node, limit| {
-        node.groups().iter().any(|group| {
+        node.queues().groups().iter().any(|group| {
             let machine = group.lock_machine();
             let found = machine.find_body_over(limit, &**node.bodies(), &|_| true);
             found.expect("readable").is_some()
@@ -352,7 +359,8 @@ fn any_definition_beyond_the_defaults_counts_as_data() {
         let started = crate::startup::start_test_node(config(), shared(&SimDisk::new()));
         let (node, _) = started.expect("no fault");
         assert!(node.definitions().has_only_default_content());
-        node.import(definitions.as_bytes(), None, None)
+        node.definitions()
+            .import(definitions.as_bytes(), None, None)
             .expect("valid");
         assert!(
             !node.definitions().has_only_default_content(),

@@ -12,13 +12,11 @@ fn start(dir: &tempfile::TempDir) -> (Arc<Node>, MetadataMachine) {
     config.node.data_dir = dir.path().to_owned();
     let node = Arc::new(Node::open_member_store(config, 1 << 30).expect("a node").0);
     for (index, command) in (1..).zip(DefaultContent::default().commands([0; 4])) {
-        node.base
-            .topology
-            .write()
-            .apply(index, &command)
+        command
+            .apply(&mut node.base.topology.write(), index)
             .expect("valid");
     }
-    let machine = MetadataMachine::new(&node);
+    let machine = MetadataMachine::new(node.metadata());
     (node, machine)
 }
 
@@ -57,12 +55,12 @@ fn queues_get_distinct_ids_across_batches_duplicates_and_checkpoints() {
     apply(&mut machine, 11, 3, &["x", "y", "e"]);
     apply(&mut machine, 12, 7, &["x", "y"]);
     let checkpoint = machine.checkpoint();
-    let mut machine = MetadataMachine::new(&node);
+    let mut machine = MetadataMachine::new(node.metadata());
     machine.restore(checkpoint.into()).expect("a checkpoint");
     apply(&mut machine, 13, 6, &["f"]);
     apply(&mut machine, 30, 7, &["g"]);
     assert_eq!(queues(&node), "a=10 b=11 c=12 d=13 e=14 f=15 g=30");
-    assert_eq!(node.latest_command(), 30);
+    assert_eq!(node.base.topology.latest_command(), 30);
 }
 
 #[test]

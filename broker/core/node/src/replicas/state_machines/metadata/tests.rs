@@ -6,16 +6,11 @@ use leveret_topology::{ChangeNode, Command, SetGlobalParameter};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::Node;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::replicas::groups::node_up;
 use crate::replicas::state_machines::QueueMachine;
 use crate::wiring::cluster_node::ClusterNode;
 use leveret_replication::leader::LeaderInit;
-
-fn up(node: u64, epoch: u16) -> Command {
-    node_up(node, epoch).released()
-}
 
 /// A host that records the node and number of each applied or refused command.
 #[derive(Default)]
@@ -34,10 +29,11 @@ impl MetadataHost for RecordingHost {
         self.topology.lock().snapshot()
     }
 
-    fn take_command(&self, index: u64, numbered: &NumberedCommand) {
-        let _ = self.topology.lock().apply(index, &numbered.command);
+    fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        let outcome = numbered.command.apply(&mut self.topology.lock(), index);
         let of = (numbered.session.node, numbered.number);
         self.taken.lock().push(of);
+        outcome.is_ok()
     }
 
     fn refuse_command(&self, _: u64, session: SessionId, number: u64, _: String) {
@@ -63,19 +59,10 @@ impl MetadataHost for RecordingHost {
 fn applied(commands: &[(u64, u64, Command)]) -> Arc<RecordingHost> {
     let kept = Arc::new(RecordingHost::default());
     let mut machine = MetadataMachine::new(&kept);
-    let committed = |(index, (node, number, command)): (u64, &(u64, u64, Command))| {
-        let session = SessionId {
-            node: *node,
-            incarnation: 1,
-        };
-        Committed {
-            log_id: log_id(1, index),
-            location: leveret_storage::Location::ZERO,
-            follows: true,
-            data: NumberedCommand::encode(session, *number, command),
-        }
+    let entry = |(index, (node, number, command)): (u64, &(u64, u64, Command))| {
+        committed(index, numbered(*node, *number, command))
     };
-    machine.apply(&mut (1..).zip(commands).map(committed));
+    machine.apply(&mut (1..).zip(commands).map(entry));
     kept
 }
 
@@ -92,9 +79,9 @@ fn too_deeply_nested_command_is_refused_and_later_ones_apply() {
         value,
     };
     let commands = [
-        (1, 1, up(1, 0)),
+        (1, 1, node_up(1, 0)),
         (1, 2, Command::SetGlobalParameter(deep)),
-        (1, 3, up(1, 0)),
+        (1, 3, node_up(1, 0)),
     ];
     let kept = applied(&commands);
     assert_eq!(*kept.taken.lock(), [(1, 1), (1, 3)]);
@@ -110,12 +97,10 @@ fn committed(index: u64, data: Bytes) -> Committed {
     }
 }
 
-fn numbered(number: u64, command: &Command) -> Bytes {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
-    NumberedCommand::encode(session, number, command)
+/// An entry with one command of a node's first boot.
+fn numbered(node: u64, number: u64, command: &Command) -> Bytes {
+    let header = [1, node, 1, number].map(u64::to_le_bytes).concat();
+    [header, command.encode()].concat().into()
 }
 
 #[test]
@@ -126,7 +111,7 @@ fn too_deeply_nested_argument_is_refused() {
     });
     let mut declare = leveret_topology::DeclareQueue::new("/", "q");
     declare.arguments.insert("deep", deep);
-    let kept = applied(&[(1, 1, Command::DeclareQueue(declare)), (1, 2, up(1, 0))]);
+    let kept = applied(&[(1, 1, declare.into()), (1, 2, node_up(1, 0))]);
     assert_eq!(*kept.refused.lock(), [(1, 1)]);
     assert_eq!(*kept.taken.lock(), [(1, 2)]);
 }
@@ -137,15 +122,15 @@ fn too_large_argument_is_refused() {
     let large = FieldValue::Array(vec![FieldValue::LongStr(vec![b'a'; TABLE_SIZE_MAX])]);
     let mut declare = leveret_topology::DeclareQueue::new("/", "q");
     declare.arguments.insert("large", large);
-    let kept = applied(&[(1, 1, Command::DeclareQueue(declare))]);
+    let kept = applied(&[(1, 1, declare.into())]);
     assert_eq!(*kept.refused.lock(), [(1, 1)]);
 }
 
 #[test]
 fn metadata_stops_at_an_entry_that_it_cannot_apply() {
-    let header = numbered(2, &up(1, 0)).slice(..32);
+    let header = numbered(1, 2, &node_up(1, 0)).slice(..32);
     let with_json = |json: &str| Bytes::from([&header[..], json.as_bytes()].concat());
-    let later_version = numbered(2, &Command::set_cluster_version(NEWEST + 1));
+    let later_version = numbered(1, 2, &Command::SetClusterVersion(NEWEST + 1));
     // The argument is a table with one value of the type `?`.
     let later_type = r#"{"v":1,"command":{"DeclareQueue":{"arguments":[["a",{"w":"AD8="}]]}}}"#;
     for (entry, reason) in [
@@ -158,7 +143,11 @@ fn metadata_stops_at_an_entry_that_it_cannot_apply() {
     ] {
         let host = Arc::new(RecordingHost::default());
         let mut machine = MetadataMachine::new(&host);
-        let entries = [numbered(1, &up(1, 0)), entry, numbered(3, &up(1, 0))];
+        let entries = [
+            numbered(1, 1, &node_up(1, 0)),
+            entry,
+            numbered(1, 3, &node_up(1, 0)),
+        ];
         machine.apply(&mut (1..).zip(entries).map(|(at, data)| committed(at, data)));
         let failure = machine.failure().expect("a failure");
         assert_eq!(failure.log_id, log_id(1, 2));
@@ -170,8 +159,8 @@ fn metadata_stops_at_an_entry_that_it_cannot_apply() {
 #[test]
 fn snapshot_of_a_later_cluster_version_is_refused() {
     let host = Arc::new(RecordingHost::default());
-    let raise = Command::set_cluster_version(NEWEST + 1);
-    host.topology.lock().apply(1, &raise).expect("applied");
+    let raise = Command::SetClusterVersion(NEWEST + 1);
+    raise.apply(&mut host.topology.lock(), 1).expect("applied");
     let mut machine = MetadataMachine::new(&host);
     let snapshot = Bytes::from(machine.checkpoint());
     let error = machine.install(Box::new(snapshot)).expect_err("too new");
@@ -192,8 +181,8 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
         std::sync::Arc::new(leveret_storage::disk::RealDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::new(1, 5, 1, node.bodies());
-    let group = &cluster.groups()[0].group;
+    let cluster = ClusterNode::for_test(1, node.bodies());
+    let group = &cluster.raft_groups().base_groups()[0].group;
     let mut machine = QueueMachine::new(Arc::clone(group), Box::new(|| 0), 0);
     let create = |queue| {
         let mut batch = BatchBuilder::default();
@@ -222,8 +211,8 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
 fn commands_apply_after_removal_is_withdrawn() {
     let change = ChangeNode { node: 2 };
     let commands = [
-        (1, 1, up(1, 0)),
-        (2, 1, up(2, 0)),
+        (1, 1, node_up(1, 0)),
+        (2, 1, node_up(2, 0)),
         (1, 2, Command::ForgetNode(change.clone())),
         (2, 2, Command::KeepNode(change.clone())),
         // The metadata leader had not seen the withdrawal yet.
@@ -239,12 +228,12 @@ fn commands_apply_after_removal_is_withdrawn() {
 fn resent_command_of_removed_node_is_ignored() {
     let change = ChangeNode { node: 2 };
     let commands = [
-        (1, 1, up(1, 0)),
-        (2, 1, up(2, 0)),
+        (1, 1, node_up(1, 0)),
+        (2, 1, node_up(2, 0)),
         (1, 2, Command::ForgetNode(change.clone())),
         (1, 3, Command::NodeRemoved(change)),
-        (2, 1, up(2, 0)),
-        (1, 4, up(1, 0)),
+        (2, 1, node_up(2, 0)),
+        (1, 4, node_up(1, 0)),
     ];
     assert_eq!(taken(&commands), [(1, 1), (2, 1), (1, 2), (1, 3), (1, 4)]);
 }
@@ -261,9 +250,10 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
         std::sync::Arc::new(leveret_storage::disk::RealDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::new(1, 5, 1, node.bodies());
-    node.set_cluster(Arc::clone(&cluster));
-    let mirrored = &cluster.groups()[0];
+    let cluster = ClusterNode::for_test(1, node.bodies());
+    node.adopt(&cluster, None, None);
+    node.cluster.get_or_init(|| Arc::clone(&cluster));
+    let mirrored = &cluster.raft_groups().base_groups()[0];
     let beginning = LeaderInit {
         term: 1,
         queues: Vec::new(),
@@ -284,7 +274,8 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     let spec = ConsumerSpec::new(Arc::new(()), 1);
     let ticket = PendingReply::new(Question::Attach, Arc::default());
     mirrored.session.attach(7, spec, false, &ticket);
-    node.take_over(9, Topology::default(), &Applied::default());
+    node.metadata()
+        .take_over(9, Topology::default(), &Applied::default());
     assert!(!ticket.is_answered(), "{:?}", ticket.get());
     assert_eq!(mirrored.group.leader_term(), 0);
 }
