@@ -200,3 +200,27 @@ impl Offsets {
         self.passed.drain(..behind);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_marks_do_not_change() {
+        let mut delivery = Delivery::default();
+        delivery.content.body = vec![b'x'; 2000];
+        // The flags, the headers with the offset 7, the message id and the timestamp.
+        delivery.content.properties = b"\x20\xc0\
+            \0\0\0\x19\x0fx-stream-offsetl\0\0\0\0\0\0\0\x07\
+            \x02id\
+            \0\0\0\0\0\0\0\x05"
+            .to_vec();
+        assert_eq!(Mark::of(&delivery), Some(Mark(7, 0xb091_cca0_f503_6a58)));
+    }
+
+    #[test]
+    fn hash_in_the_name_of_a_buffer_queue_does_not_change() {
+        let identity = r#"[null,"/","s","x","k"]"#;
+        assert_eq!(fnv(identity.bytes()), 0xea1d_83dc_c038_bccf);
+    }
+}

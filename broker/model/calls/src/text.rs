@@ -25,3 +25,15 @@ pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
         .iter()
         .fold(seed ^ 0xcbf2_9ce4_8422_2325, step)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hashes_between_nodes_do_not_change() {
+        assert_eq!(hash(0, b"reply_1"), 0x8477_2873_6094_825b);
+        assert_eq!(hash(7, b"reply_1"), 0xddab_4ea9_719f_ce06);
+        assert_eq!(hash(7, &[b'x'; 300]), 0xa2e8_a606_651e_0b2e);
+    }
+}

@@ -88,6 +88,7 @@ mod tests {
             replays: vec![hash("a")],
         };
         assert_eq!(hash("a"), 0xaf63_dc4c_8601_ec8c);
+        assert_eq!(hash("sensors.*"), 0xa746_bbde_9430_5818);
         assert_eq!(Note::decode(&note.encode()).as_ref(), Some(&note));
         assert_eq!(Note::decode(DECLARED), Some(Note::default()));
         let covers = |keys| summary(keys).covers(note.subscriptions);

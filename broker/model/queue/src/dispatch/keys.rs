@@ -161,3 +161,14 @@ impl Keys {
         self.len() * (size_of::<Key>() + ENTRY_BYTES) + self.name_bytes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_digests_do_not_change() {
+        assert_eq!(digest_of(b""), 0xcbf2_9ce4_8422_2325);
+        assert_eq!(digest_of(b"order-1"), 0xdee4_809f_34be_e86d);
+    }
+}

@@ -244,6 +244,14 @@ mod tests {
     }
 
     #[test]
+    fn hashes_that_choose_a_queue_do_not_change() {
+        assert_eq!(hash(&[]), 0xfdbd_f6ac_4fc5_2e7f);
+        assert_eq!(hash(&[b""]), 0xf20a_77c7_ca8c_5c41);
+        assert_eq!(hash(&[b"order.1"]), 0x8788_b460_a901_468f);
+        assert_eq!(hash(&[b"order", b".1"]), 0xc6b9_6dfe_5593_fe62);
+    }
+
+    #[test]
     fn keys_spread_by_weight_and_move_little() {
         let mut table = ConsistentHash::new(&FieldTable::new());
         assert_eq!(route(&table, "k"), None);

@@ -64,3 +64,14 @@ pub(crate) fn marked(returns: u32) -> Option<DeadReason> {
     let mut reasons = [Rejected, Expired, MaxLen, DeliveryLimit].into_iter();
     reasons.find(|reason| MARK | *reason as u32 == unfiltered)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_filters_do_not_change() {
+        assert_eq!(bits("dead"), 0x0008_0380);
+        assert_eq!(bits("parked"), 0x0100_2101);
+    }
+}
