@@ -1,7 +1,9 @@
 //! A shovel's position in a stream. The host stores it, so it outlasts restarts and moves.
 
 use std::collections::BTreeMap;
+use std::hash::Hasher;
 
+use fnv::FnvHasher;
 use leveret_client::amqp::{Delivery, STREAM_OFFSET};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use serde::{Deserialize, Serialize};
@@ -29,19 +31,20 @@ impl Mark {
             .ok()?;
         let numbers =
             [properties.timestamp().unwrap_or(0), body.len() as u64].map(u64::to_le_bytes);
-        let id = properties.message_id().unwrap_or_default().iter();
-        let bytes = id
-            .chain(numbers.as_flattened())
-            .chain(body.iter().take(1024));
-        Some(Mark(offset.as_integer()?, fnv(bytes.copied())))
+        let id = properties.message_id().unwrap_or_default();
+        let start = &body[..body.len().min(1024)];
+        let hash = hash_of(&[id, numbers.as_flattened(), start]);
+        Some(Mark(offset.as_integer()?, hash))
     }
 }
 
-/// The 64-bit FNV-1a hash.
-pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
+/// The 64-bit FNV-1a hash of the concatenated parts. It is stored, so it must not change.
+pub(crate) fn hash_of(parts: &[&[u8]]) -> u64 {
+    let mut hasher = FnvHasher::default();
+    for part in parts {
+        hasher.write(part);
+    }
+    hasher.finish()
 }
 
 /// How many messages before the end of a stream a consumer starts, if it asks for `next` or `last`.
@@ -221,6 +224,6 @@ mod tests {
     #[test]
     fn hash_in_the_name_of_a_buffer_queue_does_not_change() {
         let identity = r#"[null,"/","s","x","k"]"#;
-        assert_eq!(fnv(identity.bytes()), 0xea1d_83dc_c038_bccf);
+        assert_eq!(hash_of(&[identity.as_bytes()]), 0xea1d_83dc_c038_bccf);
     }
 }

@@ -1,5 +1,9 @@
 //! Bounds and hashes the texts that clients supply.
 
+use std::hash::Hasher;
+
+use fnv::FnvHasher;
+
 /// The longest text that the view keeps. No queue name or correlation id is longer.
 pub(crate) const TEXT_BYTES_MAX: usize = 255;
 
@@ -20,10 +24,10 @@ pub(crate) fn prefix(bytes: &[u8], length_max: usize) -> &[u8] {
 /// FNV-1a of the start of `bytes`, with `seed` mixed into the offset basis. Nodes exchange the
 /// results, so the function must not change.
 pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    prefix(bytes, TEXT_BYTES_MAX)
-        .iter()
-        .fold(seed ^ 0xcbf2_9ce4_8422_2325, step)
+    let offset_basis = FnvHasher::default().finish();
+    let mut hasher = FnvHasher::with_key(seed ^ offset_basis);
+    hasher.write(prefix(bytes, TEXT_BYTES_MAX));
+    hasher.finish()
 }
 
 #[cfg(test)]

@@ -4,15 +4,18 @@
 //! records what the client was promised, so that a resume can tell it about a loss.
 
 use std::fmt::Write;
+use std::hash::Hasher;
+
+use fnv::FnvHasher;
 
 /// The first word of the note of a queue that exists. Before cluster version 7 it is the only one.
 pub(crate) const DECLARED: &str = "declared";
 
 /// The FNV-1a hash of a binding key. It is stored, so it must not change.
 pub(crate) fn hash(key: &str) -> u64 {
-    key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
+    let mut hasher = FnvHasher::default();
+    hasher.write(key.as_bytes());
+    hasher.finish()
 }
 
 /// The number of a queue's subscriptions, and the sum of the hashes of their keys.

@@ -26,7 +26,7 @@ impl Shovel {
         let is_remote = src_uris.iter().any(|uri| uri.host.is_some());
         let cluster = is_remote.then(|| self.host.cluster_name());
         let identity = serde_json::json!([cluster, vhost, name, exchange, key]).to_string();
-        let hash = crate::position::fnv(identity.bytes());
+        let hash = crate::position::hash_of(&[identity.as_bytes()]);
         Some(format!("shovel: {name:.50} {hash:016x}"))
     }
 

@@ -19,7 +19,7 @@ use leveret_protocol::properties::{PropertiesEdit, Property};
 use tokio::time::Instant;
 
 use super::REFUSED_PAUSE;
-use crate::position::fnv;
+use crate::position::hash_of;
 
 /// The most probes of one stage. The next round continues with the following groups.
 const PROBES_MAX: usize = 50;
@@ -41,15 +41,18 @@ pub(super) struct Route([u64; 2]);
 
 impl Route {
     pub fn of(publish: &BasicPublish, properties: &[u8]) -> Route {
-        let names = [&publish.exchange, &publish.routing_key].map(ShortStr::as_bytes);
-        let address = || names.join(&0).into_iter();
+        let exchange = publish.exchange.as_bytes();
+        let key = publish.routing_key.as_bytes();
         // These differ from message to message, and hardly any binding reads them.
         let shared = PropertiesEdit::new(properties)
             .remove(Property::MessageId)
             .remove(Property::CorrelationId)
             .remove(Property::Timestamp)
             .to_bytes();
-        Route([fnv(address()), fnv(address().chain(shared))])
+        Route([
+            hash_of(&[exchange, &[0], key]),
+            hash_of(&[exchange, &[0], key, &shared]),
+        ])
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
+use fnv::FnvHasher;
 use hashbrown::HashTable;
 
 use super::Bucket;
@@ -68,8 +69,9 @@ fn at(pages: &[Vec<Key>], id: KeyId) -> &Key {
 
 /// The name's 64-bit FNV-1a hash. Stored notes depend on this.
 fn digest_of(name: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    name.iter().fold(0xcbf2_9ce4_8422_2325, step)
+    let mut hasher = FnvHasher::default();
+    hasher.write(name);
+    hasher.finish()
 }
 
 /// The table uses both the lowest and the highest bits of a hash.

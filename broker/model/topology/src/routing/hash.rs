@@ -5,7 +5,9 @@
 //! the one that RabbitMQ would select.
 
 use std::collections::VecDeque;
+use std::hash::Hasher;
 
+use fnv::FnvHasher;
 use leveret_protocol::{FieldTable, FieldValue};
 
 use super::{Message, MessageAttributes, Publication, Target, headers};
@@ -17,13 +19,14 @@ pub(crate) const WEIGHT_MAX: u32 = 1 << 16;
 /// 64-bit FNV-1a with a final mix that spreads similar keys. All nodes must agree on the result, so
 /// this function must never change.
 fn hash(parts: &[&[u8]]) -> u64 {
-    let mut state: u64 = 0xcbf2_9ce4_8422_2325;
+    let mut hasher = FnvHasher::default();
     for part in parts {
-        for octet in *part {
-            state = (state ^ u64::from(*octet)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-        state = (state ^ 0x1ff).wrapping_mul(0x0000_0100_0000_01b3);
+        hasher.write(part);
+        // A part ends with a round of 0x1ff, a value that no byte has.
+        hasher = FnvHasher::with_key(hasher.finish() ^ 0x1ff);
+        hasher.write(&[0]);
     }
+    let mut state = hasher.finish();
     state = (state ^ (state >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     state ^ (state >> 32)
 }

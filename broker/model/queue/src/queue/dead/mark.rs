@@ -7,6 +7,10 @@
 //! bits 0-2    the `DeadReason`
 //! ```
 
+use std::hash::Hasher;
+
+use fnv::FnvHasher;
+
 use crate::DeadReason;
 
 const MARK: u32 = 1 << 31;
@@ -43,8 +47,9 @@ impl TargetFilter {
 
 /// The lowest base-28 digits of the name's 64-bit FNV-1a hash. Stored marks depend on this.
 fn bits(name: &str) -> u32 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let mut hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    let mut hasher = FnvHasher::default();
+    hasher.write(name.as_bytes());
+    let mut hash = hasher.finish();
     let mut bits = 0;
     for _ in 0..HASHES {
         bits |= 1 << (hash % FILTER_BITS);
