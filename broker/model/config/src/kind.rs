@@ -76,7 +76,10 @@ impl Kind {
             Self::Int(low, high, _, set) => set(config, whole(text, low, high)?),
             Self::IntOrInfinity(_, _, _, set) if text == "infinity" => set(config, None),
             Self::IntOrInfinity(low, high, _, set) => set(config, Some(whole(text, low, high)?)),
-            Self::Bytes(low, high, set) => set(config, within(bytes(text)?, low, high)?),
+            Self::Bytes(low, high, set) => {
+                let bytes = parse_size(text).ok_or(WrongForm)?;
+                set(config, within(bytes, low, high)?);
+            }
             Self::FrameBytes(low, high, set) => set(config, within(frame_bytes(text)?, low, high)?),
             Self::Ratio(low, high, set) => set(config, ratio(text, low, high)?),
             Self::Text(set) => set(config, text.to_owned()),
@@ -261,9 +264,10 @@ pub(crate) fn with_decimal_unit(text: &str) -> Option<String> {
     (unit.len() == 1).then(|| format!("{}B", text.to_uppercase()))
 }
 
-/// RabbitMQ's `parse_information_unit`.
-fn bytes(text: &str) -> Result<u64, WrongForm> {
-    let (number, unit) = with_unit(text)?;
+/// Parses a number of bytes with an optional unit, as RabbitMQ's `parse_information_unit` does.
+/// Returns `None` for any other text, and if the size exceeds 64 bits.
+pub fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = with_unit(text).ok()?;
     let factor = match unit {
         "" => 1,
         "k" | "K" | "Ki" | "kiB" | "KiB" | "kib" | "KIB" => 1 << 10,
@@ -276,9 +280,9 @@ fn bytes(text: &str) -> Result<u64, WrongForm> {
         "GB" | "gb" | "Gb" => 1_000_000_000,
         "TB" | "tb" | "Tb" => 1_000_000_000_000,
         "PB" | "pb" | "Pb" => 1_000_000_000_000_000,
-        _ => return Err(WrongForm),
+        _ => return None,
     };
-    number.checked_mul(factor).ok_or(WrongForm)
+    number.checked_mul(factor)
 }
 
 /// Cuttlefish's `bytesize`.
@@ -399,7 +403,7 @@ mod tests {
             ("4Gi", 4 << 30),
             ("2Ti", 2 << 40),
         ] {
-            assert_eq!(bytes(text), Ok(expected), "{text}");
+            assert_eq!(parse_size(text), Some(expected), "{text}");
         }
         for text in [
             "",
@@ -412,7 +416,7 @@ mod tests {
             "99999999999GiB",
             "0x10",
         ] {
-            assert_eq!(bytes(text), Err(WrongForm), "{text}");
+            assert_eq!(parse_size(text), None, "{text}");
         }
     }
 

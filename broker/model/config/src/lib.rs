@@ -75,6 +75,7 @@ pub use error::{ConfigError, Problem};
 pub use events::EventExchangeSettings;
 pub use ignored::{Consequence, Fallback, Ignored};
 pub use inter_node_tls::InterNodeTls;
+pub use kind::parse_size;
 pub use logging::{
     Days, Journald, LOG_CATEGORIES, LevelFormat, LineFormat, LogOutput, LogSettings, Rotation,
     Schedule, SyslogServer, SyslogTransport, TimeFormat,

@@ -1,12 +1,12 @@
 //! Reads the switches of the stream commands. The client checks them, and the node uses them.
 
+use leveret_config::parse_size;
 use leveret_topology::setting::{
     INITIAL_CLUSTER_SIZE, MAX_AGE, MAX_LENGTH_BYTES, QUEUE_LEADER_LOCATOR,
     STREAM_MAX_SEGMENT_SIZE_BYTES,
 };
 
 use crate::protocol::{Failure, Request, exit};
-use crate::thresholds::bytes;
 
 const DEFAULT_PARTITIONS: u64 = 3;
 const DAY_S: u64 = 86_400;
@@ -56,7 +56,7 @@ impl<'a> SuperStreamOptions<'a> {
         at_most_one_of(request, &["partitions", "binding-keys", "routing-keys"])?;
         let mut arguments = Vec::new();
         for name in [MAX_LENGTH_BYTES.key, STREAM_MAX_SEGMENT_SIZE_BYTES.key] {
-            let size = read(request, name, bytes, "a size such as 50mb or 100gb")?;
+            let size = read(request, name, parse_size, "a size such as 50mb or 100gb")?;
             arguments.extend(size.map(|size| (name, size.to_string())));
         }
         let expected = "an ISO 8601 duration such as PT10M30S or P5DT8H";

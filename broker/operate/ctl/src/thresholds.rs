@@ -1,6 +1,6 @@
 //! The arguments of `set_vm_memory_high_watermark` and `set_disk_free_limit`.
 
-use leveret_config::Limit;
+use leveret_config::{Limit, parse_size};
 
 use crate::protocol::{Failure, Request, exit};
 
@@ -37,7 +37,7 @@ fn too_many_arguments() -> Failure {
 fn memory(request: &Request) -> Result<Limit, Failure> {
     match (request.arg(0), request.arg(1)) {
         (Some("absolute"), Some(value)) => {
-            let bytes = bytes(value).ok_or_else(|| bad_argument(": Invalid units."))?;
+            let bytes = parse_size(value).ok_or_else(|| bad_argument(": Invalid units."))?;
             Ok(Limit::Absolute(bytes))
         }
         (Some("absolute") | None, None) => Err(too_few_arguments()),
@@ -60,27 +60,10 @@ fn disk(request: &Request) -> Result<Limit, Failure> {
         },
         (Some("mem_relative") | None, None) => Err(too_few_arguments()),
         (Some(value), None) => Ok(Limit::Absolute(
-            bytes(value).ok_or_else(|| bad_argument("."))?,
+            parse_size(value).ok_or_else(|| bad_argument("."))?,
         )),
         _ => Err(too_many_arguments()),
     }
-}
-
-/// Parses a byte count with one of RabbitMQ's units.
-pub(crate) fn bytes(text: &str) -> Option<u64> {
-    let end = text.find(|c: char| !c.is_ascii_digit());
-    let (number, unit) = text.split_at(end.unwrap_or(text.len()));
-    let factor: u64 = match unit.trim() {
-        "" => 1,
-        "k" | "K" | "kiB" | "KiB" | "kib" | "KIB" => 1 << 10,
-        "m" | "M" | "MiB" | "mib" | "MIB" => 1 << 20,
-        "g" | "G" | "GiB" | "gib" | "GIB" => 1 << 30,
-        "kB" | "KB" | "kb" | "Kb" => 1_000,
-        "MB" | "mb" | "Mb" => 1_000_000,
-        "GB" | "gb" | "Gb" => 1_000_000_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 #[cfg(test)]
@@ -119,6 +102,10 @@ mod tests {
             (
                 "set_disk_free_limit 50MB",
                 Threshold::Disk(Limit::Absolute(50_000_000)),
+            ),
+            (
+                "set_disk_free_limit 2Ti",
+                Threshold::Disk(Limit::Absolute(2 << 40)),
             ),
             (
                 "set_disk_free_limit mem_relative 1.5",
