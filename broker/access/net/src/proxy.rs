@@ -1,20 +1,13 @@
 //! The PROXY protocol, versions 1 and 2 (HAProxy's `proxy-protocol.txt`).
 //!
-//! A header is at most 107 bytes (version 1) or 16 + 65535 (version 2, of which 36 are kept); nothing
-//! after it is read. Checksums and other extensions of version 2 are skipped.
-//!
-//! ```text
-//! version 1   PROXY TCP4 192.0.2.1 192.0.2.2 56324 5672\r\n
-//! version 2   0    signature, 12 bytes
-//!             12   version (high 4 bits, 2) | command (low 4 bits: 0 LOCAL, 1 PROXY)
-//!             13   family (high: 1 IPv4, 2 IPv6, 3 Unix) | transport (low: 1 stream)
-//!             14   length of what follows, big-endian
-//!             16   source address, destination address, source port, destination port, extensions
-//! ```
+//! This module finds the end of a header, and the crate `ppp` parses it. A header is at most 107
+//! bytes (version 1) or 16 + 65535 (version 2); nothing after it is read. Checksums and other
+//! extensions of version 2 are skipped.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::{io, str};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 
+use ppp::{v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The addresses of the connection that the proxy accepted.
@@ -50,18 +43,25 @@ pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
 pub enum ProxyError {
     /// The bytes are not a header, with the reason.
     #[error("malformed PROXY header: {0}")]
-    Malformed(&'static str),
+    Malformed(String),
     /// The connection ended in it.
     #[error("no PROXY header: {0}")]
     Io(#[from] io::Error),
 }
 
+fn malformed(reason: impl ToString) -> ProxyError {
+    // One error of `ppp` quotes a line end, which would split a line of the log.
+    ProxyError::Malformed(reason.to_string().replace("\r\n", "CR LF"))
+}
+
 /// Longest header of version 1, its line end included.
-pub const V1_BYTES_MAX: usize = 107;
+const V1_BYTES_MAX: usize = 107;
 /// The signature of a version 2 header.
 pub const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Bytes of IPv6 addresses and ports: the longest that is understood.
-const V2_ADDRESSES_MAX: usize = 36;
+/// The bytes of a version 2 header up to the end of its length field.
+const V2_FIXED_BYTES: usize = 16;
+/// The byte after the signature in a header of the proxy's own connection.
+const V2_LOCAL: u8 = 0x20;
 
 /// Reads the header that `stream` begins with, and not a byte more. `None` is a connection of the proxy
 /// itself, or of a family that has no IP address: the socket's own addresses hold.
@@ -79,9 +79,7 @@ pub async fn read_header(
     match start {
         V2_SIGNATURE => read_v2(stream).await,
         [b'P', b'R', b'O', b'X', b'Y', b' ', ..] => read_v1(start, stream).await,
-        _ => Err(ProxyError::Malformed(
-            "the signature is not that of version 1 or 2",
-        )),
+        _ => Err(malformed("the signature is not that of version 1 or 2")),
     }
 }
 
@@ -93,112 +91,56 @@ async fn read_v1(
     // A byte at a time: the header has no length, and what follows it is not ours.
     while !line.ends_with(b"\n") {
         if line.len() >= V1_BYTES_MAX {
-            return Err(ProxyError::Malformed("longer than 107 bytes"));
+            return Err(malformed("longer than 107 bytes"));
         }
         line.push(stream.read_u8().await?);
     }
-    parse_v1(&line).map_err(ProxyError::Malformed)
+    // `ppp` also takes a space for the CR, and a sign before a port.
+    if !line.ends_with(b"\r\n") {
+        return Err(malformed("the line does not end with CR LF"));
+    }
+    let header = v1::Header::try_from(line.as_slice()).map_err(malformed)?;
+    match header.addresses {
+        v1::Addresses::Unknown => Ok(None),
+        _ if line.contains(&b'+') => Err(malformed("not a port")),
+        v1::Addresses::Tcp4(addresses) => Ok(Some(of_ipv4(addresses))),
+        v1::Addresses::Tcp6(addresses) => Ok(Some(of_ipv6(addresses))),
+    }
 }
 
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
-    let version_command = stream.read_u8().await?;
-    let family = stream.read_u8().await?;
-    let length = usize::from(stream.read_u16().await?);
-    let mut addresses = [0; V2_ADDRESSES_MAX];
-    let kept = addresses
-        .get_mut(..length.min(V2_ADDRESSES_MAX))
-        .unwrap_or_default();
-    stream.read_exact(kept).await?;
-    let parsed = parse_v2(version_command, family, kept);
-    let mut rest = length - kept.len();
-    let mut passed_over = [0; 256];
-    while rest > 0 {
-        let part = passed_over.get_mut(..rest.min(256)).unwrap_or_default();
-        stream.read_exact(part).await?;
-        rest -= part.len();
+    let mut fields = [0; 4];
+    stream.read_exact(&mut fields).await?;
+    let [command, _family, high, low] = fields;
+    let length = usize::from(u16::from_be_bytes([high, low]));
+    let mut bytes = V2_SIGNATURE.to_vec();
+    bytes.extend(fields);
+    bytes.resize(V2_FIXED_BYTES + length, 0);
+    stream.read_exact(&mut bytes[V2_FIXED_BYTES..]).await?;
+    // The specification says to ignore the family of such a header, which `ppp` checks.
+    if command == V2_LOCAL {
+        return Ok(None);
     }
-    parsed.map_err(ProxyError::Malformed)
-}
-
-/// Parses a header of version 1, its line end included.
-///
-/// # Errors
-/// The reason, when it is none.
-pub fn parse_v1(line: &[u8]) -> Result<Option<Addresses>, &'static str> {
-    let line = line
-        .strip_suffix(b"\r\n")
-        .ok_or("the line does not end with CR LF")?;
-    let line = str::from_utf8(line).map_err(|_| "not text")?;
-    let mut words = line.split(' ');
-    if words.next() != Some("PROXY") {
-        return Err("the line does not begin with PROXY");
-    }
-    let parse_ip: fn(&str) -> Option<IpAddr> = match words.next() {
-        Some("TCP4") => |text| text.parse::<Ipv4Addr>().ok().map(IpAddr::V4),
-        Some("TCP6") => |text| text.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
-        Some("UNKNOWN") => return Ok(None),
-        _ => return Err("the protocol is none of TCP4, TCP6 and UNKNOWN"),
-    };
-    let mut ip = || {
-        words
-            .next()
-            .and_then(parse_ip)
-            .ok_or("not an address of the protocol")
-    };
-    let (source, destination) = (ip()?, ip()?);
-    let mut port = || words.next().and_then(parse_port).ok_or("not a port");
-    let (source_port, destination_port) = (port()?, port()?);
-    match words.next() {
-        Some(_) => Err("text after the ports"),
-        None => Ok(Some(Addresses {
-            source: SocketAddr::new(source, source_port),
-            destination: SocketAddr::new(destination, destination_port),
-        })),
-    }
-}
-
-fn parse_port(text: &str) -> Option<u16> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| text.parse().ok()).flatten()
-}
-
-/// Parses what follows the signature of version 2; `body` may be cut after its addresses.
-///
-/// # Errors
-/// The reason, when it is no header.
-pub fn parse_v2(
-    version_command: u8,
-    family: u8,
-    body: &[u8],
-) -> Result<Option<Addresses>, &'static str> {
-    match version_command {
-        0x20 => return Ok(None),
-        0x21 => {}
-        0x22..=0x2f => return Err("the command is neither LOCAL nor PROXY"),
-        _ => return Err("the version is not 2"),
-    }
-    match family {
-        0x11 => v2_addresses::<4>(body).map(Some),
-        0x21 => v2_addresses::<16>(body).map(Some),
-        // Unspecified, datagrams, Unix sockets: accepted, their addresses are not for us.
-        0x00 | 0x12 | 0x22 | 0x31 | 0x32 => Ok(None),
-        _ => Err("the address family is unknown"),
-    }
-}
-
-fn v2_addresses<const WIDTH: usize>(body: &[u8]) -> Result<Addresses, &'static str>
-where
-    IpAddr: From<[u8; WIDTH]>,
-{
-    const SHORT: &str = "shorter than its addresses";
-    let (source, rest) = body.split_first_chunk::<WIDTH>().ok_or(SHORT)?;
-    let (destination, rest) = rest.split_first_chunk::<WIDTH>().ok_or(SHORT)?;
-    let (source_port, rest) = rest.split_first_chunk::<2>().ok_or(SHORT)?;
-    let destination_port = rest.first_chunk::<2>().ok_or(SHORT)?;
-    Ok(Addresses {
-        source: SocketAddr::new((*source).into(), u16::from_be_bytes(*source_port)),
-        destination: SocketAddr::new((*destination).into(), u16::from_be_bytes(*destination_port)),
+    let header = v2::Header::try_from(bytes.as_slice()).map_err(malformed)?;
+    Ok(match (header.protocol, header.addresses) {
+        (v2::Protocol::Stream, v2::Addresses::IPv4(addresses)) => Some(of_ipv4(addresses)),
+        (v2::Protocol::Stream, v2::Addresses::IPv6(addresses)) => Some(of_ipv6(addresses)),
+        _ => None,
     })
+}
+
+fn of_ipv4(addresses: v1::IPv4) -> Addresses {
+    Addresses {
+        source: (addresses.source_address, addresses.source_port).into(),
+        destination: (addresses.destination_address, addresses.destination_port).into(),
+    }
+}
+
+fn of_ipv6(addresses: v1::IPv6) -> Addresses {
+    Addresses {
+        source: (addresses.source_address, addresses.source_port).into(),
+        destination: (addresses.destination_address, addresses.destination_port).into(),
+    }
 }
 
 #[cfg(test)]

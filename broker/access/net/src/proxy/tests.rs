@@ -1,5 +1,7 @@
 //! Headers as the specification gives them, and everything that is nearly one.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use proptest::prelude::*;
 
 use super::*;
@@ -45,6 +47,7 @@ fn version_1() {
         (Ok(addresses("[2001:db8::1]:1", "[::1]:65535")), vec![])
     );
     assert_eq!(read(b"PROXY UNKNOWN\r\nAMQP").0, Ok(None));
+    assert_eq!(read(b"PROXY UNKNOWN ::1 ::2 1 2\r\n").0, Ok(None));
     assert_eq!(
         read(b"PROXY UNKNOWN whatever else\r\nAMQP"),
         (Ok(None), b"AMQP".to_vec())
@@ -63,6 +66,7 @@ fn version_1_malformed() {
         "PROXY TCP6 192.0.2.1 198.51.100.2 1 2\r\n",
         "PROXY UDP4 192.0.2.1 198.51.100.2 1 2\r\n",
         "PROXY TCP4 192.0.2.1 198.51.100.2 1 2\n",
+        "PROXY TCP4 192.0.2.1 198.51.100.2 1 2 \n",
         "PROXY TCP4 300.0.2.1 198.51.100.2 1 2\r\n",
         "PROXYTCP4 192.0.2.1 198.51.100.2 1 2\r\n",
         "AMQP\0\0\x09\x01 and more",
@@ -97,6 +101,8 @@ fn version_2() {
     );
     assert_eq!(read(&v2(0x20, 0x00, &[])).0, Ok(None));
     assert_eq!(read(&v2(0x20, 0x11, &four)).0, Ok(None));
+    assert_eq!(read(&v2(0x20, 0x11, &[])).0, Ok(None));
+    assert_eq!(read(&v2(0x21, 0x12, &four)).0, Ok(None));
     assert_eq!(read(&v2(0x21, 0x31, &[b'/'; 216])), (Ok(None), vec![]));
     assert_eq!(read(&v2(0x21, 0x00, &[0; 65535])), (Ok(None), vec![]));
 }
@@ -136,7 +142,7 @@ proptest! {
             "PROXY {protocol} {} {} {} {}\r\n",
             source.ip(), destination.ip(), source.port(), destination.port()
         );
-        prop_assert_eq!(parse_v1(line.as_bytes()), Ok(Some(Addresses { source, destination })));
+        prop_assert_eq!(read(line.as_bytes()).0, Ok(Some(Addresses { source, destination })));
         let octets = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
