@@ -63,6 +63,16 @@ def test_a_file_from_windows_is_imported(managed, name, tmp_path, way, encoding)
     check(managed, name)
 
 
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-16-le"])
+def test_a_file_in_another_encoding_is_refused(managed, tmp_path, encoding):
+    (file := tmp_path / "d.json").write_text('{"vhosts": [{"name": "é"}]}', encoding=encoding)
+    reason = "line 1 is not UTF-8; save the file as UTF-8"
+    reply = managed.api.post("/definitions", file.read_bytes())
+    assert (reply.status, reply.json["reason"]) == (400, reason)
+    command = [*shlex.split(managed.server.ctl()), "import_definitions", file]
+    assert f"{file}: {reason}" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+
 def test_a_directory_is_imported_at_startup(launch, name, tmp_path):
     file = definitions(name)
     file["users"].append({"name": "guest", "password": "guest", "tags": "administrator"})

@@ -482,7 +482,7 @@ def test_large_message_is_moved_whole(queue, channel):
 def test_bad_line_is_refused_with_its_number(queue):
     target = queue()
     for bad in (
-        b"{", b"[]", b"{}", b"\xff", b'{"payload": "!", "payload_encoding": "base64"}', b'{"payload": "", "propertys": {}}',
+        b"{", b"[]", b"{}", b'{"payload": "!", "payload_encoding": "base64"}', b'{"payload": "", "propertys": {}}',
         b'{"payload": "cut", "payload_bytes": 9}', line("", priority=256).encode(), line("", expiration="soon").encode(),
         line("", headers=[["n", "byte", 128]]).encode(), line("", message_id="x" * 256).encode(), line("", headers={"h": "x" * 200_000}).encode(),
     ):  # fmt: skip
@@ -491,6 +491,21 @@ def test_bad_line_is_refused_with_its_number(queue):
     assert target.post("import", 400, lines=line("a") + "{")["reason"].startswith("line 2: ")
     target.cli("import", "-", "--from-line", 2, given=("{\n" + line("b")).encode())
     assert target.bodies() == ["b"]
+
+
+@one_node
+def test_import_reads_utf16_only_with_a_mark(queue, tmp_path):
+    file, target = tmp_path / "messages.json", queue()
+    for text in ('{"payload": "a"}\r\n{"payload": "é"}\r\n', '\r\n\r\n[{"payload": "a"},\r\n{"payload": "é"}]'):
+        for encoding in ("utf-16-le", "latin-1"):
+            file.write_bytes(text.encode(encoding))
+            error = target.cli("import", file, code=65)
+            assert f"{file}: " in error and "save the file as UTF-8" in error
+        for encoding in ("utf-16", "utf-8-sig"):
+            file.write_bytes(text.encode(encoding))
+            assert target.cli("import", file) == "Imported 2 messages.\n"
+    assert "line 3 is not UTF-8" in target.cli("import", "-", given=line("a").encode() + b"\n\xff", code=65)
+    assert target.bodies() == ["a", "é"] * 4
 
 
 @one_node

@@ -535,6 +535,7 @@ def test_definitions_go_out_and_come_back(host, page, api, tmp_path):
         page.tab.get_by_role("button", name="Export definitions").click()
     file = tmp_path / "definitions.json"
     saved.value.save_as(file)
+    file.write_text(file.read_text(), encoding="utf-16")
     assert api.delete(f"/queues/{q(host)}/kept").status == 204
     page.tab.get_by_label("Definitions file").set_input_files(file)
     page.tab.get_by_role("button", name="Import definitions").click()

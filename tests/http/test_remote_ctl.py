@@ -115,6 +115,10 @@ def test_the_password_need_not_be_on_the_command_line(managed, user, tmp_path):
     call(managed, "ping", login=ann, LEVERET_CTL_PASSWORD="secret")
     call(managed, "ping", "--password-file", str(file), login=ann)
     call(managed, "ping", "--password-file", str(file), "--username", ann, login=None)
+    file.write_text("secret\r\n", encoding="utf-16")
+    call(managed, "ping", "--password-file", str(file), login=ann)
+    file.write_text("secret\r\n", encoding="utf-16-le")
+    assert f"{file}: line 1 is not UTF-8" in call(managed, "ping", "--password-file", str(file), login=ann, code=65)
     call(managed, "ping", "--password-file", str(tmp_path / "nothing"), login=ann, code=65)
     uri = f"http://{ann}:secret@127.0.0.1:{managed.api.port}"
     done = subprocess.run(

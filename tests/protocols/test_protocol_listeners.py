@@ -108,6 +108,16 @@ def test_config_check_lists_the_ports_of_enabled_plugins(pytestconfig, tmp_path)
         assert line in report
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "latin-1"])
+def test_enabled_plugins_is_read_as_utf16_only_with_a_mark(pytestconfig, tmp_path, encoding):
+    (etc := tmp_path / "etc/rabbitmq").mkdir(parents=True)
+    (etc / "enabled_plugins").write_text("% é\n[rabbitmq_mqtt].", encoding=encoding)
+    words = [pytestconfig.getoption("--binary"), "config", "check", "--rabbitmq-server"]
+    done = subprocess.run(words, env={"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}, capture_output=True, text=True, check=False)
+    expected = "mqtt on port 1883" if encoding == "utf-16" else "enabled_plugins: line 1 is not UTF-8; save the file as UTF-8"
+    assert expected in done.stdout + done.stderr
+
+
 def test_key_closes_the_stream_port_and_keeps_the_http_api(pytestconfig, tmp_path):
     (etc := tmp_path / "etc/rabbitmq").mkdir(parents=True)
     (etc / "enabled_plugins").write_text("[rabbitmq_stream_management].")

@@ -14,7 +14,7 @@ from harness.certificates import certify, greeter, openssl, replace
 from harness.cluster import ctl
 from harness.federation import federate, until
 from harness.protocols import start_with_protocols
-from harness.servers import free_port
+from harness.servers import StartFailed, free_port
 from test_outgoing_tls import Allow, set_shovel
 
 pytestmark = pytest.mark.leveret_only
@@ -129,14 +129,24 @@ def test_every_listener_completes_its_chain(launch, pki, tmp_path, verify):
         assert [name for name, port in ports.items() if not verifies(pki.root, port)] == []
 
 
-def test_files_from_windows_are_used_and_shown(launch, pki, tmp_path):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+def test_files_from_windows_are_used_and_shown(launch, pki, tmp_path, encoding):
     files = pki.write(tmp_path, *LAYOUTS["vault"][:3])
     for path in files.values():
-        path.write_text("\ufeff" + path.read_text().replace("-----\n-----", "-----\nBag Attributes\n-----"), newline="\r\n")
+        path.write_text("\ufeff" + path.read_text().replace("-----\n-----", "-----\nBag Attributes\n-----"), encoding=encoding, newline="\r\n")
     node, port = listener(launch, files)
     with node.start():
         assert pki.sent(port) == CHAIN
         assert pki.blocks["leaf"] in ctl(node, "certificates")
+
+
+@pytest.mark.parametrize(("option", "encoding"), [("certfile", "utf-16-le"), ("keyfile", "latin-1")])
+def test_file_in_another_encoding_is_refused(launch, pki, tmp_path, option, encoding):
+    files = pki.write(tmp_path, *LAYOUTS["vault"][:3])
+    files[option].write_text("friendlyName: é\n" + files[option].read_text(), encoding=encoding)
+    node, _ = listener(launch, files)
+    with pytest.raises(StartFailed, match=f"{option}.pem: line 1 is not UTF-8; save the file as UTF-8"):
+        node.start()
 
 
 def test_reload_follows_a_linked_secret_and_the_ca_file(launch, pki, tmp_path):

@@ -137,6 +137,9 @@ def test_revocation_lists(tls_server, authority, tmp_path, check, numbered):
     until(lambda: "is not a usable revocation list" in port.server.log(), "the damaged list is refused")
     assert admits(port, authority, kept) and not admits(port, authority, revoked)
 
+    (tmp_path / "a.pem").write_text((tmp_path / "a.pem").read_text(), encoding="utf-16-le")
+    until(lambda: "a.pem: is not a usable revocation list in DER, and line 1" in port.server.log(), "a list in another encoding is not skipped")
+
 
 def test_expired_certificate_in_the_ca_file_admits_nobody(tls_server, authority, tmp_path):
     team, ca_file = Authority(tmp_path / "team", "team"), tmp_path / "ca.pem"

@@ -234,6 +234,9 @@ impl Cookie {
 
     /// Reads a cookie file and trims surrounding whitespace. Blocks.
     ///
+    /// The file is not decoded as text: a cookie may be random bytes, and a byte order mark is a
+    /// part of the secret.
+    ///
     /// # Errors
     /// The file is unreadable, empty, longer than 4 KiB, or accessible to other users.
     #[allow(clippy::disallowed_methods, reason = "the operator's files")]
@@ -393,6 +396,10 @@ mod tests {
         assert!(Cookie::load(&path).is_err());
         allow(0o600);
         assert_eq!(Cookie::load(&path).expect("a cookie").secret, b"secret");
+        for bytes in [&b"\xef\xbb\xbfs"[..], b"\xff\xfes\0", b"\xe9"] {
+            std::fs::write(&path, bytes).expect("a file");
+            assert_eq!(Cookie::load(&path).expect("a cookie").secret, bytes);
+        }
         std::fs::write(&path, "\n").expect("a file");
         assert!(Cookie::load(&path).is_err());
         std::fs::write(&path, vec![b'x'; COOKIE_BYTES_MAX + 1]).expect("a file");

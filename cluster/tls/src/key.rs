@@ -22,6 +22,7 @@ use crate::{FileError, pem};
 
 const NO_KEY: &str = "has no private key that can be read. Name the key's file with `keyfile`, \
                       or convert the key to PEM with `openssl pkey -in FILE -out key.pem`";
+const CONVERT_KEY: &str = "Convert a binary key to PEM with `openssl pkey -in FILE -out key.pem`";
 const NO_PASSWORD: &str = "the private key is encrypted. Set `password` beside `keyfile`";
 const WRONG_PASSWORD: &str = "`password` does not decrypt the private key";
 const UNKNOWN_CIPHER: &str = "has no private key that can be read: its encryption is not supported. \
@@ -38,7 +39,8 @@ pub(crate) fn load<'a>(
     public_keys: impl Iterator<Item = &'a SubjectPublicKeyInfo<'a>>,
 ) -> Result<Arc<dyn SigningKey>, FileError> {
     let wrong = |reason: &str| FileError::new(path, reason);
-    let blocks = pem::blocks(path, &pem::read(path)?).unwrap_or_default();
+    let text = pem::read_text(path, CONVERT_KEY)?;
+    let blocks = pem::blocks(path, &text).unwrap_or_default();
     let mut blocks = blocks.into_iter();
     let block = blocks.find(|block| block.label.ends_with("PRIVATE KEY"));
     let key = decode(block.ok_or_else(|| wrong(NO_KEY))?, password).map_err(wrong)?;

@@ -1,5 +1,4 @@
-//! Reads PEM files. rustls has a reader too, but it refuses the headers of an encrypted key and
-//! skips a block that follows a byte order mark.
+//! Reads PEM files. rustls has a reader too, but it refuses the headers of an encrypted key.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,6 +6,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use leveret_bytes::decode_text;
 use rustls::pki_types::CertificateDer;
 
 use crate::FileError;
@@ -16,6 +16,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The bytes that one line of 64 characters holds.
 const LINE_BYTES: usize = 48;
+
+const CONVERT_CERTIFICATE: &str = "Convert DER with `openssl x509 -inform der -in FILE`, or PKCS #12 \
+                                   with `openssl pkcs12 -nokeys -in FILE`";
 
 /// One `BEGIN` to `END` section.
 pub(crate) struct Block {
@@ -37,10 +40,23 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     Ok(bytes)
 }
 
-/// The blocks in the content of the file `path`. Text between them is skipped.
-pub(crate) fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, FileError> {
-    // PEM is ASCII, so dropping NULs also decodes the UTF-16 that PowerShell writes.
-    let text = String::from_utf8_lossy(bytes).replace('\0', "");
+/// Reads a file that must be text. The error for any other ends with `conversion`, which tells how
+/// to convert a binary file to PEM.
+pub(crate) fn read_text(path: &Path, conversion: &str) -> Result<String, FileError> {
+    let bytes = read(path)?;
+    match decode_text(&bytes) {
+        Ok(text) => Ok(text.into_owned()),
+        Err(error) => Err(FileError::new(path, format!("{error}. {conversion}"))),
+    }
+}
+
+/// Reads the blocks of a certificate file or a CA file.
+pub(crate) fn read_blocks(path: &Path) -> Result<Vec<Block>, FileError> {
+    blocks(path, &read_text(path, CONVERT_CERTIFICATE)?)
+}
+
+/// The blocks in the text of the file `path`. Text between them is skipped.
+pub(crate) fn blocks(path: &Path, text: &str) -> Result<Vec<Block>, FileError> {
     // A block that is commented out must not be trusted.
     let lines = text.split(['\r', '\n']).map(str::trim);
     let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
@@ -70,8 +86,7 @@ pub(crate) fn certificates_in(
     let found = blocks.iter().filter(|block| block.label == "CERTIFICATE");
     let found: Vec<_> = found.map(|block| block.der.clone().into()).collect();
     if found.is_empty() {
-        let reason = "has no certificate in PEM. Convert DER with `openssl x509 -inform der -in \
-                      FILE`, or PKCS #12 with `openssl pkcs12 -nokeys -in FILE`";
+        let reason = format!("has no certificate in PEM. {CONVERT_CERTIFICATE}");
         return Err(FileError::new(path, reason));
     }
     Ok(found)
@@ -79,7 +94,7 @@ pub(crate) fn certificates_in(
 
 /// Reads the certificates of a file. There is at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    certificates_in(path, &blocks(path, &read(path)?)?)
+    certificates_in(path, &read_blocks(path)?)
 }
 
 /// The certificates of a file in PEM, without the rest, which may be a private key. Returns `None`
@@ -104,7 +119,8 @@ mod tests {
     const PEM: &str = "-----BEGIN X-----\nAQID\nBA==\n-----END X-----\n";
 
     fn contents(bytes: impl AsRef<[u8]>) -> Option<Vec<Vec<u8>>> {
-        let all = blocks(Path::new("file"), bytes.as_ref()).ok()?;
+        let text = decode_text(bytes.as_ref()).ok()?;
+        let all = blocks(Path::new("file"), &text).ok()?;
         Some(all.into_iter().map(|block| block.der).collect())
     }
 

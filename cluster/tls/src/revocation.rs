@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::decode_text;
 use webpki::{
     CertRevocationList, ExpirationPolicy, OwnedCertRevocationList, RevocationCheckDepth,
     RevocationOptions, RevocationOptionsBuilder, UnknownStatusPolicy,
@@ -131,6 +132,34 @@ fn is_named_as_list(path: &Path) -> bool {
             .is_some_and(|n| n.parse::<u8>().is_ok())
 }
 
+/// Loads the lists of a file in PEM or DER. Unless `is_source`, the file is one of a directory,
+/// which may hold other files too. A damaged list must not pass for one of those.
+fn load_file(path: &Path, is_source: bool) -> Result<Vec<List>, FileError> {
+    const LABEL: &[u8] = b"BEGIN X509 CRL";
+    let bytes = pem::read(path)?;
+    if CertificateRevocationList::from_der(&bytes).is_ok() {
+        return Ok(vec![List::parse(path, &bytes)?]);
+    }
+    let must_be_list = is_source || is_named_as_list(path);
+    let text = match decode_text(&bytes) {
+        Ok(text) => text,
+        Err(error) => {
+            let is_pem = path.extension().is_some_and(|end| end == "pem")
+                || bytes.windows(LABEL.len()).any(|part| part == LABEL);
+            if !must_be_list && !is_pem {
+                return Ok(Vec::new());
+            }
+            let reason = format!("is not a usable revocation list in DER, and {error}");
+            return Err(FileError::new(path, reason));
+        }
+    };
+    let found = lists_in(path, &pem::blocks(path, &text)?)?;
+    if found.is_empty() && must_be_list {
+        return Ok(vec![List::parse(path, &bytes)?]);
+    }
+    Ok(found)
+}
+
 /// Loads the lists, newest first, because webpki consults the first one of an issuer.
 pub(crate) fn load(
     check: CrlCheck,
@@ -143,18 +172,7 @@ pub(crate) fn load(
     let mut lists = lists_in(ca_file, ca_blocks)?;
     for source in sources {
         for path in files_at(source)? {
-            let bytes = pem::read(&path)?;
-            let found = lists_in(&path, &pem::blocks(&path, &bytes)?)?;
-            // A directory may hold other files too, but a damaged list must not pass for one.
-            let is_list = || {
-                path == *source
-                    || is_named_as_list(&path)
-                    || CertificateRevocationList::from_der(&bytes).is_ok()
-            };
-            if found.is_empty() && is_list() {
-                lists.push(List::parse(&path, &bytes)?);
-            }
-            lists.extend(found);
+            lists.extend(load_file(&path, path == *source)?);
         }
     }
     if lists.is_empty() && check != CrlCheck::BestEffort {

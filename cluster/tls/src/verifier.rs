@@ -49,7 +49,7 @@ impl Trust {
         crl_check: CrlCheck,
         crl_sources: &[PathBuf],
     ) -> Result<Trust, FileError> {
-        let blocks = pem::blocks(path, &pem::read(path)?)?;
+        let blocks = pem::read_blocks(path)?;
         let certificates = pem::certificates_in(path, &blocks)?;
         let mut roots = RootCertStore::empty();
         // A system's bundle may contain certificates that webpki cannot use.

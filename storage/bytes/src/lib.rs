@@ -2,12 +2,16 @@
 //!
 //! Integers are little-endian. A read fails with [`Invalid`] if the input is too short; it never
 //! panics or allocates. AMQP is big-endian, and has its own reader in `leveret-protocol`.
+//!
+//! [`decode_text`] decodes the text files that users give to a node or to the CLI.
 
 #![forbid(unsafe_code)]
 
 mod features;
+mod text;
 
 pub use features::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
+pub use text::{NotText, decode_text};
 
 /// The offset of a field that is truncated or has an impossible value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -196,7 +196,7 @@ pub(crate) mod tests {
             user: None,
             salt: &mut Default::default,
         };
-        let steps = plan_import(definitions.to_string().as_bytes(), options).unwrap();
+        let steps = plan_import(&definitions.to_string(), options).unwrap();
         for (index, step) in (1..).zip(steps) {
             topology.apply(index, &step.command).unwrap();
         }

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::decode_text;
+
 use crate::error::{Problem, escape};
 use crate::ignored::Ignored;
 use crate::reader::{Item, Key, read};
@@ -245,12 +247,8 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     if u64::try_from(bytes.len()).map_or(true, |length| length > FILE_BYTES_MAX) {
         return Err(format!("longer than {FILE_BYTES_MAX} bytes"));
     }
-    let text =
-        String::from_utf8(bytes).map_err(|_| "is not UTF-8 text; save it as UTF-8".to_owned())?;
-    Ok(text
-        .strip_prefix('\u{feff}')
-        .map(str::to_owned)
-        .unwrap_or(text))
+    let text = decode_text(&bytes).map_err(|error| error.to_string())?;
+    Ok(text.into_owned())
 }
 
 /// Whether `name` matches `pattern`, in which `*` is any text.

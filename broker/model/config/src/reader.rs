@@ -105,7 +105,6 @@ impl std::fmt::Display for Key {
 /// Reads a file's text: its lines in order, and every line that is wrong.
 pub fn read(text: &str) -> (Vec<Line>, Vec<SyntaxError>) {
     let (mut lines, mut errors) = (Vec::new(), Vec::new());
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let all = text
         .split('\n')
         .flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'));

@@ -453,7 +453,29 @@ fn files_that_cannot_be_read() {
     let binary = directory.path().join("binary.conf");
     fs::write(&binary, [0xff, 0xfe, 0x00]).unwrap();
     let error = Config::load(Some(&binary), &[]).unwrap_err().to_string();
-    assert!(error.contains("binary.conf: is not UTF-8 text"), "{error}");
+    assert!(
+        error.contains("binary.conf: line 1 is not UTF-8"),
+        "{error}"
+    );
+}
+
+#[test]
+fn files_are_utf8_or_marked_utf16() {
+    let directory = tempfile::tempdir().unwrap();
+    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    let main = directory.path().join("main.conf");
+    let secret = directory.path().join("secret");
+    fs::write(&main, utf16("\u{feff}default_pass = $(<secret)\r\n")).unwrap();
+    fs::write(&secret, utf16("\u{feff}été\r\n")).unwrap();
+    let config = Config::load(Some(&main), &[]).unwrap();
+    assert_eq!(config.access.default_pass, "été");
+
+    for content in [utf16("tulip"), b"\xe9t\xe9".to_vec()] {
+        fs::write(&secret, content).unwrap();
+        let error = Config::load(Some(&main), &[]).unwrap_err().to_string();
+        let expected = "secret: line 1 is not UTF-8; save the file as UTF-8";
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[test]

@@ -80,8 +80,7 @@ pub use defaults::DefaultContent;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, OMITTED_FIELD,
     RABBITMQ_4_VERSION, RABBITMQ_VERSION, Sections, arguments_from_json, arguments_to_json,
-    definitions_text, hide_exported, hide_passwords, keep_passwords, loses_password, plan_import,
-    table_from_json,
+    hide_exported, hide_passwords, keep_passwords, loses_password, plan_import, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, belongs_to_exchange, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};

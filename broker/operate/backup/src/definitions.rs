@@ -213,7 +213,7 @@ impl Definitions {
             // An export has only password hashes, so no salt is used.
             salt: &mut || [0; leveret_topology::SALT_SIZE],
         };
-        let steps = plan_import(json.to_string().as_bytes(), options).map_err(|e| e.to_string())?;
+        let steps = plan_import(&json.to_string(), options).map_err(|e| e.to_string())?;
         let mut commands: Vec<Command> = steps.into_iter().map(|step| step.command).collect();
         commands.extend(self.imports.map(|value| {
             let name = IMPORTS_PARAMETER.into();

@@ -4,6 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use leveret_bytes::decode_text;
+
 use crate::args::Invocation;
 use crate::environment::Environment;
 use crate::offline::BUILT_IN_PLUGINS;
@@ -71,7 +73,7 @@ pub fn path(environment: &Environment) -> PathBuf {
 /// The names in [`VARIABLE`], or else in the file. A missing file has none.
 ///
 /// # Errors
-/// The file cannot be read.
+/// The file cannot be read, or is not text.
 pub fn read(environment: &Environment) -> io::Result<Vec<String>> {
     match environment.variable(VARIABLE) {
         Some("ALL") => Ok(BUILT_IN_PLUGINS
@@ -89,8 +91,8 @@ fn read_file(path: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         bytes => bytes?,
     };
-    // The names are ASCII, so dropping zero bytes also decodes UTF-16.
-    Ok(names_in(&String::from_utf8_lossy(&bytes).replace('\0', "")))
+    let text = decode_text(&bytes).map_err(io::Error::other)?;
+    Ok(names_in(&text))
 }
 
 fn names_in(text: &str) -> Vec<String> {

@@ -4,7 +4,8 @@ use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
-use leveret_topology::{OMITTED_FIELD, definitions_text};
+use leveret_bytes::decode_text;
+use leveret_topology::OMITTED_FIELD;
 
 use crate::console::Console;
 use crate::protocol::{Failure, Output, REQUEST_BYTES_MAX, Request, exit};
@@ -59,9 +60,9 @@ pub(crate) fn read_definitions(
         ))),
         // An empty pipe usually means that the command before it failed.
         Ok(0) if path == "-" => Err(unreadable("standard input is empty".to_owned())),
-        Ok(_) => definitions_text(&bytes)
+        Ok(_) => decode_text(&bytes)
             .map(String::from)
-            .map_err(unreadable),
+            .map_err(|error| unreadable(error.to_string())),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let what = format!("Bad argument: File {path} does not exist");
             Err(usage_error(line, exit::DATA_ERROR, &what))

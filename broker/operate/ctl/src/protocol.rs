@@ -291,6 +291,6 @@ mod tests {
         let cause = |text| Failure::new(exit::DATA_ERROR, text).cause();
         let stopped = "line 3: the queue is full. The earlier lines and 0 later ones are imported";
         assert_eq!(cause(stopped), Some(FailureCause::PartialImport));
-        assert_eq!(cause("line 3: the line is not UTF-8 text"), None);
+        assert_eq!(cause("line 3: the line is longer than 60 MiB"), None);
     }
 }

@@ -72,7 +72,7 @@ async function ask(method, where, body) {
   try {
     response = await fetch(`api/${where}`, {
       method, headers, credentials: "omit", cache: "no-store", signal: controller.signal,
-      body: body === undefined ? undefined : typeof body === "string" ? body : JSON.stringify(body),
+      body: body === undefined ? undefined : typeof body === "string" || body instanceof Blob ? body : JSON.stringify(body),
     });
     clearTimeout(timer);
     text = await response.text();

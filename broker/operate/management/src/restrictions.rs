@@ -66,11 +66,7 @@ pub(crate) fn check_verb(rules: &ApiRestrictions, verb: &str) -> Result<()> {
 }
 
 /// Refuses with 405 a definitions file that has an operator policy, if those are locked.
-pub(crate) fn check_import(
-    rules: &ApiRestrictions,
-    file: &[u8],
-    vhost: Option<&str>,
-) -> Result<()> {
+pub(crate) fn check_import(rules: &ApiRestrictions, text: &str, vhost: Option<&str>) -> Result<()> {
     if !rules.operator_policies_locked {
         return Ok(());
     }
@@ -79,7 +75,7 @@ pub(crate) fn check_import(
         user: None,
         salt: &mut Default::default,
     };
-    let steps = plan_import(file, options).map_err(|e| Failure::bad_request(e.to_string()))?;
+    let steps = plan_import(text, options).map_err(|e| Failure::bad_request(e.to_string()))?;
     let mut commands = steps.iter().map(|step| &step.command);
     let has_policy =
         commands.any(|command| matches!(command, Command::SetPolicy(set) if set.operator));

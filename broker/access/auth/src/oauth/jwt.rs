@@ -84,10 +84,8 @@ pub(super) fn key_from_jwk(mut jwk: Value) -> Option<DecodingKey> {
 }
 
 /// Reads a JWK, or a public key or certificate in PEM.
-pub(super) fn key_from_file(content: &[u8]) -> Option<DecodingKey> {
-    // Editors and shells on Windows write UTF-16 and byte order marks.
-    let text = leveret_topology::definitions_text(content).ok()?;
-    if let Ok(jwk) = serde_json::from_str(&text) {
+pub(super) fn key_from_text(text: &str) -> Option<DecodingKey> {
+    if let Ok(jwk) = serde_json::from_str(text) {
         return key_from_jwk(jwk);
     }
     let lines: Vec<&str> = text.split(['\r', '\n']).map(str::trim).collect();
@@ -113,6 +111,7 @@ fn key_from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<DecodingKey> {
 mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+    use leveret_bytes::decode_text;
     use serde_json::json;
 
     use super::*;
@@ -136,7 +135,7 @@ mod tests {
                 text.replace('\n', "\r").into_bytes(),
                 text.replace('\n', " \r\n  ").into_bytes(),
             ] {
-                let key = key_from_file(&file).unwrap();
+                let key = key_from_text(&decode_text(&file).unwrap()).unwrap();
                 let token = Jwt::parse(token.as_bytes()).unwrap();
                 assert_eq!(token.verify(&key, false), Ok(()));
             }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use leveret_bytes::decode_text;
 use leveret_config::ProviderSettings;
 use leveret_tls::{FileError, Loaded, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::jwt::{Jwt, key_from_file, key_from_jwk};
+use super::jwt::{Jwt, key_from_jwk, key_from_text};
 use crate::backend::{Denial, failed, refused};
 use crate::web::{self, Endpoint, Pool};
 
@@ -154,7 +155,8 @@ impl Loaded for KeyFile {}
 impl KeyFile {
     fn load(path: &Path) -> Result<KeyFile, FileError> {
         let content = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
-        key_from_file(&content)
+        let text = decode_text(&content).map_err(|error| FileError::new(path, error))?;
+        key_from_text(&text)
             .map(KeyFile)
             .ok_or_else(|| FileError::new(path, KEY_FORM))
     }
@@ -175,7 +177,7 @@ impl Provider {
         let mut inline = HashMap::new();
         for (id, text) in settings.inline_signing_keys.iter() {
             let invalid = || format!("`{prefix}.signing_keys.{id}`: {KEY_FORM}");
-            let key = key_from_file(text.as_bytes()).ok_or_else(invalid)?;
+            let key = key_from_text(text).ok_or_else(invalid)?;
             inline.insert(id.to_owned(), key);
         }
         let discovery = Discovery::new(settings, prefix, None, None)?;

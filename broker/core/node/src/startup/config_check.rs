@@ -1,13 +1,12 @@
 //! The checks of a configuration that a node makes while it starts, without starting one.
 
+use leveret_bytes::decode_text;
 use leveret_cluster::name::NodeName;
 use leveret_topology::Compatibility;
 use std::path::Path;
 
 use leveret_config::Config;
-use leveret_topology::{
-    Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
-};
+use leveret_topology::{Command, ImportOptions, ImportPlan, Topology, plan_import};
 
 use crate::Rules;
 use crate::base::cluster_config::founders;
@@ -39,7 +38,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
 }
 
 fn check_definitions(path: &Path) -> Result<(), String> {
-    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
+    for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
         if definition_files::is_optional(path, &file) {
             continue;
         }
@@ -48,6 +47,8 @@ fn check_definitions(path: &Path) -> Result<(), String> {
             user: None,
             salt: &mut Default::default,
         };
+        let text =
+            decode_text(&bytes).map_err(|e| format!("definitions {}: {e}", file.display()))?;
         plan_import(&text, options).map_err(|e| format!("definitions {}: {e}", file.display()))?;
     }
     Ok(())
@@ -149,16 +150,16 @@ impl DefinitionsTrial {
     }
 
     fn plan(&mut self, rules: &Rules, file: &[u8]) -> Result<ImportPlan, String> {
-        let text = definitions_text(file).map_err(|e| e.to_string())?;
+        let text = decode_text(file).map_err(|e| e.to_string())?;
         let options = ImportOptions {
             vhost: None,
             user: None,
             salt: &mut Default::default,
         };
-        let plan = ImportPlan::new(text.as_bytes(), options, rules.password_hashing())
-            .map_err(|e| e.to_string())?;
+        let plan =
+            ImportPlan::new(&text, options, rules.password_hashing()).map_err(|e| e.to_string())?;
         if !plan.steps.is_empty() {
-            rules.check_imported_passwords(text.as_bytes())?;
+            rules.check_imported_passwords(&text)?;
         }
         let source = Compatibility::of_version(&plan.version);
         if source != Compatibility::RABBITMQ_3 {

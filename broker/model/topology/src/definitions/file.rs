@@ -1,6 +1,5 @@
-//! Decodes a definitions file into its sections.
+//! Splits the text of a definitions file into its sections.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -9,31 +8,6 @@ use crate::json_input::{self, JsonError, excerpt};
 
 /// Limit on the keys of a file's top-level object.
 const SECTIONS_MAX: usize = 1000;
-
-/// Returns the text of a definitions file without its byte order mark. The file is in UTF-8, or in
-/// UTF-16 with a mark, as Windows PowerShell writes it.
-///
-/// # Errors
-/// Names the encoding problem.
-pub fn definitions_text(file: &[u8]) -> Result<Cow<'_, str>, String> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match file {
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => {
-            let text = std::str::from_utf8(file).map_err(|error| {
-                let valid = file.iter().take(error.valid_up_to());
-                let line = valid.filter(|byte| **byte == b'\n').count() + 1;
-                format!("line {line} is not UTF-8; save the file as UTF-8")
-            })?;
-            return Ok(Cow::Borrowed(text.trim_start_matches('\u{feff}')));
-        }
-    };
-    let (pairs, odd) = rest.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-    text.map(Cow::Owned)
-        .ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
-}
 
 /// The top-level object of a file. Its values stay text, so that a reader parses one object at a
 /// time, and a bad file takes no more memory than its good objects do.

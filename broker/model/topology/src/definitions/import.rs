@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
-use super::file::{Sections, definitions_text};
+use super::file::Sections;
 use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
@@ -129,10 +129,10 @@ pub struct DefinitionsError {
 /// # Errors
 /// Names the first malformed object. A command may still be refused when it is applied.
 pub fn plan_import(
-    file: &[u8],
+    text: &str,
     options: ImportOptions<'_>,
 ) -> Result<Vec<ImportStep>, DefinitionsError> {
-    ImportPlan::new(file, options, HashingAlgorithm::default()).map(|plan| plan.steps)
+    ImportPlan::new(text, options, HashingAlgorithm::default()).map(|plan| plan.steps)
 }
 
 impl ImportPlan {
@@ -141,7 +141,7 @@ impl ImportPlan {
     /// # Errors
     /// Names the first malformed object.
     pub fn new(
-        file: &[u8],
+        text: &str,
         options: ImportOptions<'_>,
         hashing: HashingAlgorithm,
     ) -> Result<ImportPlan, DefinitionsError> {
@@ -149,8 +149,7 @@ impl ImportPlan {
             object: "definitions".to_owned(),
             reason,
         };
-        let text = definitions_text(file).map_err(invalid)?;
-        let sections = Sections::parse(&text).map_err(invalid)?;
+        let sections = Sections::parse(text).map_err(invalid)?;
         let mut plan = Plan {
             options,
             hashing,

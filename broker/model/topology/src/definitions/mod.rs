@@ -10,7 +10,7 @@ mod json;
 mod secrets;
 
 pub use export::{Exported, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
-pub use file::{Sections, definitions_text};
+pub use file::Sections;
 pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_import};
 pub use json::{
     arguments as arguments_from_json, exported as table_from_json, object as arguments_to_json,

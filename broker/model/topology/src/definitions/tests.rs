@@ -8,9 +8,9 @@ use crate::model::{HaMode, Overflow, OwnerId, QueueType, Resource};
 use crate::state::Topology;
 use crate::testing::{State, queue};
 
-const FROM_RABBITMQ: &[u8] = include_bytes!("../../captures/definitions-3.10.8.json");
+const FROM_RABBITMQ: &str = include_str!("../../captures/definitions-3.10.8.json");
 
-fn plan(file: &[u8], vhost: Option<&str>) -> Result<Vec<ImportStep>, String> {
+fn plan(file: &str, vhost: Option<&str>) -> Result<Vec<ImportStep>, String> {
     let mut salt = || [9; 4];
     let options = ImportOptions {
         vhost,
@@ -21,7 +21,7 @@ fn plan(file: &[u8], vhost: Option<&str>) -> Result<Vec<ImportStep>, String> {
 }
 
 /// Imports as the server does.
-fn import(state: &mut State, file: &[u8], vhost: Option<&str>) {
+fn import(state: &mut State, file: &str, vhost: Option<&str>) {
     for step in plan(file, vhost).unwrap() {
         match state.try_apply(step.command.clone()) {
             Ok(_) => {}
@@ -128,7 +128,7 @@ fn normalized(mut definitions: Value) -> Value {
 fn the_export_equals_rabbitmqs() {
     let mut state = empty();
     import(&mut state, FROM_RABBITMQ, None);
-    let mut expected: Value = serde_json::from_slice(FROM_RABBITMQ).unwrap();
+    let mut expected: Value = serde_json::from_str(FROM_RABBITMQ).unwrap();
     // RabbitMQ writes this one definition as a list of pairs.
     expected["parameters"][0]["value"]["definition"] =
         json!({"expires": 3600000, "max-length-bytes": 1000000});
@@ -145,12 +145,12 @@ fn export_round_trips_and_import_is_idempotent() {
     import(&mut first, FROM_RABBITMQ, None);
     let export = first.topology.export_definitions("0.1.0").into_json();
     let mut second = empty();
-    import(&mut second, export.to_string().as_bytes(), None);
+    import(&mut second, &export.to_string(), None);
     assert_eq!(
         second.topology.export_definitions("0.1.0").into_json(),
         export
     );
-    import(&mut second, export.to_string().as_bytes(), None);
+    import(&mut second, &export.to_string(), None);
     assert_eq!(
         second.topology.export_definitions("0.1.0").into_json(),
         export,
@@ -170,7 +170,7 @@ fn vhost_export_imports_into_another_vhost() {
     assert!(export.get("users").is_none());
     assert!(export["queues"][0].get("vhost").is_none());
     let mut second = State::new();
-    import(&mut second, export.to_string().as_bytes(), Some("/"));
+    import(&mut second, &export.to_string(), Some("/"));
     assert_eq!(second.topology.vhost("/").unwrap().queue_count(), 4);
     let again = second
         .topology
@@ -209,7 +209,7 @@ fn kollas_definitions_import() {
         }],
     });
     let mut state = empty();
-    import(&mut state, file.to_string().as_bytes(), None);
+    import(&mut state, &file.to_string(), None);
     let topology = &state.topology;
     assert!(topology.authenticate("openstack", b"secret").is_ok());
     let monitoring = topology.authenticate("monitoring", b"other").unwrap();
@@ -266,7 +266,7 @@ fn definitions_of_rabbitmq_4_import() {
         }],
     });
     let mut state = empty();
-    import(&mut state, file.to_string().as_bytes(), None);
+    import(&mut state, &file.to_string(), None);
     assert!(state.topology.authenticate("u", b"secret").is_ok());
     let queue = state.topology.queue("v", "q").unwrap();
     assert_eq!(queue.settings.delivery_limit, Some(3));
@@ -283,7 +283,7 @@ fn import_keeps_existing_queues_and_skips_reserved_names() {
         "name": "amq.q", "vhost": "/", "durable": true, "auto_delete": true, "arguments": {},
     }]});
     let id = state.topology.queue("/", "q").unwrap().id;
-    import(&mut state, file.to_string().as_bytes(), None);
+    import(&mut state, &file.to_string(), None);
     let queue = state.topology.queue("/", "q").unwrap();
     assert_eq!((queue.id, queue.durable), (id, false));
     assert!(state.topology.queue("/", "amq.q").is_none());
@@ -331,13 +331,10 @@ fn errors_name_the_object() {
         ),
     ];
     for (file, text) in cases {
-        assert_eq!(
-            plan(file.to_string().as_bytes(), None),
-            Err(text.to_owned())
-        );
+        assert_eq!(plan(&file.to_string(), None), Err(text.to_owned()));
     }
     assert!(
-        plan(b"{", None)
+        plan("{", None)
             .unwrap_err()
             .starts_with("definitions: not JSON")
     );
@@ -359,10 +356,10 @@ fn export_of_deeply_nested_arguments_is_imported_again() {
             .into_json()
             .to_string()
     };
-    import(&mut empty(), file(&state).as_bytes(), None);
+    import(&mut empty(), &file(&state), None);
     state.apply(queue("deep").arg("x", deep(127)));
     let mut other = empty();
-    import(&mut other, file(&state).as_bytes(), None);
+    import(&mut other, &file(&state), None);
     assert!(other.topology.queue("/", "deep").is_some());
 }
 
@@ -373,7 +370,7 @@ fn void_arguments_round_trip() {
     state.apply(queue("q").arg("mine", FieldValue::Void));
     let exported = state.topology.export_definitions("1").into_json();
     let mut other = empty();
-    import(&mut other, exported.to_string().as_bytes(), None);
+    import(&mut other, &exported.to_string(), None);
     let found = other.topology.queue("/", "q").unwrap();
     assert_eq!(found.arguments.get("mine"), Some(&FieldValue::Void));
 }
@@ -384,8 +381,8 @@ fn old_hashes_are_md5() {
         {"name": "old", "password_hash": "U4RiGhjz+vlBBAm928OWNQy/4+A=", "tags": ""},
     ]});
     let mut state = empty();
-    import(&mut state, file.to_string().as_bytes(), None);
+    import(&mut state, &file.to_string(), None);
     assert!(state.topology.authenticate("old", b"secret").is_ok());
-    let steps = plan(file.to_string().as_bytes(), None).unwrap();
+    let steps = plan(&file.to_string(), None).unwrap();
     assert!(matches!(&steps[0].command, Command::PutUser(_)));
 }

@@ -7,7 +7,7 @@ use crate::access::{HashingAlgorithm, PasswordHash};
 use crate::model::QueueType;
 use crate::testing::State;
 
-fn plan(file: &[u8], vhost: Option<&str>) -> Result<ImportPlan, String> {
+fn plan(file: &str, vhost: Option<&str>) -> Result<ImportPlan, String> {
     let options = ImportOptions {
         vhost,
         user: None,
@@ -17,7 +17,7 @@ fn plan(file: &[u8], vhost: Option<&str>) -> Result<ImportPlan, String> {
 }
 
 fn plan_of(file: &Value) -> ImportPlan {
-    plan(file.to_string().as_bytes(), None).unwrap()
+    plan(&file.to_string(), None).unwrap()
 }
 
 /// Imports a file that must cause no warning.
@@ -68,24 +68,12 @@ fn queues_and_exchanges_are_durable_by_default() {
 }
 
 #[test]
-fn every_encoding_gives_the_same_plan() {
-    let text = "{\"vhosts\":\r\n[{\"name\": \"é🐇\"}]}";
-    let expected = plan(text.as_bytes(), None).unwrap();
-    assert_eq!(expected.steps.len(), 1);
-    let marked = format!("\u{feff}{text}");
-    let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    for file in [marked.as_bytes(), &little, &big] {
-        assert_eq!(plan(file, None).unwrap(), expected);
-    }
-    assert!(plan(&big[..big.len() - 1], None).is_err());
-    let latin = plan(b"{\n\"vhosts\": [{\"name\": \"\xe9\"}]}", None).unwrap_err();
-    assert!(latin.contains("line 2 is not UTF-8"), "{latin}");
-    for empty in ["", "\n", "\u{feff}"] {
-        let warnings = plan(empty.as_bytes(), None).unwrap().warnings;
+fn empty_file_is_a_warning_and_a_second_object_an_error() {
+    for empty in ["", "\n"] {
+        let warnings = plan(empty, None).unwrap().warnings;
         assert_eq!(warnings, ["definitions: the file is empty"]);
     }
-    assert!(plan(b"{} {}", None).is_err());
+    assert!(plan("{} {}", None).is_err());
 }
 
 #[test]
@@ -190,9 +178,9 @@ fn everything_that_is_left_out_has_one_warning() {
             "{warnings:?}"
         );
     }
-    let repeated = plan(br#"{"queues": [], "queues": []}"#, None).unwrap();
+    let repeated = plan(r#"{"queues": [], "queues": []}"#, None).unwrap();
     assert!(repeated.warnings[0].starts_with("queues: the key is repeated"));
-    let scoped = plan(br#"{"users": [{"name": "u"}]}"#, Some("/")).unwrap();
+    let scoped = plan(r#"{"users": [{"name": "u"}]}"#, Some("/")).unwrap();
     assert!(scoped.steps.is_empty() && scoped.warnings[0].starts_with("users: skipped"));
 }
 

@@ -2,12 +2,15 @@
 
 use std::io::{self, BufRead, Write};
 
-/// Consumes a byte order mark, and returns whether a `[` follows it and some white space.
-pub(super) fn starts(input: &mut impl BufRead) -> io::Result<bool> {
-    if input.fill_buf()?.starts_with("\u{feff}".as_bytes()) {
-        input.consume(3);
+/// Whether the first byte that is not white space is `[`.
+pub(super) fn starts(input: impl BufRead) -> io::Result<bool> {
+    for byte in input.bytes() {
+        let byte = byte?;
+        if !byte.is_ascii_whitespace() {
+            return Ok(byte == b'[');
+        }
     }
-    Ok(input.fill_buf()?.trim_ascii_start().starts_with(b"["))
+    Ok(false)
 }
 
 /// Writes each item of the arrays in `input` as one line. The node validates the lines.

@@ -6,6 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use leveret_bytes::NotText;
 use serde_json::{Value, json};
 
 use super::{CANCELLED, Result, Tool, array, catch_interrupts, is_interrupted, number};
@@ -45,16 +47,25 @@ fn open_input(path: Option<&Path>) -> io::Result<File> {
     io::copy(&mut input, &mut copy).map(|_| copy)
 }
 
+/// Reads a file from its start as UTF-8, without a byte order mark. UTF-16 with a mark is
+/// converted. Other bytes pass unchanged, so that the caller can name the line of an invalid one.
+fn read_as_utf8(mut file: &File) -> io::Result<impl BufRead> {
+    file.rewind()?;
+    let decoder = DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(file);
+    Ok(BufReader::new(decoder))
+}
+
 /// Opens the input as JSON Lines. The items of a JSON array become lines.
 fn open_lines(path: Option<&Path>) -> io::Result<File> {
-    let mut file = open_input(path)?;
-    file.rewind()?;
-    let mut input = BufReader::new(&file);
-    if !array::starts(&mut input)? {
+    let file = open_input(path)?;
+    if !array::starts(read_as_utf8(&file)?)? {
         return Ok(file);
     }
     let lines = temporary()?;
-    array::to_lines(input, BufWriter::new(&lines))?;
+    array::to_lines(read_as_utf8(&file)?, BufWriter::new(&lines))?;
     Ok(lines)
 }
 
@@ -162,30 +173,31 @@ impl<'a> Tool<'a> {
 
     /// Sends the lines from `next_line` on, and advances that as the node confirms them. Without
     /// the `total` of an earlier pass, the node only checks them. Returns the number of messages.
-    fn send_lines(
-        &mut self,
-        mut file: &File,
-        next_line: &mut u64,
-        total: Option<u64>,
-    ) -> Result<u64> {
-        file.rewind()
-            .map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
+    fn send_lines(&mut self, file: &File, next_line: &mut u64, total: Option<u64>) -> Result<u64> {
+        let mut reader =
+            read_as_utf8(file).map_err(|error| self.file_error(exit::DATA_ERROR, &error))?;
         let rate = total.and(self.count("rate")).unwrap_or(u64::MAX);
-        let (mut reader, mut chunk) = (BufReader::new(file), String::new());
+        let mut chunk = String::new();
         let (mut line, mut done, mut began) = (0, 0, Instant::now());
         // The node checks the queue's length limit against all chunks together.
         let mut planned = Value::Null;
         loop {
             line += 1;
             let refuse = |why: &str| Failure::new(exit::DATA_ERROR, format!("line {line}: {why}"));
+            let not_text =
+                || self.file_error(exit::DATA_ERROR, &io::Error::other(NotText { line }));
+            let start = chunk.len();
             let length = reader
                 .by_ref()
                 .take(LINE_BYTES_MAX)
                 .read_line(&mut chunk)
                 .map_err(|error| match error.kind() {
-                    io::ErrorKind::InvalidData => refuse("the line is not UTF-8 text"),
+                    io::ErrorKind::InvalidData => not_text(),
                     _ => refuse(&error.to_string()),
                 })?;
+            if chunk[start..].contains('\0') {
+                return Err(not_text());
+            }
             if length as u64 == LINE_BYTES_MAX {
                 return Err(refuse("the line is longer than 60 MiB"));
             }

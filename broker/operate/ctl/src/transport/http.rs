@@ -8,6 +8,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leveret_bytes::decode_text;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::http::{Error, Limits, Method, Server};
 use leveret_client::tls::{Connector, TlsOptions};
@@ -112,8 +113,7 @@ fn read_password_file(path: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| bad(format!("{path}: {error}")))?;
-    let text = String::from_utf8(bytes)
-        .map_err(|_| bad(format!("{path}: the password file is not UTF-8")))?;
+    let text = decode_text(&bytes).map_err(|error| bad(format!("{path}: {error}")))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -11,10 +11,10 @@ export function definitions() {
   const file = h("input", { id: "definitions-file", type: "file", accept: "application/json,.json" });
   const load = async () => {
     if (!file.files.length) return say("Choose a file first.", true);
-    const text = await file.files[0].text();
+    const [chosen] = file.files;
     const where = session.vhost ? `the virtual host ${session.vhost}` : "the whole cluster";
-    if (!await sure(`Import ${file.files[0].name} into ${where}? Objects with the same name are replaced, and the others are kept.`, "Import it")) return undefined;
-    return attempt(() => post(inVhost("definitions"), text), "Imported.");
+    if (!await sure(`Import ${chosen.name} into ${where}? Objects with the same name are replaced, and the others are kept.`, "Import it")) return undefined;
+    return attempt(() => post(inVhost("definitions"), chosen), "Imported.");
   };
   const element = h("div", {},
     h("section", {}, h("h2", {}, "Export"),

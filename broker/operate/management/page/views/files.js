@@ -55,7 +55,7 @@ async function* batches(file, linesMax) {
       try {
         lines += decoder.decode(chunk.subarray(at, end));
       } catch {
-        throw new Error(`line ${number}: not UTF-8 text`);
+        throw new Error(`line ${number} is not UTF-8; save the file as UTF-8`);
       }
       at = end;
       number += 1;

@@ -1,6 +1,7 @@
 //! Export and import of definitions, for the cluster or one virtual host.
 
-use leveret_topology::{Sections, Topology, definitions_text, json_input};
+use leveret_bytes::decode_text;
+use leveret_topology::{Sections, Topology, json_input};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -81,7 +82,7 @@ pub fn import(call: &Call) -> Result {
         return Err(Failure::not_found("vhost_not_found"));
     }
     let body = uploaded(&call.body).unwrap_or(&call.body);
-    let text = definitions_text(body).map_err(Failure::bad_request)?;
+    let text = decode_text(body).map_err(|error| Failure::bad_request(error.to_string()))?;
     if text.trim().is_empty() {
         return Ok(Reply::Done);
     }
@@ -92,7 +93,7 @@ pub fn import(call: &Call) -> Result {
     if let Some(vhost) = vhost.filter(|_| !call.is_set("force")) {
         check_one_vhost(&text, vhost)?;
     }
-    crate::restrictions::check_import(&call.api.settings.restrictions().api, body, vhost)?;
+    crate::restrictions::check_import(&call.api.settings.restrictions().api, &text, vhost)?;
     call.api
         .metadata
         .import(body, vhost, &call.caller.name)

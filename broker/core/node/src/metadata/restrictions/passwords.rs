@@ -1,7 +1,7 @@
 //! The rules for new passwords (`credential_validator.*`). The error texts are RabbitMQ's.
 
 use leveret_config::{AccessConfig, Restrictions};
-use leveret_topology::{HashingAlgorithm, Pattern, Sections, definitions_text};
+use leveret_topology::{HashingAlgorithm, Pattern, Sections};
 use serde_json::Value;
 
 use super::{Rules, compile};
@@ -90,14 +90,13 @@ impl Rules {
     }
 
     /// Checks the clear-text passwords in a definitions file. A hash cannot be checked.
-    pub(crate) fn check_imported_passwords(&self, file: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_imported_passwords(&self, text: &str) -> Result<(), String> {
         let rules = &self.passwords;
         if rules.length_min.is_none() && rules.pattern.is_none() {
             return Ok(());
         }
         let invalid = |reason| format!("definitions: {reason}");
-        let text = definitions_text(file).map_err(invalid)?;
-        let sections = Sections::parse(&text).map_err(invalid)?;
+        let sections = Sections::parse(text).map_err(invalid)?;
         // The import itself refuses a user that cannot be parsed.
         for user in sections.items("users").into_iter().flatten().flatten() {
             let field = |name: &str| user.get(name).and_then(Value::as_str);

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use leveret_topology::definitions_text;
+use leveret_bytes::decode_text;
 
 use crate::StartError;
 
@@ -89,7 +89,7 @@ fn read_other(file: &Path, name: &str) -> Result<Vec<u8>, String> {
         return Err("it is not a regular file of at most 256 MiB".to_owned());
     }
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
-    let text = definitions_text(&bytes)?;
+    let text = decode_text(&bytes).map_err(|error| error.to_string())?;
     let parsed = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&text);
     parsed.map_err(|error| format!("it is not a JSON object: {error}"))?;
     Ok(bytes)

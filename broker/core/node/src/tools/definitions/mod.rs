@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_bytes::decode_text;
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, Compatibility, ImportOptions, ImportPlan, Refusal, definitions_text, keep_passwords,
-    loses_password,
+    Command, Compatibility, ImportOptions, ImportPlan, Refusal, keep_passwords, loses_password,
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -132,13 +132,13 @@ impl Definitions {
             user,
             salt: &mut random::bytes,
         };
-        let text = definitions_text(file)
+        let text = decode_text(file)
             .map_err(|reason| ImportError::Invalid(format!("definitions: {reason}")))?;
-        let plan = ImportPlan::new(text.as_bytes(), options, self.rules.password_hashing());
+        let plan = ImportPlan::new(&text, options, self.rules.password_hashing());
         let plan = plan.map_err(|e| ImportError::Invalid(e.to_string()))?;
         if vhost.is_none() && !plan.steps.is_empty() {
             self.rules
-                .check_imported_passwords(text.as_bytes())
+                .check_imported_passwords(&text)
                 .map_err(ImportError::Invalid)?;
         }
         Ok(plan)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
+use leveret_bytes::{ClusterFeature, NotText, decode_text};
 use leveret_protocol::PropertiesRef;
 use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
@@ -59,7 +59,9 @@ impl Messages {
         for (number, line) in
             (u64::from(import.first_line.unwrap_or(1))..).zip(import.lines.lines())
         {
-            let line = line.trim_start_matches('\u{feff}');
+            // Each line is decoded, because concatenated files have several byte order marks.
+            let line = decode_text(line.as_bytes())
+                .map_err(|_| Refusal::precondition(NotText { line: number }.to_string()))?;
             if line.trim().is_empty() {
                 continue;
             }
@@ -69,7 +71,7 @@ impl Messages {
                 )));
             }
             let checked = self
-                .check_line(&publisher, line)
+                .check_line(&publisher, &line)
                 .and_then(|(content, routed)| {
                     if publisher.checks_limits {
                         limits.add_copy(&routed, content.body.len() as u32)?;

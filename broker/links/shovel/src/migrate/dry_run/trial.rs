@@ -50,7 +50,7 @@ impl Trial {
             user,
             salt: &mut Default::default,
         };
-        let steps = match plan_import(file.to_string().as_bytes(), options) {
+        let steps = match plan_import(&file.to_string(), options) {
             Ok(steps) => steps,
             Err(error) => return vec![error.to_string()],
         };
