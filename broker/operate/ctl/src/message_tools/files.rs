@@ -65,7 +65,7 @@ fn open_lines(path: Option<&Path>) -> io::Result<File> {
         return Ok(file);
     }
     let lines = temporary()?;
-    array::to_lines(read_as_utf8(&file)?, BufWriter::new(&lines))?;
+    array::to_lines(read_as_utf8(&file)?, BufWriter::new(&lines), LINE_BYTES_MAX)?;
     Ok(lines)
 }
 
