@@ -13,7 +13,7 @@
 //! node await their commit, further commands wait and then go as one batch. A lone command never
 //! waits.
 
-pub(crate) mod entry;
+mod entry;
 mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ use leveret_topology::{Command, Outcome, Refusal};
 use parking_lot::Mutex;
 
 use self::entry::BATCH_BYTES_MAX;
-pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, split_entry};
+pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, entry_head, split_entry};
 use super::session::Leader;
 
 /// Limit on this node's commands in flight.
@@ -491,7 +491,7 @@ mod tests {
 
     impl Carrier for Carried {
         fn carry(&self, to: Leader, payload: Bytes) {
-            let (_, number) = NumberedCommand::head(&payload).expect("a head");
+            let (_, number) = entry_head(&payload).expect("a head");
             self.0.lock().push((to, number));
         }
     }
@@ -514,22 +514,30 @@ mod tests {
         for number in 1..=count {
             let completed = Arc::clone(completed);
             let on_done = Box::new(move |_| completed.lock().push(number));
-            proposals.propose(&command(), on_done);
+            proposals.submit(&command(), on_done);
         }
         (proposals, carried)
     }
 
     #[test]
     fn command_payload_round_trips() {
-        let payload = NumberedCommand::encode(SESSION, 9, &command());
-        let numbered = NumberedCommand::decode(&payload).expect("a command");
-        assert_eq!(
-            (numbered.session, numbered.number, numbered.command),
-            (SESSION, 9, command())
-        );
+        let encoded = [EncodedCommand {
+            number: 9,
+            is_chained: false,
+            json: &command().encode(),
+        }];
+        let payload = entry::encode(SESSION, &encoded);
+        assert_eq!(entry_head(&payload), Some((SESSION, 9)));
+        assert_eq!(commands_of(&payload), [command()]);
         for end in 0..entry::HEADER_BYTES {
-            assert!(NumberedCommand::decode(&payload[..end]).is_err());
+            assert!(split_entry(&payload[..end]).is_err());
         }
+    }
+
+    fn commands_of(payload: &[u8]) -> Vec<Command> {
+        let (_, commands) = split_entry(payload).expect("an entry");
+        let decode = |command: &EncodedCommand| Command::decode(command.json).expect("a command");
+        commands.iter().map(decode).collect()
     }
 
     #[test]
@@ -563,8 +571,7 @@ mod tests {
 
         impl Carrier for Commands {
             fn carry(&self, _: Leader, payload: Bytes) {
-                let numbered = NumberedCommand::decode(&payload).expect("a command");
-                self.0.lock().push(numbered.command);
+                self.0.lock().extend(commands_of(&payload));
             }
         }
 
@@ -573,12 +580,12 @@ mod tests {
         let client = Arc::new(());
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
-        proposals.propose_while(&command(), wanted, Box::new(|_| ()));
+        proposals.submit_while(&command(), wanted, Box::new(|_| ()));
         proposals.set_leader(Some(leader(2, 4)));
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);
         proposals.set_leader(Some(leader(2, 6)));
-        assert_eq!(*carried.0.lock(), [command(), command(), no_op()]);
+        assert_eq!(*carried.0.lock(), [command(), command(), Command::NoOp]);
     }
 
     #[test]

@@ -197,10 +197,10 @@ pub(crate) mod tests {
             salt: &mut Default::default,
         };
         let file = definitions.to_string();
-        let imported = ImportPlan::new(file.as_bytes(), options, HashingAlgorithm::default());
+        let imported = ImportPlan::new(&file, options, HashingAlgorithm::default());
         let steps = imported.unwrap().steps;
         for (index, step) in (1..).zip(steps) {
-            topology.apply(index, &step.command).unwrap();
+            step.command.apply(&mut topology, index).unwrap();
         }
         plan(&topology)
     }

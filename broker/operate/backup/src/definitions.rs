@@ -213,12 +213,8 @@ impl Definitions {
             // An export has only password hashes, so no salt is used.
             salt: &mut || [0; leveret_topology::SALT_SIZE],
         };
-        let plan = ImportPlan::new(
-            json.to_string().as_bytes(),
-            options,
-            HashingAlgorithm::default(),
-        )
-        .map_err(|e| e.to_string())?;
+        let plan = ImportPlan::new(&json.to_string(), options, HashingAlgorithm::default())
+            .map_err(|e| e.to_string())?;
         let mut commands: Vec<Command> = plan.steps.into_iter().map(|step| step.command).collect();
         commands.extend(self.imports.map(|value| {
             let name = IMPORTS_PARAMETER.into();

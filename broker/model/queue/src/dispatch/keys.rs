@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
+use fnv::FnvHasher;
 use hashbrown::HashTable;
 
 use super::Bucket;
@@ -68,8 +69,9 @@ fn at(pages: &[Vec<Key>], id: KeyId) -> &Key {
 
 /// The name's 64-bit FNV-1a hash. Stored notes depend on this.
 fn digest_of(name: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    name.iter().fold(0xcbf2_9ce4_8422_2325, step)
+    let mut hasher = FnvHasher::default();
+    hasher.write(name);
+    hasher.finish()
 }
 
 /// The table uses both the lowest and the highest bits of a hash.
@@ -159,5 +161,16 @@ impl Keys {
     pub fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 40;
         self.len() * (size_of::<Key>() + ENTRY_BYTES) + self.name_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_digests_do_not_change() {
+        assert_eq!(digest_of(b""), 0xcbf2_9ce4_8422_2325);
+        assert_eq!(digest_of(b"order-1"), 0xdee4_809f_34be_e86d);
     }
 }

@@ -50,11 +50,7 @@ impl Trial {
             user,
             salt: &mut Default::default,
         };
-        let steps = match ImportPlan::new(
-            file.to_string().as_bytes(),
-            options,
-            HashingAlgorithm::default(),
-        ) {
+        let steps = match ImportPlan::new(&file.to_string(), options, HashingAlgorithm::default()) {
             Ok(plan) => plan.steps,
             Err(error) => return vec![error.to_string()],
         };
