@@ -121,7 +121,7 @@ mod tests {
         for done in 1..=commands.len() {
             let mut topology = Topology::new();
             for (index, command) in (1..).zip(&commands[..done]) {
-                topology.apply(index, command).unwrap();
+                command.apply(&mut topology, index).unwrap();
             }
             let is_empty = topology.vhosts().next().is_none();
             assert!(

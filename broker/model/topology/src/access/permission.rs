@@ -145,7 +145,7 @@ impl TopicPattern {
     /// `+`. These characters of a value then match both forms.
     ///
     /// If the key `is_binding`, a variable that would match one of its wildcards has no value.
-    pub(super) fn is_match(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
+    pub(crate) fn is_match(&self, key: &str, variables: &[(&str, &str)], is_binding: bool) -> bool {
         if !self.has_variables {
             return self.pattern.is_match(key);
         }

@@ -49,9 +49,9 @@ mod tests {
         let mut topology = Topology::new();
         assert_eq!(topology.cluster_version(), 1);
         for (index, version) in [(1, 3), (2, 2)] {
-            let raise = Command::set_cluster_version(version);
+            let raise = Command::SetClusterVersion(version);
             assert_eq!(raise.cluster_version(), Some(version));
-            topology.apply(index, &raise).unwrap();
+            raise.apply(&mut topology, index).unwrap();
         }
         let restored = Topology::restore(&topology.snapshot()).unwrap();
         assert_eq!(restored.cluster_version(), 3);
@@ -60,13 +60,13 @@ mod tests {
     #[test]
     fn operators_neither_see_nor_change_the_parameter() {
         let mut topology = Topology::new();
-        let raise = Command::set_cluster_version(2);
-        topology.apply(1, &raise).unwrap();
+        let raise = Command::SetClusterVersion(2);
+        raise.apply(&mut topology, 1).unwrap();
         assert_eq!(topology.global_parameter(PARAMETER), None);
         assert_eq!(topology.global_parameters().count(), 0);
         let name = PARAMETER.into();
         let clear = Command::ClearGlobalParameter(ClearGlobalParameter { name });
-        assert!(raise.check_keeps_cluster_version().is_err());
-        assert!(clear.check_keeps_cluster_version().is_err());
+        assert!(raise.check_not_reserved().is_err());
+        assert!(clear.check_not_reserved().is_err());
     }
 }

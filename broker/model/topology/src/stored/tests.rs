@@ -33,9 +33,8 @@ impl World {
     /// Also checks that a snapshot restores the state with its derived parts.
     fn apply(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.1 += 1;
-        let result = self
-            .0
-            .apply(self.1, &Command::decode(&command.encode()).unwrap());
+        let logged = Command::decode(&command.encode()).unwrap();
+        let result = logged.apply(&mut self.0, self.1);
         let restored = World(Topology::restore(&self.0.snapshot()).unwrap(), 0);
         assert_eq!(
             format!("{:?}", restored.state()),
@@ -45,7 +44,8 @@ impl World {
     }
 
     fn change(&mut self, id: &str, now_s: u64, change: SessionChange) -> Result<Outcome, Refusal> {
-        self.apply(&change.command(&"/".into(), &id.into(), now_s * 1000))
+        let command = Command::change_session(&"/".into(), &id.into(), now_s * 1000, change);
+        self.apply(&command)
     }
 
     /// Claims a session that lasts for 10 s, with a will that waits for 5 s.
@@ -202,7 +202,7 @@ fn cluster_refuses_changes_below_version_6() {
     let up = json!({"NodeUp": {"node": 1, "name": "a", "incarnation": 1}});
     world.apply(&serde_json::from_value(up).unwrap()).unwrap();
     for version in [5, 6] {
-        world.apply(&Command::set_cluster_version(version)).unwrap();
+        world.apply(&Command::SetClusterVersion(version)).unwrap();
         assert_eq!(world.save(None, vec![message("a", 1)]), version == 6);
     }
 }
