@@ -241,7 +241,7 @@ fn configure_inter_node(config: &mut Config, environment: &Environment) -> Resul
         *node = address.to_string();
     }
     if config.cluster.listen.is_none() {
-        let interface = config.restrictions.inter_node_interface;
+        let interface = config.cluster.interface;
         let interface = interface.or_else(|| environment.dist_interface());
         config.cluster.listen = Some(ListenAddr {
             host: interface.map_or(ListenHost::All, ListenHost::Ip),

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::{Config, Consequence, Ignored, ListenHost, ListenerSettings, Service};
+use leveret_config::{Config, Consequence, Ignored, ListenHost, ListenerSettings, Protocol};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
@@ -84,7 +84,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     config.warnings.extend(warnings(&config, &trial));
     add_stored_plugins(&mut config, matches.get_flag("rabbitmq-server"));
     let has_cookie = config.cluster.cookie_file.is_some() || creates_cookie;
-    let report = config.report_with(overrides, has_cookie.then(|| inter_node_address(&config)));
+    let report = config.report(overrides, has_cookie.then(|| inter_node_address(&config)));
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
     let _ = out.write_all(report.as_bytes());
@@ -109,7 +109,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
 /// Enables the plugins that `enable` has stored in the data directory, as a starting node does.
 fn add_stored_plugins(config: &mut Config, stay_on_loopback: bool) {
     let names = explicit_plugins(&config.node.data_dir).unwrap_or_default();
-    for plugin in Service::OPTIONAL {
+    for plugin in Protocol::OPTIONAL {
         if names.iter().any(|name| implies(name, plugin.plugin())) {
             config.assume_enabled(plugin, stay_on_loopback);
         }
@@ -131,7 +131,7 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     let mut lines = Vec::from_iter(config.ignored.iter().filter(is_lost).map(Ignored::warning));
     let is_clustered = !config.cluster.nodes.is_empty()
         || config.discovers_peers()
-        || config.target_cluster_size > Some(1)
+        || config.discovery.target_size > Some(1)
         || join_file::has_joined(&config.node.data_dir);
     lines.extend(config.altered_values(is_clustered));
     let possible = leveret_net::connections_at_hard_limit();
@@ -143,7 +143,7 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     }
     lines.extend(protocol_warnings(config));
     lines.extend(chain_warnings(config));
-    for (name, term) in &config.behaviour.static_shovels {
+    for (name, term) in &config.shovels.static_terms {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
             lines.push(format!("the static shovel `{name}` will not run: {reason}"));
         }
@@ -171,7 +171,7 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
 
 /// One line for each protocol that listens only for this host.
 fn protocol_warnings(config: &Config) -> impl Iterator<Item = String> {
-    Service::OPTIONAL.into_iter().filter_map(move |protocol| {
+    Protocol::OPTIONAL.into_iter().filter_map(move |protocol| {
         let (own, key) = (config.listener(protocol)?, protocol.key());
         let address = if protocol.is_web() {
             "tcp.ip"
@@ -194,7 +194,7 @@ fn chain_warnings(config: &Config) -> BTreeSet<String> {
     let clients = [
         &config.auth.http.tls,
         &config.auth.ldap.tls,
-        &config.logging.syslog_server.tls,
+        &config.log.syslog_server.tls,
     ];
     let clients = clients.map(|tls| (tls.certfile.clone(), tls.cacertfile.clone()));
     let files: BTreeSet<_> = listeners.chain(clients).collect();
@@ -217,7 +217,7 @@ fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
     }
     leveret_node::check_config(config)?;
     for (key, listener) in tls_listeners(config) {
-        TlsState::load_with(&listener.tls, &listener.limits).map_err(|e| format!("{key}: {e}"))?;
+        TlsState::load(&listener.tls).map_err(|e| format!("{key}: {e}"))?;
     }
     Ok(())
 }
@@ -225,15 +225,15 @@ fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
 /// The settings of each service with a TLS listener, and the key that names it.
 fn tls_listeners(config: &Config) -> Vec<(&'static str, ListenerSettings)> {
     let restrictions = &config.restrictions;
-    let http = |http, limits| crate::listeners::http::listener(config, http, limits);
-    let api = http(&config.management, &restrictions.management);
-    let metrics = http(&config.prometheus, &restrictions.prometheus);
+    let http = |http, max| crate::listeners::http::listener(config, http, max);
+    let api = http(&config.management, restrictions.api.connections_max);
+    let metrics = http(&config.prometheus, restrictions.metrics_connections_max);
     let mut listeners = vec![
         ("listeners.ssl", config.amqp_listener()),
         ("management.ssl", api),
         ("prometheus.ssl", metrics),
     ];
-    let optional = Service::OPTIONAL.into_iter();
+    let optional = Protocol::OPTIONAL.into_iter();
     listeners
         .extend(optional.filter_map(|protocol| Some((protocol.key(), config.listener(protocol)?))));
     listeners.retain(|(_, listener)| !listener.net.tls_listeners.is_empty());

@@ -75,7 +75,7 @@ pub(super) fn sample_disk(node: &Node) {
 /// Whether a client on another host can log in at this listener.
 fn takes_remote_logins(listener: &ListenerReport) -> bool {
     let has_login = matches!(&*listener.protocol, "http" | "https")
-        || leveret_config::Service::of_listener(&listener.protocol).is_some();
+        || leveret_config::Protocol::of_listener(&listener.protocol).is_some();
     has_login && !listener.address.ip().to_canonical().is_loopback()
 }
 

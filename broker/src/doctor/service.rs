@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_config::Service as Listener;
+use leveret_config::Protocol;
 use leveret_doctor::service::{Refusal, Service, Session, Step};
 use leveret_management::Window;
 use leveret_node::outbox::ChannelReport;
@@ -54,9 +54,9 @@ pub(crate) fn own(node: &Node, window_s: u64) -> Service {
 /// default password, or it is the user of anonymous clients.
 fn open_websockets(node: &Node) -> Vec<(String, String)> {
     let settings = node.sessions().protocols();
-    let is_open = |protocol: Listener| {
-        let origins = &protocol.settings(settings).origins;
-        let logins = settings.anonymous_login(protocol.protocol()).into_iter();
+    let is_open = |protocol: Protocol| {
+        let origins = &settings.of(protocol).origins;
+        let logins = settings.anonymous_login(protocol).into_iter();
         let mut logins = logins
             .chain([("guest", "guest")])
             .filter(|login| login.0 == "guest");

@@ -1,6 +1,6 @@
 //! Why this node refuses new clients, for the readiness checks and for `doctor`.
 
-use leveret_config::{Ignored, Service};
+use leveret_config::{Ignored, Protocol};
 use leveret_doctor::service::Barrier;
 use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
 use leveret_node::Node;
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 
 /// The gate of each enabled protocol, or why its listeners did not open.
 #[derive(Default)]
-struct Gates(Mutex<LiteMap<Service, Result<Gate, String>>>);
+struct Gates(Mutex<LiteMap<Protocol, Result<Gate, String>>>);
 
 /// Records an attempt to open the listeners of a protocol.
-pub(crate) fn record(node: &Node, protocol: Service, bound: Result<&Listeners, &ListenError>) {
+pub(crate) fn record(node: &Node, protocol: Protocol, bound: Result<&Listeners, &ListenError>) {
     let gate = bound.map(Listeners::gate).map_err(ToString::to_string);
     node.extension::<Gates>().0.lock().insert(protocol, gate);
 }
 
 /// Records that a bad setting keeps the listeners of a protocol closed.
-pub(crate) fn record_bad_setting(node: &Node, protocol: Service, setting: &Ignored) {
+pub(crate) fn record_bad_setting(node: &Node, protocol: Protocol, setting: &Ignored) {
     let reason = format!("{}: `{}` is invalid", setting.origin, setting.key);
     node.extension::<Gates>()
         .0
@@ -27,14 +27,14 @@ pub(crate) fn record_bad_setting(node: &Node, protocol: Service, setting: &Ignor
 }
 
 /// Forgets a protocol that is turned off.
-pub(crate) fn forget(node: &Node, protocol: Service) {
+pub(crate) fn forget(node: &Node, protocol: Protocol) {
     node.extension::<Gates>().0.lock().remove(&protocol);
 }
 
 /// Everything that makes the node refuse new clients now, with the protocol that it concerns.
-pub(crate) fn barriers(node: &Node) -> Vec<(Service, Barrier)> {
+pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
     let gates = node.extension::<Gates>().0.lock().clone();
-    let of_gate = |(protocol, gate): (Service, Result<Gate, String>)| {
+    let of_gate = |(protocol, gate): (Protocol, Result<Gate, String>)| {
         let barrier = match gate.map(|gate| gate.full()) {
             Err(error) => Barrier::CannotListen(error),
             Ok(Some(Full::Connections(max))) => Barrier::Connections(max),
@@ -46,12 +46,12 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Service, Barrier)> {
     let mut all: Vec<_> = gates.into_iter().filter_map(of_gate).collect();
     let state = node.serving_state();
     if state.is_suspended() {
-        all.push((Service::Amqp, Barrier::Suspended));
+        all.push((Protocol::Amqp, Barrier::Suspended));
     } else if !state.is_listening() && all.is_empty() && node.cluster().is_some() {
-        all.push((Service::Amqp, Barrier::NotListening));
+        all.push((Protocol::Amqp, Barrier::NotListening));
     }
     if node.rules().check_node_channel_limit(node.base()).is_err() {
-        all.push((Service::Amqp, Barrier::Channels));
+        all.push((Protocol::Amqp, Barrier::Channels));
     }
     all
 }
@@ -59,7 +59,7 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Service, Barrier)> {
 /// The limit at which the node refuses new AMQP clients now.
 pub(crate) fn reached_limit(node: &Node) -> Option<&'static str> {
     barriers(node).into_iter().find_map(|it| match it {
-        (Service::Amqp, Barrier::Connections(_)) => Some("node connection limit is reached"),
+        (Protocol::Amqp, Barrier::Connections(_)) => Some("node connection limit is reached"),
         (_, Barrier::Descriptors) => Some("the node is out of file descriptors"),
         (_, Barrier::Channels) => Some("node channel limit is reached"),
         _ => None,

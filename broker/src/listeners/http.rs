@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_config::{Config, ExplicitAddress, HttpConfig, HttpLimits, ListenerSettings};
+use leveret_config::{Config, ExplicitAddress, HttpConfig, ListenerSettings};
 use leveret_host::sync::WaitMutex;
 use leveret_management::{CONNECTIONS_MAX, Http};
 use leveret_net::{Listeners, Serving};
@@ -25,19 +25,17 @@ const UNREAD_TIMEOUT_MS: u64 = 60_000;
 pub(crate) fn listener(
     config: &Config,
     http: &HttpConfig,
-    limits: &HttpLimits,
+    connections_max: Option<u64>,
 ) -> ListenerSettings {
-    let (mut net, mut tls) = (config.net.clone(), http.tls(&config.tls));
-    // The service's `TlsLimits` decide the versions.
-    tls.versions.clear();
+    let mut net = config.net.clone();
     net.tcp_listeners = http.tcp_listener().into_iter().collect();
     net.tls_listeners = http.tls_listener().into_iter().collect();
-    let connections_max = limits.connections_max.unwrap_or(CONNECTIONS_MAX);
+    let connections_max = connections_max.unwrap_or(CONNECTIONS_MAX);
     net.connection_max = Some(connections_max.min(CONNECTIONS_MAX));
     net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
     net.proxy_protocol = false;
-    let limits = limits.tls.clone();
-    ListenerSettings { net, tls, limits }
+    let tls = http.effective_tls(&config.tls);
+    ListenerSettings { net, tls }
 }
 
 /// If the plugin of `family` is enabled, moves each port of `http` that has no configured interface
@@ -69,15 +67,22 @@ pub(crate) struct Endpoint {
     pub(crate) protocol: &'static str,
     pub(crate) http: HttpConfig,
     pub(crate) explicit: ExplicitAddress,
-    pub(crate) limits: HttpLimits,
+    pub(crate) connections_max: Option<u64>,
     pub(crate) service: Http,
 }
 
 impl Endpoint {
     /// Whether nothing but the defaults asks for this endpoint.
     fn is_default(&self) -> bool {
+        let http = &self.http;
+        let is_like = |default: &HttpConfig| {
+            http.tcp_listener() == default.tcp_listener()
+                && http.path == default.path
+                && http.per_object == default.per_object
+        };
         let defaults = Config::default();
-        [defaults.management, defaults.prometheus].contains(&self.http)
+        (is_like(&defaults.management) || is_like(&defaults.prometheus))
+            && http.tls_port.is_none()
             && self.explicit == ExplicitAddress::default()
     }
 
@@ -88,7 +93,7 @@ impl Endpoint {
         runtime: &Handle,
         previous: Option<Serving>,
     ) -> Result<Serving, String> {
-        let settings = listener(config, &self.http, &self.limits);
+        let settings = listener(config, &self.http, self.connections_max);
         let service = self.service.clone();
         let (sender, receiver) = std::sync::mpsc::channel();
         leveret_host::spawn_on(runtime, async move {

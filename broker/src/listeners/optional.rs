@@ -6,11 +6,11 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_config::{NetConfig, Protocols, Service};
+use leveret_config::{NetConfig, Protocol, Protocols};
 use leveret_ctl::enabled_plugins::implies;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::events::explicit_plugins;
-use leveret_node::{Node, service_of};
+use leveret_node::{Node, listener_of};
 use litemap::LiteMap;
 use tokio::runtime::Handle;
 
@@ -22,7 +22,7 @@ struct OptionalListeners {
     server: OnceLock<(Weak<Node>, Handle)>,
     sockets: tokio::sync::Mutex<Sockets>,
     /// The bound addresses. They remain while the node accepts no clients.
-    addresses: parking_lot::Mutex<LiteMap<Service, Vec<LocalAddr>>>,
+    addresses: parking_lot::Mutex<LiteMap<Protocol, Vec<LocalAddr>>>,
 }
 
 #[derive(Default)]
@@ -30,15 +30,15 @@ struct Sockets {
     /// The node's limit on connections, while it accepts clients.
     limit: Option<ConnectionLimit>,
     /// The settings of the sockets in the following maps.
-    settings: LiteMap<Service, NetConfig>,
+    settings: LiteMap<Protocol, NetConfig>,
     /// The sockets that the start has bound, until they accept.
-    bound: LiteMap<Service, Listeners>,
-    open: LiteMap<Service, Serving>,
-    stopped: LiteMap<Service, Stopped>,
+    bound: LiteMap<Protocol, Listeners>,
+    open: LiteMap<Protocol, Serving>,
+    stopped: LiteMap<Protocol, Stopped>,
 }
 
 /// The addresses of the optional listeners.
-pub(crate) fn addresses(node: &Node) -> Vec<(Service, LocalAddr)> {
+pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
     let all = node.extension::<OptionalListeners>().addresses.lock();
     let each = all
         .iter()
@@ -52,7 +52,7 @@ pub(crate) fn addresses(node: &Node) -> Vec<(Service, LocalAddr)> {
 /// An address or a certificate cannot be used.
 pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
-    for protocol in Service::OPTIONAL {
+    for protocol in Protocol::OPTIONAL {
         if let Some(listener) = node.configuration().listener(protocol) {
             let bound = Listeners::bind(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
@@ -89,9 +89,9 @@ pub(crate) async fn close(node: &Node) {
 
 /// Tells the peers where this node accepts stream clients, so that they can send clients here.
 fn announce_streams(node: &Node, sockets: &Sockets) {
-    let is_open = sockets.open.contains_key(&Service::Stream);
+    let is_open = sockets.open.contains_key(&Protocol::Stream);
     let all = addresses(node).into_iter();
-    let open = all.filter(|(protocol, _)| is_open && *protocol == Service::Stream);
+    let open = all.filter(|(protocol, _)| is_open && *protocol == Protocol::Stream);
     let open = Vec::from_iter(open.map(|(_, at)| (at.address, at.tls)));
     let is_in_container = is_open && crate::deployment::is_in_container();
     node.sessions().set_stream_listeners(&open, is_in_container);
@@ -118,21 +118,20 @@ pub(crate) fn configured(node: &Node) -> Protocols {
 }
 
 /// The settings for the listeners of `protocol`, with the plugins that are enabled now.
-fn settings_of(node: &Node, protocol: Service) -> Protocols {
+fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
     let mut settings = configured(node);
-    for plugin in Service::OPTIONAL {
+    for plugin in Protocol::OPTIONAL {
         if plugin_list::get().is_some_and(|list| list.has(plugin.plugin())) {
-            plugin.enable(&mut settings);
+            settings.enable(plugin);
         }
     }
     // Under `rabbitmq-server`, a plugin that only the data directory names stays on loopback,
     // because RabbitMQ would not open it at all.
-    settings.all_interfaces &=
-        plugin_list::get().is_none() || protocol.settings(&settings).is_enabled;
+    settings.all_interfaces &= plugin_list::get().is_none() || settings.of(protocol).is_enabled;
     let plugins = explicit_plugins(&node.configuration().node.data_dir).unwrap_or_default();
-    for plugin in Service::OPTIONAL {
+    for plugin in Protocol::OPTIONAL {
         if plugins.iter().any(|name| implies(name, plugin.plugin())) {
-            plugin.enable(&mut settings);
+            settings.enable(plugin);
         }
     }
     settings
@@ -142,7 +141,7 @@ fn settings_of(node: &Node, protocol: Service) -> Protocols {
 async fn reconcile(node: &Arc<Node>) {
     let state = node.extension::<OptionalListeners>();
     let mut sockets = state.sockets.lock().await;
-    for protocol in Service::OPTIONAL {
+    for protocol in Protocol::OPTIONAL {
         let settings = settings_of(node, protocol);
         let wanted = node.configuration().listener_with(protocol, &settings);
         if sockets.settings.get(&protocol) != wanted.as_ref().map(|listener| &listener.net) {
@@ -161,7 +160,7 @@ async fn reconcile(node: &Arc<Node>) {
             }
             let reason = "broker forced connection closure with reason 'plugin disabled'";
             node.connections().close_where(
-                |connection| service_of(connection.protocol()) == protocol,
+                |connection| listener_of(connection.protocol()) == protocol,
                 reason,
             );
             continue;
@@ -192,8 +191,7 @@ async fn reconcile(node: &Arc<Node>) {
         match bound {
             Ok(listeners) => {
                 let node = Arc::clone(node);
-                let serving =
-                    leveret_transport::accept_service(listeners.within(limit), node, protocol);
+                let serving = leveret_transport::accept(listeners.within(limit), node, protocol);
                 sockets.open.insert(protocol, serving);
             }
             Err(error) => tracing::error!(

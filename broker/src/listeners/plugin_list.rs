@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leveret_config::{Config, Protocols, Service};
+use leveret_config::{Config, Protocol, Protocols};
 use leveret_ctl::enabled_plugins::{self, implies};
 use leveret_ctl::environment::Environment;
 use leveret_ctl::protocol::Request;
@@ -41,7 +41,7 @@ impl PluginList {
         let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;
         // A key such as `leveret.plugins.mqtt = false` takes precedence.
         for (plugin, _) in switched_plugins() {
-            let is_switched_off = match Service::of_plugin(plugin) {
+            let is_switched_off = match Protocol::of_plugin(plugin) {
                 Some(protocol) => config.explicit.plugins.get(&protocol) == Some(&false),
                 None => config.explicit.event_exchange && !config.event_exchange.enabled,
             };

@@ -177,7 +177,7 @@ mod tests {
         ] {
             let text = format!("log.file.rotation.date = {date}");
             let config = leveret_config::Config::from_text(&text, "test").unwrap();
-            let schedule = config.logging.rotation("file").schedule.unwrap();
+            let schedule = config.log.rotation("file").schedule.unwrap();
             assert_eq!(
                 next_after(schedule, saturday),
                 Some(format!("2027-{expected}:00").parse().unwrap())

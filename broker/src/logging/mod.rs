@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use leveret_config::{Config, LOG_CATEGORIES, LineFormat, LogConfig, LogFormat, LogLevel};
+use leveret_config::{Config, LOG_CATEGORIES, LineFormat, LogFormat};
 use leveret_management::Severity;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -63,12 +63,7 @@ impl Style {
     fn of(config: &Config, output: &str, kind: LogFormat) -> Style {
         Style {
             kind,
-            details: config
-                .logging
-                .formats
-                .get(output)
-                .cloned()
-                .unwrap_or_default(),
+            details: config.log.formats.get(output).cloned().unwrap_or_default(),
             has_colors: false,
             has_nested_fields: !config.compatibility().has_flat_json_log,
         }
@@ -163,18 +158,6 @@ where
     }
 }
 
-/// Starts logging as configured.
-///
-/// # Errors
-/// Fails if the log file cannot be opened or a log thread cannot be started.
-pub fn start(config: &LogConfig) -> Result<(), String> {
-    let mut all = Config::default();
-    all.log = config.clone();
-    let given = &mut all.explicit;
-    (given.log_level, given.console_level, given.file_level) = (true, true, true);
-    start_all(&all)
-}
-
 /// The categories that have files other than `main`, by path. A relative name is in `log.dir`, or
 /// else beside the main file.
 pub(crate) fn category_files(
@@ -185,8 +168,8 @@ pub(crate) fn category_files(
     let mut files = BTreeMap::<_, Vec<_>>::new();
     for category in LOG_CATEGORIES {
         let path = config
-            .logging
-            .files
+            .log
+            .category_files
             .get(category)
             .map(|name| dir.unwrap_or(Path::new("")).join(name));
         if let Some(path) = path.filter(|path| Some(path.as_path()) != main) {
@@ -196,14 +179,18 @@ pub(crate) fn category_files(
     files
 }
 
-/// Like [`start`], with rotation, categories, syslog, journald and the log exchange.
-pub(crate) fn start_all(config: &Config) -> Result<(), String> {
-    let (log, more, explicit) = (&config.log, &config.logging, &config.explicit);
-    let given =
-        |level, is_explicit: bool| (is_explicit || level != LogLevel::Info).then_some(level);
+/// Starts logging as configured.
+///
+/// # Errors
+/// Fails if a log file cannot be opened or a log thread cannot be started.
+pub(crate) fn start(config: &Config) -> Result<(), String> {
+    let log = &config.log;
+    let explicit = &config.explicit;
+    let console_level = explicit.console_level.then_some(log.console_level);
+    let file_level = explicit.file_level.then_some(log.file_level);
     let mut shared = Selection {
-        default_level: given(log.level, explicit.log_level),
-        category_levels: more.levels.clone(),
+        default_level: explicit.log_level.then_some(log.level),
+        category_levels: log.category_levels.clone(),
         ..Selection::default()
     };
     let file_layer = |file: LogFile, lines: Selection| {
@@ -217,7 +204,7 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
         .map(|name| log.dir.clone().unwrap_or_default().join(name));
     let (mut layers, mut unopened) = (Vec::<Boxed>::new(), Vec::new());
     for (path, categories) in category_files(config, main.as_deref()) {
-        match LogFile::open(&path, more.rotation(categories[0])) {
+        match LogFile::open(&path, log.rotation(categories[0])) {
             Ok(file) => {
                 let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);
                 let excluded = all.filter(|other| !categories.contains(other)).collect();
@@ -239,9 +226,9 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
     };
     let mut main_failure = None;
     if let Some(path) = &main {
-        match LogFile::open(path, more.rotation("file")) {
+        match LogFile::open(path, log.rotation("file")) {
             Ok(file) => {
-                let lines = at(given(log.file_level, explicit.file_level));
+                let lines = at(file_level);
                 layers.push(file_layer(file, lines)?);
             }
             // Earlier releases ignored the parameter, so they started with any path.
@@ -253,16 +240,16 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
         }
     }
     let (mut journal_failure, mut has_console) = (None, log.console);
-    match more
+    match log
         .journald
         .is_on
-        .then(|| journald::Sender::connect(&more.journald))
+        .then(|| journald::Sender::connect(&log.journald))
     {
         Some(Ok(sender)) => {
             let writer = LogThread::start(std::sync::Mutex::new(sender))?;
-            let lines = at(more.journald.level).reloadable();
+            let lines = at(log.journald.level).reloadable();
             layers.push(formatted_layer(
-                journald::Entry::new(&more.journald),
+                journald::Entry::new(&log.journald),
                 writer,
                 lines,
             ));
@@ -273,7 +260,7 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
         None => {}
     }
     if has_console || main_failure.is_some() || journal_failure.is_some() {
-        let lines = at(given(log.console_level, explicit.console_level)).reloadable();
+        let lines = at(console_level).reloadable();
         let style = Style {
             has_colors: log.console_colors && std::io::stdout().is_terminal(),
             ..Style::of(config, "console", log.console_format)
@@ -284,12 +271,12 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
         };
         layers.push(layer(style, writer, lines));
     }
-    if more.exchange.is_on {
+    if log.exchange.is_on {
         let lines = Selection {
             is_published: true,
-            ..at(more.exchange.level)
+            ..at(log.exchange.level)
         };
-        let format = match more.exchange.format {
+        let format = match log.exchange.format {
             LogFormat::Text => LogFormat::RabbitMq,
             other => other,
         };
@@ -299,12 +286,12 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
             lines.reloadable(),
         ));
     }
-    if more.syslog.is_on {
+    if log.syslog.is_on {
         let (writer, lines) = (
-            Syslog::start(&more.syslog_server)?,
-            at(more.syslog.level).reloadable(),
+            Syslog::start(&log.syslog_server)?,
+            at(log.syslog.level).reloadable(),
         );
-        let style = Style::of(config, "syslog", more.syslog.format);
+        let style = Style::of(config, "syslog", log.syslog.format);
         // The header has the time and the level.
         layers.push(match style.kind {
             LogFormat::Text if style.details.template.is_none() => message_layer(writer, lines),
@@ -312,9 +299,9 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
         });
     }
     let recent_level = if main.is_some() {
-        given(log.file_level, explicit.file_level)
+        file_level
     } else {
-        given(log.console_level, explicit.console_level)
+        console_level
     };
     let recent_lines = Selection {
         excluded: Vec::new(),
@@ -336,7 +323,7 @@ pub(crate) fn start_all(config: &Config) -> Result<(), String> {
     }
     if let Some(error) = journal_failure {
         tracing::warn!(
-            socket = %more.journald.socket.display(),
+            socket = %log.journald.socket.display(),
             %error,
             "cannot reach journald; the log goes to the console. Start journald or remove \
              `log.journald`, then restart the node"
@@ -358,6 +345,7 @@ mod tests {
     use std::io::Write;
     use std::sync::Arc;
 
+    use leveret_config::LogLevel;
     use parking_lot::Mutex;
 
     use super::*;

@@ -94,18 +94,16 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             protocol: "http",
             http: config.management.clone(),
             explicit: config.explicit.management,
-            limits: restrictions.management.clone(),
-            service: Http::api(&api, &config.management.path)
-                .with_cors(&config.cors)
-                .with_statistics(config.api_statistics),
+            connections_max: restrictions.api.connections_max,
+            service: Http::api(&api, &config.management),
         },
         Endpoint {
             family: "prometheus",
             protocol: "http/prometheus",
             http: config.prometheus.clone(),
             explicit: config.explicit.prometheus,
-            limits: restrictions.prometheus.clone(),
-            service: Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
+            connections_max: restrictions.metrics_connections_max,
+            service: Http::metrics(&api, &config.prometheus),
         },
     ];
     management.listeners = Some(http::open(node, &handle, endpoints)?);

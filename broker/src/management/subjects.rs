@@ -120,7 +120,7 @@ impl Settings for NodeSubjects {
     }
 
     fn defaults_to_quorum(&self) -> bool {
-        self.node.base().behaviour().defaults_to_quorum
+        self.node.configuration().queues.defaults_to_quorum
     }
 
     fn consumer_timeout_ms(&self) -> u64 {

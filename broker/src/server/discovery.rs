@@ -4,7 +4,7 @@
 //! node's name and the target size give the whole list. The node itself finds its cluster with the
 //! other backends, and with `k8s` without a size.
 
-use leveret_config::{Config, PeerDiscovery};
+use leveret_config::Config;
 use leveret_node::data_dir::is_member_dir;
 use leveret_node::{pod_names, port_between_nodes};
 
@@ -17,8 +17,7 @@ const SIZE_MAX: u64 = 64;
 /// # Errors
 /// Fails if the list cannot be derived, unless the node knows its cluster from `join_cluster`.
 pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), String> {
-    if config.cluster.discovery == PeerDiscovery::ClassicConfig || !config.cluster.nodes.is_empty()
-    {
+    if !config.discovery.backend.is_stateful_set() || !config.cluster.nodes.is_empty() {
         return Ok(());
     }
     let name = config.node.name.clone().unwrap_or_default();
@@ -51,7 +50,7 @@ pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), Strin
 
 /// The names of the first pods of the StatefulSet that the node `name` belongs to.
 fn members(name: &str, config: &Config) -> Result<Vec<String>, String> {
-    let size = config.target_cluster_size;
+    let size = config.discovery.target_size;
     let size = size
         .or(config.discovers_peers().then_some(1))
         .ok_or_else(|| format!("{SIZE_KEY} is not set"))?;

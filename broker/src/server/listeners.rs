@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{PartitionHandling, Service};
+use leveret_config::{PartitionHandling, Protocol};
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
@@ -136,7 +136,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     // After a network failure, an address or DNS may come back later than the
                     // peers.
                     Err(error) => {
-                        admission::record(node, Service::Amqp, Err(&error));
+                        admission::record(node, Protocol::Amqp, Err(&error));
                         let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
                             tracing::error!(
@@ -156,8 +156,8 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
 
 /// Accepts clients of all protocols. AMQP comes last, because scripts wait for its port.
 pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
-    admission::record(node, Service::Amqp, Ok(&listeners));
+    admission::record(node, Protocol::Amqp, Ok(&listeners));
     optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
-    leveret_transport::accept_service(listeners, node, Service::Amqp)
+    leveret_transport::accept(listeners, node, Protocol::Amqp)
 }

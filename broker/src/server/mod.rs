@@ -91,13 +91,13 @@ pub(crate) fn run_loaded_as(
     config: Config,
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
-    logging::start_all(&config)?;
+    logging::start(&config)?;
     announce::starting(leveret_node::worker_threads(&config));
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
     let has_log_file =
-        config.log.file.is_some() || config.logging.syslog.is_on || config.logging.journald.is_on;
+        config.log.file.is_some() || config.log.syslog.is_on || config.log.journald.is_on;
     let result = run_as(config, ephemeral);
     // The caller prints the error to standard error, which does not reach the log file.
     if has_log_file && let Err(error) = &result {

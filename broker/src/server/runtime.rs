@@ -26,7 +26,7 @@ impl WorkerRuntime {
         let count = leveret_node::worker_threads(config);
         let workers = Workers::new(count, leveret_node::release_thread_pages);
         let [started, parked, unparked] = [(); 3].map(|()| Arc::clone(&workers));
-        let busy_polls = config.busy_polls;
+        let busy_polls = config.node.busy_polls;
         let runtime = Builder::new_multi_thread()
             .worker_threads(count)
             .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
@@ -44,10 +44,10 @@ impl WorkerRuntime {
         if busy_polls {
             runtime.spawn(worker::busy_poll());
         }
-        if config.measures_serial_parts {
+        if config.node.measures_serial_parts {
             leveret_host::measure_serial_parts();
         }
-        let pacing = workers.pace(runtime.handle(), config.active_workers_min)?;
+        let pacing = workers.pace(runtime.handle(), config.node.active_workers_min)?;
         Ok(WorkerRuntime { pacing, runtime })
     }
 

@@ -197,7 +197,7 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
         }
         if seen.replace(assignment).is_none() {
             // As in RabbitMQ, a static shovel runs on each node that has it in its configuration.
-            for (name, term) in &node.base().behaviour().static_shovels {
+            for (name, term) in &node.configuration().shovels.static_terms {
                 let key = (configured::VHOST.into(), name.as_str().into());
                 of(&node).reconcile_one(key, Some(term.as_str().into()), start);
             }
@@ -282,7 +282,7 @@ fn spawn_shovel(
     };
     let task = match definition {
         Ok(mut definition) => {
-            if node.configuration().has_predeclared_shovel_queues {
+            if node.configuration().shovels.is_predeclared {
                 default_to_predeclared(&mut definition, &value);
             }
             let host: Arc<InProcess> = Arc::clone(host);

@@ -48,7 +48,7 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     let http = [&config.management, &config.prometheus];
     all.extend(
         http.into_iter()
-            .filter_map(|http| of(http.tls_port?, &http.tls(&config.tls))),
+            .filter_map(|http| of(http.tls_port?, &http.effective_tls(&config.tls))),
     );
     // Inter-node connections outlive their certificate, so its expiry goes unnoticed until one
     // breaks.

@@ -363,7 +363,7 @@ pub fn own(node: &Node) -> NodeReport {
     // A node that is drained, stopped, suspended or in a minority has no client listeners.
     let takes_clients = node.serving_state().is_listening();
     listeners
-        .retain(|l| takes_clients || leveret_config::Service::of_listener(&l.protocol).is_none());
+        .retain(|l| takes_clients || leveret_config::Protocol::of_listener(&l.protocol).is_none());
     listeners.extend(inter_node_listeners(node));
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::ClusterFeature;
-use leveret_config::StreamSettings;
 use leveret_management::Reach;
 use leveret_node::streams::StreamAdmin;
 use leveret_node::{Node, StreamClients};
@@ -111,7 +110,7 @@ pub(crate) fn with_lag(
 
 /// The value of `stream.max_super_stream_partitions`.
 pub(crate) fn partitions_max(node: &Node) -> usize {
-    StreamSettings::of(&node.configuration().protocols).partitions_max
+    node.configuration().protocols.stream.partitions_max
 }
 
 /// A stream's stored offsets and publisher sequences, or `None` if it has no leader.

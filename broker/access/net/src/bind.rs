@@ -45,19 +45,6 @@ pub async fn listen(
     })
 }
 
-/// [`listen`] with tokio's sockets, as released in 0.1.0.
-pub async fn bind(
-    address: &ListenAddr,
-    options: &TcpOptions,
-) -> Result<Vec<tokio::net::TcpListener>, BindError> {
-    let listeners = listen(address, options).await?.into_iter();
-    let sockets = listeners.filter_map(|listener| match listener {
-        TcpListener::Os(socket) => Some(socket),
-        TcpListener::Simulated(_) => None,
-    });
-    Ok(sockets.collect())
-}
-
 /// One socket for IPv6 and IPv4, or, on a machine without IPv6, for IPv4.
 fn bind_all(port: u16, options: &TcpOptions) -> io::Result<TcpListener> {
     let both = bind_one(

@@ -1,8 +1,8 @@
 //! Listeners, the PROXY protocol and TLS.
 //!
-//! The server binds the [`Listeners`] that a [`Config`](leveret_config::Config) names, and passes a
-//! handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS handshake,
-//! the handler gets an [`Accepted`], in the connection's own task.
+//! The server binds the [`Listeners`] that its [settings](leveret_config::ListenerSettings) name, and
+//! passes a handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS
+//! handshake, the handler gets an [`Accepted`], in the connection's own task.
 //!
 //! Invariants:
 //! - An accept loop ends only when it is stopped. An error of `accept` does not make it spin.
@@ -25,7 +25,7 @@ pub mod tls;
 mod work_tracker;
 pub mod worker;
 
-pub use bind::{BindError, bind, listen};
+pub use bind::{BindError, listen};
 pub use descriptors::{connections_at_hard_limit, for_connections as descriptors_for_connections};
 pub use gate::{FailedHandshakes, Full, Gate};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};

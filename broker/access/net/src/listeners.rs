@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use leveret_config::{ListenerSettings, NetConfig};
 use leveret_host::net::{TcpListener, TcpStream};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -24,9 +23,9 @@ use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
 
 /// A connection on which AMQP can begin.
 #[derive(Debug)]
-pub struct Accepted<S = tokio::net::TcpStream> {
+pub struct Accepted {
     /// The byte stream.
-    pub stream: Stream<S>,
+    pub stream: Stream,
     /// The client's address: the PROXY header's, or the socket's.
     pub peer: SocketAddr,
     /// The address that the client connected to, likewise.
@@ -37,19 +36,6 @@ pub struct Accepted<S = tokio::net::TcpStream> {
     pub tls: Option<TlsInfo>,
     /// The connection counts as open until this is dropped.
     pub slot: ConnectionSlot,
-}
-
-/// The type in which a handler receives its sockets.
-trait Transport: AsyncRead + AsyncWrite + Send + Unpin + Sized + 'static {
-    const CONVERT: fn(TcpStream) -> io::Result<Self>;
-}
-
-impl Transport for TcpStream {
-    const CONVERT: fn(TcpStream) -> io::Result<Self> = Ok;
-}
-
-impl Transport for tokio::net::TcpStream {
-    const CONVERT: fn(TcpStream) -> io::Result<Self> = TcpStream::into_os;
 }
 
 /// The listeners could not be set up.
@@ -100,7 +86,7 @@ impl Listeners {
         let tls = if settings.net.tls_listeners.is_empty() {
             None
         } else {
-            Some(TlsState::load_with(&settings.tls, &settings.limits)?)
+            Some(TlsState::load(&settings.tls)?)
         };
         let stats = Arc::default();
         let shared = Shared {
@@ -178,24 +164,7 @@ impl Listeners {
     /// Outside of a Tokio runtime with I/O and time.
     pub fn accept<H, F>(self, handler: H) -> Serving
     where
-        H: Fn(Accepted<TcpStream>) -> F + Send + Sync + 'static,
-        F: Future<Output = ()> + Send + 'static,
-    {
-        self.start(handler)
-    }
-
-    /// [`Listeners::accept`] with tokio's sockets, as released in 0.1.0.
-    pub fn serve<H, F>(self, handler: H) -> Serving
-    where
         H: Fn(Accepted) -> F + Send + Sync + 'static,
-        F: Future<Output = ()> + Send + 'static,
-    {
-        self.start(handler)
-    }
-
-    fn start<S: Transport, H, F>(self, handler: H) -> Serving
-    where
-        H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let addresses = self.local_addrs();
@@ -260,14 +229,14 @@ impl Serving {
     }
 }
 
-async fn accept_loop<S: Transport, H, F>(
+async fn accept_loop<H, F>(
     socket: TcpListener,
     tls: bool,
     shared: Arc<Shared>,
     handler: Arc<H>,
     mut stopped: watch::Receiver<()>,
 ) where
-    H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
+    H: Fn(Accepted) -> F + Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     let mut failures = 0;
@@ -314,7 +283,7 @@ fn pause_after(error: &io::Error, failures: u32) -> Duration {
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Gives a connection a slot and a task.
-fn begin<S: Transport, H, F>(
+fn begin<H, F>(
     stream: TcpStream,
     peer: SocketAddr,
     tls: bool,
@@ -322,7 +291,7 @@ fn begin<S: Transport, H, F>(
     handler: &Arc<H>,
     stopped: &watch::Receiver<()>,
 ) where
-    H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
+    H: Fn(Accepted) -> F + Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     shared.stats.accepted.fetch_add(1, Ordering::Relaxed);
@@ -393,13 +362,13 @@ impl Failure {
     }
 }
 
-async fn prepare<S: Transport>(
+async fn prepare(
     mut stream: TcpStream,
     socket_peer: SocketAddr,
     tls: bool,
     shared: &Shared,
     slot: ConnectionSlot,
-) -> Result<Accepted<S>, Failure> {
+) -> Result<Accepted, Failure> {
     let net = &shared.net;
     let limit = Duration::from_millis(net.tls_handshake_timeout_ms);
     set_options(&stream, &net.tcp)?;
@@ -418,7 +387,6 @@ async fn prepare<S: Transport>(
             proxy = Some(socket_peer);
         }
     }
-    let stream = S::CONVERT(stream)?;
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
         None => (Stream::Tcp(stream), None),
         Some(state) => {
@@ -455,7 +423,7 @@ mod tests {
     async fn listener_uses_only_its_share_of_reserved_descriptors() {
         let mut config = Config::default();
         config.net.tcp_listeners = vec![ListenAddr::loopback(0)];
-        let mut listeners = Listeners::bind(&config).await.unwrap();
+        let mut listeners = Listeners::bind(&config.amqp_listener()).await.unwrap();
         Arc::get_mut(&mut listeners.shared)
             .unwrap()
             .gate
@@ -463,7 +431,7 @@ mod tests {
         let gate = listeners.gate();
         assert_eq!(gate.full(), None);
         let address = listeners.local_addrs()[0].address;
-        let serving = listeners.serve(|accepted| async move {
+        let serving = listeners.accept(|accepted| async move {
             let _accepted = accepted;
             std::future::pending::<()>().await;
         });
@@ -487,10 +455,10 @@ mod tests {
         let mut config = Config::default();
         config.net.tcp_listeners = vec![ListenAddr::loopback(0)];
         config.net.tcp.unread_timeout_ms = Some(500);
-        let listeners = Listeners::bind(&config).await.unwrap();
+        let listeners = Listeners::bind(&config.amqp_listener()).await.unwrap();
         let address = listeners.local_addrs()[0].address;
         let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
-        let _serving = listeners.serve(move |mut accepted| {
+        let _serving = listeners.accept(move |mut accepted| {
             let tell = tell.clone();
             async move {
                 let written = accepted.stream.write_all(&vec![0; 64 << 20]).await;

@@ -4,9 +4,9 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use leveret_host::net::TcpStream;
 use leveret_tls::poll_read_tls;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// A connection's bytes. Reads and writes as [`AsyncRead`] and [`AsyncWrite`].

@@ -134,7 +134,7 @@ async fn addresses() {
     let taken = Server::start(&plain_config()).await;
     let mut config = Config::default();
     config.net.tcp_listeners = vec![ListenAddr::loopback(taken.address.port())];
-    match Listeners::bind(&config).await {
+    match Listeners::bind(&config.amqp_listener()).await {
         Err(ListenError::Bind(error)) => {
             let text = error.to_string();
             assert!(text.contains(&taken.address.to_string()), "{text}");

@@ -96,11 +96,11 @@ async fn reopened_listener_keeps_its_certificate_if_the_files_are_broken() {
     let _accepted = server.accepted().await;
     files.write("cert.pem", "broken");
     let stopped = within(server.serving.stop()).await;
-    assert!(Listeners::bind(&config).await.is_err());
+    assert!(Listeners::bind(&config.amqp_listener()).await.is_err());
 
     let listeners = Listeners::again(&stopped).await.unwrap();
     let address = listeners.local_addrs()[0].address;
-    let serving = listeners.serve(|accepted| async move {
+    let serving = listeners.accept(|accepted| async move {
         let _accepted = accepted;
         std::future::pending::<()>().await;
     });

@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use leveret_config::{CertLogin, SanKind, TlsVersion};
+use leveret_config::{CertLogin, Config, SanKind, TlsVersion};
+use leveret_host::net::TcpStream;
 use leveret_net::{ListenError, Listeners, Stream};
 use rcgen::SanType;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,7 +47,7 @@ async fn a_plain_connection() {
     converse(&mut client, &mut accepted.stream).await;
     assert_eq!(accepted.peer, client.local_addr().unwrap());
     assert_eq!(accepted.tls, None);
-    let Stream::Tcp(socket) = &accepted.stream else {
+    let Stream::Tcp(TcpStream::Os(socket)) = &accepted.stream else {
         panic!("TLS");
     };
     assert!(socket.nodelay().unwrap());
@@ -56,17 +57,19 @@ async fn a_plain_connection() {
 async fn versions_that_are_asked_for() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
-    let mut config = files.config();
-    config.tls.versions = vec![TlsVersion::V1_2];
-    let mut server = Server::start(&config).await;
+    let with_only = |version| {
+        let mut config = files.config();
+        config.tls.limits.allow_version("versions", Some(version));
+        config
+    };
+    let mut server = Server::start(&with_only(TlsVersion::V1_2)).await;
     let _client = Client::trusting(&authority)
         .talk(server.tcp().await)
         .await
         .unwrap();
     assert_eq!(server.accepted().await.tls.unwrap().version, "tlsv1.2");
 
-    config.tls.versions = vec![TlsVersion::V1_3];
-    let server = Server::start(&config).await;
+    let server = Server::start(&with_only(TlsVersion::V1_3)).await;
     let old = Client {
         versions: ONLY_1_2,
         ..Client::trusting(&authority)
@@ -220,13 +223,15 @@ async fn plain_text_to_a_tls_port_is_closed() {
 async fn files_that_cannot_be_used_are_named_at_the_start() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
-    let refused = async |config| match Listeners::bind(&config).await {
+    let refused = async |config: Config| match Listeners::bind(&config.amqp_listener()).await {
         Err(ListenError::Tls(error)) => error.to_string(),
         other => panic!("{other:?}"),
     };
     files.write("ca.pem", "no certificate");
     assert!(
-        Listeners::bind(&files.config()).await.is_ok(),
+        Listeners::bind(&files.config().amqp_listener())
+            .await
+            .is_ok(),
         "the authorities are not needed"
     );
     let mut config = files.config();

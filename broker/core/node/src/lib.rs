@@ -74,7 +74,7 @@ pub use base::stop::Stop;
 pub use base::topology::log::Metadata;
 pub(crate) use base::{DISK_FULL, default_name};
 pub use clients::connections::streams::{ListedPublisher, ListedSubscription, StreamClients};
-pub use clients::connections::{ConnectionInfo, Connections, Traffic, service_of};
+pub use clients::connections::{ConnectionInfo, Connections, Traffic, listener_of};
 pub use clients::in_use::InUse;
 pub use clients::reply_routes::{ReplyRoutes, Taken};
 pub use clients::submission::{CommitPoint, Committed, Receipt, Submission};

@@ -186,10 +186,7 @@ mod tests {
     fn advanced(text: &str) -> Result<Config, String> {
         let mut settings = Settings::text_only();
         settings.add_terms(text, "advanced.config");
-        let loaded = crate::load::apply(settings, &|_| None);
-        loaded
-            .map(|config| config.to_released())
-            .map_err(|e| e.to_string())
+        crate::load::apply(settings, &|_| None).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -198,11 +195,11 @@ mod tests {
                     auth_backends.2.authz = internal\nauth_backends.1.authz = oauth2";
         let config = Config::from_text(text, "test").unwrap();
         let expected = [(OAuth2, OAuth2), (Http, Internal), (Cache, Cache)];
-        assert_eq!(pairs(config.auth_backends()), expected);
-        assert_eq!(pairs(config.http_auth_backends()), expected);
+        assert_eq!(pairs(config.auth.amqp_chain()), expected);
+        assert_eq!(pairs(config.auth.http_chain()), expected);
         let config = Config::from_text("http_dispatch.auth_backends.1 = http", "test").unwrap();
-        assert_eq!(pairs(config.auth_backends()), [(Internal, Internal)]);
-        assert_eq!(pairs(config.http_auth_backends()), [(Http, Http)]);
+        assert_eq!(pairs(config.auth.amqp_chain()), [(Internal, Internal)]);
+        assert_eq!(pairs(config.auth.http_chain()), [(Http, Http)]);
     }
 
     #[test]
@@ -242,17 +239,20 @@ mod tests {
         )
         .unwrap();
         assert_eq!(
-            pairs(config.auth_backends()),
+            pairs(config.auth.amqp_chain()),
             [(Ldap, Internal), (Cache, Cache)]
         );
-        assert_eq!(config.cached_backend().authz, OAuth2);
-        let (ldap, oauth) = (config.section("auth_ldap"), config.section("auth_oauth2"));
-        assert_eq!(ldap.list("servers"), ["a", "b"]);
-        assert_eq!(ldap.get("other_bind.password"), Some("pw"));
+        assert_eq!(config.auth.cached_backend().authz, OAuth2);
+        let ldap = &config.auth.ldap;
+        assert_eq!(Vec::from_iter(ldap.servers.values()), ["a", "b"]);
+        assert_eq!(ldap.other_bind.password.as_deref(), Some("pw"));
         let query = r#"{'not', {'in_group', "cn=\"${vhost}\""}}"#;
-        assert_eq!(ldap.get("queries.vhost_access"), Some(query));
-        assert_eq!(oauth.get("additional_scopes_key"), Some("roles"));
-        assert_eq!(oauth.get("jwks_uri"), Some("https://id/keys"));
-        assert_eq!(oauth.pairs("scope_aliases"), [("a.b".into(), "x y".into())]);
+        assert_eq!(ldap.queries.vhost_access, query);
+        let jwks_uri = config.auth.oauth.root_provider.jwks_uri.as_deref();
+        assert_eq!(jwks_uri, Some("https://id/keys"));
+        let server = &config.auth.oauth.root_server;
+        assert_eq!(server.additional_scopes_key.as_deref(), Some("roles"));
+        let alias = server.scope_aliases.get("a.b").unwrap();
+        assert_eq!(alias.scope.as_deref(), Some("x y"));
     }
 }

@@ -1,6 +1,6 @@
 //! Valid values that a node does not use as they are written.
 
-use crate::configuration::Config;
+use crate::Config;
 use crate::ignored::{Consequence, Ignored};
 
 /// The largest effective `max_message_size` of a standalone node.

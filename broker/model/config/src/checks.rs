@@ -63,9 +63,9 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
             "`ssl_options.fail_if_no_peer_cert` needs `ssl_options.verify = verify_peer`",
         );
     }
-    let management = config.management.tls(tls).verify_peer;
+    let management = config.management.effective_tls(tls).verify_peer;
     for (prefix, files, verifies) in [
-        ("ssl_options", &config.amqp_files, tls.verify_peer),
+        ("ssl_options", &tls.files, tls.verify_peer),
         ("management.ssl", &config.management_files, management),
         (
             "management.listener.ssl_opts",
@@ -74,8 +74,8 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
         ),
         (
             "prometheus.ssl",
-            &config.prometheus_files,
-            config.prometheus.tls(tls).verify_peer,
+            &config.prometheus.tls.files,
+            config.prometheus.effective_tls(tls).verify_peer,
         ),
     ] {
         let key = format!("{prefix}.crl_check");
@@ -86,18 +86,18 @@ fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
             );
         }
     }
-    let all = &config.restrictions;
-    let mut unusable = Vec::from_iter(config.inter_node_tls.limits.problem());
-    unusable.extend(all.amqp_tls.problem().filter(|_| has_listener));
-    for (name, http, limits) in [
-        ("management", &config.management, &all.management),
-        ("prometheus", &config.prometheus, &all.prometheus),
+    let mut unusable = Vec::from_iter(config.cluster.tls.limits.problem());
+    unusable.extend(tls.limits.problem().filter(|_| has_listener));
+    for (name, http) in [
+        ("management", &config.management),
+        ("prometheus", &config.prometheus),
     ] {
         if http.tls_port.is_none() {
             continue;
         }
-        unusable.extend(limits.tls.problem());
-        if http.require_peer_cert && !http.tls(tls).verify_peer {
+        let effective = http.effective_tls(tls);
+        unusable.extend(effective.limits.problem());
+        if http.tls.require_peer_cert && !effective.verify_peer {
             let text = format!(
                 "`{name}.ssl.fail_if_no_peer_cert` needs `{name}.ssl.verify = verify_peer`"
             );

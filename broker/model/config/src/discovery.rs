@@ -1,25 +1,47 @@
-//! The settings of peer discovery without a list of nodes.
+//! The settings of peer discovery.
 
+use crate::Config;
 use crate::auth::ClientTls;
-use crate::config::PeerDiscovery;
-use crate::configuration::Config;
 use crate::macros::settings;
 use crate::named::Named;
 
-/// A server at which the members of a cluster register.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RegistryKind {
-    /// etcd, with its API v3.
+/// How a node without a list of nodes finds its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PeerDiscovery {
+    /// It does not.
+    #[default]
+    ClassicConfig,
+    /// By the names of a StatefulSet's pods, whose number is given.
+    Dns,
+    /// By the names of a StatefulSet's pods.
+    Kubernetes,
+    /// In etcd, with its API v3.
     Etcd,
-    /// A Consul agent.
+    /// At a Consul agent.
     Consul,
 }
 
+impl PeerDiscovery {
+    /// Whether the members' names follow from those of a StatefulSet's pods.
+    pub fn is_stateful_set(self) -> bool {
+        matches!(self, Self::Dns | Self::Kubernetes)
+    }
+
+    /// Whether the members register at a server.
+    pub fn is_registry(self) -> bool {
+        matches!(self, Self::Etcd | Self::Consul)
+    }
+}
+
 settings! {
-    /// The keys below `cluster_formation` that the released form lacks.
+    /// The keys below `cluster_formation`, apart from the list of nodes.
     struct DiscoverySettings {
-        /// The registry that `peer_discovery_backend` names.
-        pub registry: Option<RegistryKind>,
+        /// The value of `peer_discovery_backend`.
+        pub backend: PeerDiscovery,
+        /// The number of members that the cluster is to have.
+        pub target_size: Option<u64>,
+        /// The ordinal of the StatefulSet's first pod.
+        pub first_pod_ordinal: u64,
         /// A member registers itself.
         pub registers: bool = true,
         /// The node that founds a StatefulSet's cluster in place of the lowest ordinal.
@@ -76,8 +98,9 @@ impl Config {
     /// Whether the node looks for its cluster without a list of initial members: in a registry, or
     /// among the pods of a StatefulSet whose size it does not know.
     pub fn discovers_peers(&self) -> bool {
-        let is_unsized_set = self.cluster.discovery == PeerDiscovery::Kubernetes
-            && self.target_cluster_size.is_none();
-        self.cluster.nodes.is_empty() && (self.discovery.registry.is_some() || is_unsized_set)
+        let backend = self.discovery.backend;
+        let is_unsized_set =
+            backend == PeerDiscovery::Kubernetes && self.discovery.target_size.is_none();
+        self.cluster.nodes.is_empty() && (backend.is_registry() || is_unsized_set)
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
-use crate::configuration::Config;
+use crate::Config;
+use crate::cluster::VERSIONS;
 use crate::ignored::Fallback;
-use crate::inter_node_tls::VERSIONS;
 use crate::{DefaultLimits, DefaultPolicy, DefaultUser, TlsFileOptions, TlsVersion};
 
 /// The target of the key table's setters. It dereferences to the [`Config`]. Its own fields
@@ -18,11 +18,10 @@ pub(crate) struct Draft {
     pub(crate) name: String,
     /// The last free word of that key, which names an item of a list.
     pub(crate) item: String,
-    pub(crate) amqp_files: TlsFileOptions,
+    /// From the keys below `management.ssl`.
     pub(crate) management_files: TlsFileOptions,
     /// From the keys below `management.listener.ssl_opts`.
     pub(crate) old_management_files: TlsFileOptions,
-    pub(crate) prometheus_files: TlsFileOptions,
     /// The revocation lists of all TLS endpoints.
     pub(crate) crl_sources: Vec<PathBuf>,
     pub(crate) lists_anonymous_mechanism: bool,
@@ -44,13 +43,13 @@ impl Draft {
                 .auth
                 .missing_key(crate::BackendKind::OAuth2)
                 .is_none();
-        config.logging.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
+        config.log.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
         if Fallback::NoRotation
             .causes(&config.ignored)
             .next()
             .is_some()
         {
-            config.logging.rotations = crate::named::Named::default();
+            config.log.rotations = crate::named::Named::default();
         }
         let offers_anonymous = self.lists_anonymous_mechanism || !config.explicit.mechanisms;
         config
@@ -60,23 +59,14 @@ impl Draft {
 
     fn complete_tls(&mut self) {
         let config = &mut self.config;
-        let restrictions = &mut config.restrictions;
-        let amqp = &mut restrictions.amqp_tls;
-        let management = &mut restrictions.management.tls;
-        let prometheus = &mut restrictions.prometheus.tls;
-        for version in &config.tls.versions {
-            amqp.allow_version("ssl_options.versions", Some(*version));
-        }
-        amqp.files = self.amqp_files.clone();
-        prometheus.files = self.prometheus_files.clone();
-        management.files = self.management_files.clone();
-        management.files.inherit(&self.old_management_files);
-
+        let management = &mut config.management.tls.files;
+        management.clone_from(&self.management_files);
+        management.inherit(&self.old_management_files);
         let own = [
-            &mut amqp.files,
-            &mut management.files,
-            &mut prometheus.files,
-            &mut config.inter_node_files,
+            &mut config.tls.files,
+            &mut config.management.tls.files,
+            &mut config.prometheus.tls.files,
+            &mut config.cluster.tls.files,
             &mut config.discovery.etcd.tls.files,
             &mut config.discovery.consul.tls.files,
         ];
@@ -84,13 +74,7 @@ impl Draft {
         for files in others.chain(own) {
             files.crl_sources.clone_from(&self.crl_sources);
         }
-        for (limits, http) in [
-            (management, &config.management),
-            (prometheus, &config.prometheus),
-        ] {
-            limits.inherit(amqp, http.cert_file.is_some() || http.key_file.is_some());
-        }
-        let inter_node = &mut config.inter_node_tls.limits;
+        let inter_node = &mut config.cluster.tls.limits;
         if inter_node.allows_all_suites() {
             inter_node.allow_version(VERSIONS, Some(TlsVersion::V1_3));
         }

@@ -79,17 +79,6 @@ impl Settings {
         }
     }
 
-    /// Reads `path`, and then every `conf.d/*.conf` beside it in the order of their names. Of a
-    /// directory, every `*.conf` in it.
-    pub(crate) fn add_files(&mut self, path: &Path) {
-        if path.is_dir() {
-            self.add_matching(path, "*.conf", 0);
-            return;
-        }
-        self.add_file(path, 0);
-        self.add_matching(&directory_of(path).join("conf.d"), "*.conf", 0);
-    }
-
     /// Adds `--set key=value` settings; they are literal, without comments and quotes.
     pub(crate) fn add_overrides(&mut self, overrides: &[(String, String)]) {
         for (key, value) in overrides {

@@ -1,8 +1,8 @@
 //! Invariants that hold for any bytes given as a configuration. Run by the fuzzer
 //! (`tests/fuzz`) and, on its corpus, by the tests.
 
+use crate::Config;
 use crate::ConfigError;
-use crate::configuration::Config;
 use crate::files::Settings;
 use crate::reader::{Item, read};
 

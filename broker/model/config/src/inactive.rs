@@ -1,14 +1,12 @@
 //! Keys that Leveret follows, and that have no effect because of the other settings.
 
-use crate::BackendKind;
-use crate::configuration::Config;
 use crate::draft::Draft;
 use crate::ignored::Consequence::{self, Harmless, NoEffect, Visible};
 use crate::ignored::Ignored;
 use crate::keys::{Effect, find};
 use crate::logging::{FORMATTED_OUTPUTS, LOG_CATEGORIES, SyslogTransport};
 use crate::reader::Key;
-use crate::service::Service;
+use crate::{BackendKind, Config, Protocol};
 
 /// The reason for the operator, and its weight.
 type Reason = (&'static str, Consequence);
@@ -140,7 +138,7 @@ impl Config {
                 return self.why_http_inactive(family, rest);
             }
             [family, ref rest @ ..] => {
-                let mut services = Service::OPTIONAL.into_iter();
+                let mut services = Protocol::OPTIONAL.into_iter();
                 let service = services.find(|service| service.key() == family)?;
                 return self.why_service_inactive(service, rest);
             }
@@ -182,13 +180,13 @@ impl Config {
         is_inactive.then_some(reason)
     }
 
-    fn why_service_inactive(&self, service: Service, key: &[&str]) -> Option<Reason> {
-        let mut users = Service::OPTIONAL.into_iter();
+    fn why_service_inactive(&self, service: Protocol, key: &[&str]) -> Option<Reason> {
+        let mut users = Protocol::OPTIONAL.into_iter();
         if !users.any(|user| user.has_keys_in(service.key()) && self.protocols.is_requested(user)) {
             return Some(("It applies once the protocol is enabled.", Harmless));
         }
         let [plain, secure] = self.protocols.addresses(service);
-        let endpoints = &service.settings(&self.protocols).endpoints;
+        let endpoints = &self.protocols.of(service).endpoints;
         let (is_inactive, reason) = match *key {
             ["listeners", "tcp", _] => (plain.is_empty(), REPLACED),
             ["listeners", "ssl", _] => (secure.is_empty(), REPLACED),
@@ -207,17 +205,17 @@ impl Config {
     }
 
     fn why_log_inactive(&self, key: &[&str], value: &str) -> Option<Reason> {
-        let log = &self.logging;
+        let log = &self.log;
         let (is_inactive, why) = match *key {
             ["log", "file" | "default", "rotation", _] => (
-                self.log.file.is_none() && log.files.is_empty(),
+                log.file.is_none() && log.category_files.is_empty(),
                 "The node has no log file.",
             ),
             ["log", category, "file" | "rotation", ..] if !LOG_CATEGORIES.contains(&category) => {
                 (true, "The log has no such category.")
             }
             ["log", category, "rotation", _] => (
-                log.files.get(category).is_none(),
+                log.category_files.get(category).is_none(),
                 "The category has no file of its own.",
             ),
             ["log", output, "formatter", ..] if !FORMATTED_OUTPUTS.contains(&output) => {
@@ -230,11 +228,11 @@ impl Config {
             ["log", "syslog", _, ..] if !log.syslog.is_on => (true, "`log.syslog` is off."),
             ["log", "exchange", _, ..] if !log.exchange.is_on => (true, "`log.exchange` is off."),
             ["log", "journald", _] => (!log.journald.is_on, "`log.journald` is off."),
-            ["log", "console", _, ..] if !self.log.console => {
+            ["log", "console", _, ..] if !log.console => {
                 return Some(("`log.console` is off.", Harmless));
             }
             ["log", "dir"] | ["log", "file", _, ..]
-                if self.log.file.is_none() && log.files.is_empty() =>
+                if log.file.is_none() && log.category_files.is_empty() =>
             {
                 return Some(("The node has no log file.", Harmless));
             }
@@ -251,8 +249,8 @@ impl Config {
         let format = match output {
             "console" => self.log.console_format,
             "file" => self.log.file_format,
-            "exchange" => self.logging.exchange.format,
-            _ => self.logging.syslog.format,
+            "exchange" => self.log.exchange.format,
+            _ => self.log.syslog.format,
         };
         format == crate::LogFormat::Json
     }
@@ -266,7 +264,7 @@ impl Config {
                 .tls_port
                 .or(self.prometheus.tls_port)
                 .is_some()
-            || Service::OPTIONAL.into_iter().any(has_tls)
+            || Protocol::OPTIONAL.into_iter().any(has_tls)
     }
 
     /// One line for each HTTP port that RabbitMQ opens with these keys, and that stays closed.

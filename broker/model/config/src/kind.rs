@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::config::{ListenAddr, ListenHost, LogLevel, Network};
 use crate::draft::Draft;
 use crate::logging::Schedule;
+use crate::{ListenAddr, ListenHost, LogLevel, Network};
 
 /// The form of a value, with what it does to the configuration.
 ///

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use leveret_topology::Compatibility;
 
-use crate::configuration::Config;
+use crate::Config;
 use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};

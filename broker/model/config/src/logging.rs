@@ -1,9 +1,8 @@
-//! The log's rotation, categories, syslog and exchange.
+//! The settings of the log.
 
 use std::path::PathBuf;
 
 use crate::auth::ClientTls;
-use crate::config::{LogFormat, LogLevel};
 use crate::macros::settings;
 use crate::named::Named;
 
@@ -23,12 +22,32 @@ pub const LOG_CATEGORIES: [&str; 8] = [
 pub(crate) const FORMATTED_OUTPUTS: [&str; 4] = ["console", "file", "exchange", "syslog"];
 
 settings! {
-    /// The log's settings beyond the released `LogConfig`.
-    struct LogSettings {
+    /// The outputs of the log, and the lines that each gets.
+    struct LogConfig {
+        /// The console, if it is logged to.
+        pub console: bool = true,
+        /// Least severe level that the console shows.
+        pub console_level: LogLevel,
+        /// The console is standard error instead of standard output.
+        pub console_stderr: bool,
+        /// Colours on a console that is a terminal.
+        pub console_colors: bool = true,
+        /// How lines look on the console.
+        pub console_format: LogFormat,
+        /// A file to log to; relative to `dir` when that is given.
+        pub file: Option<PathBuf>,
+        /// The directory of the log file.
+        pub dir: Option<PathBuf>,
+        /// Least severe level that the file gets.
+        pub file_level: LogLevel,
+        /// How lines look in the file.
+        pub file_format: LogFormat,
+        /// Least severe level that is logged at all.
+        pub level: LogLevel,
         /// The levels of categories.
-        pub levels: Named<LogLevel>,
+        pub category_levels: Named<LogLevel>,
         /// The files of categories.
-        pub files: Named<PathBuf>,
+        pub category_files: Named<PathBuf>,
         /// By category, and `file` for `log.file`.
         pub(crate) rotations: Named<Rotation>,
         /// The output to syslog.
@@ -111,6 +130,42 @@ settings! {
     }
 }
 
+/// How much is logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum LogLevel {
+    /// Everything.
+    Debug,
+    /// The default.
+    #[default]
+    Info,
+    /// Noticeable.
+    Notice,
+    /// Something to look at.
+    Warning,
+    /// Something failed.
+    Error,
+    /// Worse; nothing is logged above `error` here.
+    Critical,
+    /// As `Critical`.
+    Alert,
+    /// As `Critical`.
+    Emergency,
+    /// Nothing at all.
+    None,
+}
+
+/// How a line of the log looks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+    /// Time and level as RabbitMQ writes them.
+    RabbitMq,
+}
+
 /// The form of a log line's time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeFormat {
@@ -144,7 +199,7 @@ pub enum SyslogTransport {
     Tls,
 }
 
-impl LogSettings {
+impl LogConfig {
     /// The rotation of a category's file, or of the main one for `file`. A file without rotation
     /// keys of its own is rotated like the main one.
     pub fn rotation(&self, name: &str) -> Rotation {

@@ -6,73 +6,14 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::config::{ListenAddr, ListenHost, TcpOptions, TlsConfig};
-use crate::configuration::{Config, ListenerSettings};
 use crate::files::Settings;
 use crate::ignored::{Consequence, Fallback, Ignored};
 use crate::macros::settings;
 use crate::reader::Key;
-use crate::service::Service;
-use crate::stream::StreamSettings;
-use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
-
-/// What a client listener speaks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Protocol {
-    /// AMQP 0-9-1 or 1.0, as the client's protocol header says.
-    Amqp,
-    /// MQTT.
-    Mqtt,
-    /// STOMP.
-    Stomp,
-    /// MQTT over WebSockets.
-    WebMqtt,
-    /// STOMP over WebSockets.
-    WebStomp,
-}
-
-impl Protocol {
-    /// The protocols that listen only if a plugin or a key asks for it.
-    pub const OPTIONAL: [Self; 4] = [Self::Mqtt, Self::Stomp, Self::WebMqtt, Self::WebStomp];
-
-    /// The name of RabbitMQ's plugin.
-    pub fn plugin(self) -> &'static str {
-        Service::from(self).plugin()
-    }
-
-    /// The optional protocol of a plugin.
-    pub fn of_plugin(name: &str) -> Option<Self> {
-        Self::OPTIONAL
-            .into_iter()
-            .find(|protocol| protocol.plugin() == name)
-    }
-
-    /// The first word of the protocol's keys.
-    pub fn key(self) -> &'static str {
-        Service::from(self).key()
-    }
-
-    /// RabbitMQ's name for a listener.
-    pub fn listener(self, tls: bool) -> &'static str {
-        Service::from(self).listener(tls)
-    }
-
-    /// The protocol of the listener with this name, if it serves clients of queues.
-    pub fn of_listener(name: &str) -> Option<Self> {
-        let mut all = Self::OPTIONAL.into_iter().chain([Self::Amqp]);
-        all.find(|protocol| protocol.listener(false) == name || protocol.listener(true) == name)
-    }
-
-    /// The protocol without WebSockets.
-    pub fn carried(self) -> Self {
-        Service::from(self).carried().protocol()
-    }
-
-    /// Whether the protocol runs over WebSockets.
-    pub fn is_web(self) -> bool {
-        self.carried() != self
-    }
-}
+use crate::{
+    CertLogin, Config, ListenAddr, ListenHost, ListenerSettings, Protocol, SanKind, StreamSettings,
+    TcpOptions, TlsConfig, TlsFileOptions,
+};
 
 settings! {
     /// The settings of all protocols beside AMQP 0-9-1.
@@ -84,12 +25,13 @@ settings! {
         pub mqtt: MqttSettings,
         /// STOMP.
         pub stomp: StompSettings,
+        /// The stream protocol.
+        pub stream: StreamSettings,
         /// An enabled plugin listens on all interfaces unless its keys name one.
         pub all_interfaces: bool,
         pub(crate) anonymous_user: String = "guest".into(),
         pub(crate) anonymous_password: String = "guest".into(),
-        pub(crate) services: [ServiceSettings; 7],
-        pub(crate) stream: StreamSettings,
+        pub(crate) each: [ProtocolSettings; 7],
     }
 
     /// The settings of AMQP 1.0.
@@ -179,7 +121,7 @@ settings! {
 
     /// The listeners and logins of one protocol.
     #[derive(Eq)]
-    struct ServiceSettings {
+    struct ProtocolSettings {
         /// The protocol's plugin is enabled.
         pub is_enabled: bool,
         /// The time for a login, in place of `handshake_timeout`.
@@ -192,14 +134,14 @@ settings! {
         pub frame_bytes_max: Option<u64>,
         /// Without and with TLS.
         pub(crate) endpoints: [Endpoint; 2],
-        pub(crate) proxy_protocol: bool,
+        /// Every connection begins with a PROXY header.
+        pub proxy_protocol: bool,
         /// The limit on the open connections of this protocol.
         pub connections_max: Option<u64>,
         pub(crate) tcp: TcpOptions,
         pub(crate) tls: TlsConfig,
         /// `tls.verify_peer` is given, and replaces that of AMQP.
         pub(crate) has_own_verify: bool,
-        pub(crate) tls_limits: TlsLimits,
         pub(crate) allows_anonymous: bool = true,
         pub(crate) anonymous_user: Option<String>,
         pub(crate) anonymous_password: Option<String>,
@@ -232,17 +174,21 @@ impl Endpoint {
 
 impl Protocols {
     /// The listeners and logins of `protocol`.
-    pub fn service(&self, protocol: Protocol) -> &ServiceSettings {
-        Service::from(protocol).settings(self)
+    pub fn of(&self, protocol: Protocol) -> &ProtocolSettings {
+        &self.each[protocol as usize]
     }
 
-    pub(crate) fn service_mut(&mut self, protocol: Service) -> &mut ServiceSettings {
-        &mut self.services[protocol as usize]
+    pub(crate) fn of_mut(&mut self, protocol: Protocol) -> &mut ProtocolSettings {
+        &mut self.each[protocol as usize]
     }
 
     /// The user and the password of a client without credentials, if it may log in.
     pub fn anonymous_login(&self, protocol: Protocol) -> Option<(&str, &str)> {
-        let service = self.service(protocol.carried());
+        let service = match protocol.carried() {
+            // The stream protocol has no keys for logins, and follows those of AMQP.
+            Protocol::Stream => self.of(Protocol::Amqp),
+            carried => self.of(carried),
+        };
         let user = service
             .anonymous_user
             .as_ref()
@@ -256,12 +202,13 @@ impl Protocols {
 
     /// Enables the plugin of `protocol` and, as RabbitMQ does, that of the protocol it carries.
     pub fn enable(&mut self, protocol: Protocol) {
-        Service::from(protocol).enable(self);
+        self.of_mut(protocol).is_enabled = true;
+        self.of_mut(protocol.carried()).is_enabled = true;
     }
 
     /// The addresses, without and with TLS, that the plugin and the keys of `protocol` ask for.
-    pub(crate) fn addresses(&self, protocol: Service) -> [Vec<ListenAddr>; 2] {
-        let service = protocol.settings(self);
+    pub(crate) fn addresses(&self, protocol: Protocol) -> [Vec<ListenAddr>; 2] {
+        let service = self.of(protocol);
         let [plain, secure] = &service.endpoints;
         let has_default = service.is_enabled || plain.ip.is_some();
         let all_interfaces = self.all_interfaces && service.is_enabled;
@@ -274,30 +221,28 @@ impl Protocols {
         ]
     }
 
-    pub(crate) fn is_requested(&self, protocol: Service) -> bool {
+    pub(crate) fn is_requested(&self, protocol: Protocol) -> bool {
         self.addresses(protocol).iter().any(|list| !list.is_empty())
     }
 
     /// Refuses anonymous logins over AMQP unless they are offered, and over every protocol if one
     /// of their settings is bad.
     pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[Ignored]) {
-        self.service_mut(Service::Amqp).allows_anonymous = is_offered;
+        self.of_mut(Protocol::Amqp).allows_anonymous = is_offered;
         let is_refused = Fallback::NoAnonymous.causes(ignored).next().is_some();
-        for service in &mut self.services {
+        for service in &mut self.each {
             service.allows_anonymous &= !is_refused;
         }
     }
 
     /// The file options of every protocol's TLS listener.
     pub(crate) fn tls_files(&mut self) -> impl Iterator<Item = &mut TlsFileOptions> {
-        self.services
-            .iter_mut()
-            .map(|service| &mut service.tls_limits.files)
+        self.each.iter_mut().map(|service| &mut service.tls.files)
     }
 
     pub(crate) fn obstacle_among<'a>(
         &self,
-        protocol: Service,
+        protocol: Protocol,
         ignored: &'a [Ignored],
     ) -> Option<&'a Ignored> {
         let found = Fallback::PortsClosed.causes(ignored).find(|setting| {
@@ -310,15 +255,15 @@ impl Protocols {
 
 impl Config {
     /// Whether the interface of the protocol's listener without TLS is given.
-    pub fn names_interface(&self, protocol: Service) -> bool {
-        let [plain, _] = &protocol.settings(&self.protocols).endpoints;
+    pub fn names_interface(&self, protocol: Protocol) -> bool {
+        let [plain, _] = &self.protocols.of(protocol).endpoints;
         plain.listed.is_some() || plain.ip.is_some()
     }
 
     /// Enables a plugin that only the data directory names, for a report.
-    pub fn assume_enabled(&mut self, plugin: Service, stays_on_loopback: bool) {
+    pub fn assume_enabled(&mut self, plugin: Protocol, stays_on_loopback: bool) {
         for protocol in [plugin, plugin.carried()] {
-            let service = self.protocols.service_mut(protocol);
+            let service = self.protocols.of_mut(protocol);
             if stays_on_loopback && !service.is_enabled {
                 for endpoint in &mut service.endpoints {
                     endpoint.ip.get_or_insert(Ipv4Addr::LOCALHOST.into());
@@ -329,47 +274,39 @@ impl Config {
     }
 
     /// The bad setting that keeps the listeners of `protocol` closed, if `protocols` requests them.
-    pub fn obstacle(&self, protocol: Service, protocols: &Protocols) -> Option<&Ignored> {
+    pub fn obstacle(&self, protocol: Protocol, protocols: &Protocols) -> Option<&Ignored> {
         protocols.obstacle_among(protocol, &self.ignored)
     }
 
     /// The configured listeners of an optional protocol, if it has any.
-    pub fn listener(&self, protocol: Service) -> Option<ListenerSettings> {
+    pub fn listener(&self, protocol: Protocol) -> Option<ListenerSettings> {
         self.listener_with(protocol, &self.protocols)
     }
 
     /// Like [`Self::listener`], with the plugins that `protocols` enables.
     pub fn listener_with(
         &self,
-        protocol: Service,
+        protocol: Protocol,
         protocols: &Protocols,
     ) -> Option<ListenerSettings> {
         if !protocols.is_requested(protocol) || self.obstacle(protocol, protocols).is_some() {
             return None;
         }
-        let (service, [plain, secure]) =
-            (protocol.settings(protocols), protocols.addresses(protocol));
-        let own = &service.tls;
-        let has_certificate = own.cert_file.is_some() || own.key_file.is_some();
-        let mut limits = service.tls_limits.clone();
-        limits.inherit(&self.restrictions.amqp_tls, has_certificate);
-        let (mut net, mut tls) = (self.net.clone(), self.tls.clone());
-        (net.tcp_listeners, net.tls_listeners) = (plain, secure);
+        let service = protocols.of(protocol);
+        let mut net = self.net.clone();
+        [net.tcp_listeners, net.tls_listeners] = protocols.addresses(protocol);
         net.proxy_protocol = service.proxy_protocol;
         net.connection_max = service.connections_max;
         net.tcp = service.tcp.clone();
-        // The limits decide the versions.
-        tls.versions.clear();
-        if has_certificate {
-            (tls.cert_file, tls.key_file) = (own.cert_file.clone(), own.key_file.clone());
-        }
-        if has_certificate || service.has_own_verify {
-            (tls.verify_peer, tls.require_peer_cert) = (own.verify_peer, false);
+        let own = &service.tls;
+        let mut tls = own.inheriting(&self.tls);
+        if own.has_certificate() || service.has_own_verify {
+            tls.verify_peer = own.verify_peer;
+            tls.require_peer_cert = false;
         }
         tls.require_peer_cert |= own.require_peer_cert;
         tls.verify_peer |= own.require_peer_cert;
-        tls.ca_file = own.ca_file.clone().or(tls.ca_file.take());
-        Some(ListenerSettings { net, tls, limits })
+        Some(ListenerSettings { net, tls })
     }
 }
 
@@ -401,11 +338,11 @@ impl Settings {
         for (key, origin, message) in std::mem::take(&mut self.protocol_problems) {
             let words = key.words();
             let names_address = |word: &String| word.contains("listener") || word == "port";
-            let is_kept_closed = |protocol: Service| {
+            let is_kept_closed = |protocol: Protocol| {
                 protocols.is_requested(protocol)
                     && words.first().is_some_and(|word| protocol.has_keys_in(word))
             };
-            if words.iter().any(names_address) || Service::OPTIONAL.into_iter().any(is_kept_closed)
+            if words.iter().any(names_address) || Protocol::OPTIONAL.into_iter().any(is_kept_closed)
             {
                 self.problem(&origin, message);
             }

@@ -3,8 +3,6 @@
 use std::collections::HashSet;
 use std::fmt::Write;
 
-use crate::ListenAddr;
-use crate::configuration::{Config, ListenerSettings};
 use crate::draft::Draft;
 use crate::error::escape;
 use crate::files::OVERRIDE;
@@ -13,19 +11,15 @@ use crate::keys::{Effect, KeySpec, all, find};
 use crate::kind::Kind;
 use crate::reader::Key;
 use crate::values::is_secret;
+use crate::{Config, ListenAddr, ListenerSettings, Protocol};
 
 const HIDDEN: &str = "********";
 
 impl Config {
     /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
     /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
-    /// settings that the caller passed as overrides.
-    pub fn report(&self, overrides: &str) -> String {
-        self.report_with(overrides, None)
-    }
-
-    /// Like [`Self::report`], for a node that listens for its peers on `inter_node`.
-    pub fn report_with(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
+    /// settings that the caller passed as overrides. The node listens for its peers on `inter_node`.
+    pub fn report(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
         let inactive = self.inactive();
         let all_ignored = || self.ignored.iter().chain(&inactive);
         let is_invalid =
@@ -98,7 +92,7 @@ fn listeners(config: &Config, inter_node: Option<ListenAddr>) -> Vec<String> {
         ("http/prometheus", Vec::from_iter(metrics.tcp_listener())),
         ("https/prometheus", Vec::from_iter(metrics.tls_listener())),
     ];
-    for protocol in crate::service::Service::OPTIONAL {
+    for protocol in Protocol::OPTIONAL {
         if let Some(ListenerSettings { net, .. }) = config.listener(protocol) {
             all.push((protocol.listener(false), net.tcp_listeners));
             all.push((protocol.listener(true), net.tls_listeners));

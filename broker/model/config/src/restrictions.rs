@@ -1,25 +1,16 @@
 //! The settings that restrict who may connect and what they may do.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-
-use crate::tls_limits::TlsLimits;
 
 /// The restrictions of a node. The default restricts nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Restrictions {
-    /// Limits of the AMQP listeners with TLS.
-    pub amqp_tls: TlsLimits,
-    /// Limits of the HTTP API's listeners.
-    pub management: HttpLimits,
-    /// Limits of the metrics listeners.
-    pub prometheus: HttpLimits,
     /// What the HTTP API refuses.
     pub api: ApiRestrictions,
     /// Metrics need a user with the tag `monitoring` or `administrator`.
     pub metrics_need_login: bool,
-    /// The interface of the inter-node listener, unless `cluster.listen` is set.
-    pub inter_node_interface: Option<IpAddr>,
+    /// Maximum open connections of the metrics endpoint, with and without TLS together.
+    pub metrics_connections_max: Option<u64>,
     /// The rules for new passwords.
     pub passwords: PasswordRules,
     /// Maximum numbers of objects.
@@ -30,15 +21,6 @@ pub struct Restrictions {
     pub default_policies: BTreeMap<String, DefaultPolicy>,
     /// Users of new virtual hosts, by user name.
     pub default_users: BTreeMap<String, DefaultUser>,
-}
-
-/// Limits of the listeners of one HTTP service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HttpLimits {
-    /// Limits of the TLS listener.
-    pub tls: TlsLimits,
-    /// Maximum open connections, with and without TLS together.
-    pub connections_max: Option<u64>,
 }
 
 /// What the HTTP API refuses.
@@ -54,6 +36,8 @@ pub struct ApiRestrictions {
     pub reference_needs_login: bool,
     /// Only a 405 response lists the allowed methods.
     pub hide_allow_header: bool,
+    /// Maximum open connections, with and without TLS together.
+    pub connections_max: Option<u64>,
     /// Maximum size of a request body.
     pub body_bytes_max: Option<u64>,
     /// The web page logs its user out after this time.

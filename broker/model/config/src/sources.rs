@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::configuration::Config;
+use crate::Config;
 use crate::error::{ConfigError, escape};
 use crate::files::{OVERRIDE, Setting, Settings, directory_of};
 use crate::ignored::{Consequence, Ignored};

@@ -1,6 +1,5 @@
 //! The settings of RabbitMQ's stream protocol.
 
-use crate::Protocols;
 use crate::macros::settings;
 
 settings! {
@@ -27,17 +26,5 @@ settings! {
         pub partitions_max: usize = 1000,
         /// The largest unpacked size of a sub-entry batch.
         pub batch_bytes_max: usize = 64 << 20,
-    }
-}
-
-impl StreamSettings {
-    /// The settings of the stream protocol among `all`.
-    pub fn of(all: &Protocols) -> &StreamSettings {
-        &all.stream
-    }
-
-    /// Whether the protocol's listeners expect a PROXY header.
-    pub fn is_proxied(all: &Protocols) -> bool {
-        crate::service::Service::Stream.settings(all).proxy_protocol
     }
 }

@@ -1,6 +1,6 @@
 //! The TLS versions, cipher suites and client chain length that a listener allows.
 
-use crate::config::TlsVersion::{self, V1_2, V1_3};
+use crate::TlsVersion::{self, V1_2, V1_3};
 
 /// The cipher suites of rustls, as (IANA number, version, IANA name, OpenSSL name).
 #[rustfmt::skip]
@@ -23,8 +23,6 @@ pub struct TlsLimits {
     ciphers: Option<Allowed<u16>>,
     /// Maximum number of intermediate certificates in a client's chain.
     pub depth: Option<u64>,
-    /// The key's password, and the revocation lists that clients are checked against.
-    pub files: crate::TlsFileOptions,
 }
 
 /// The members of a configured list that Leveret has. There may be none.
@@ -73,7 +71,7 @@ impl TlsLimits {
     }
 
     /// Adds a member of the list `key`. `None` is a version that Leveret does not have.
-    pub(crate) fn allow_version(&mut self, key: &'static str, version: Option<TlsVersion>) {
+    pub fn allow_version(&mut self, key: &'static str, version: Option<TlsVersion>) {
         extend(&mut self.versions, key, version);
     }
 
@@ -90,12 +88,11 @@ impl TlsLimits {
         extend(&mut self.ciphers, key, named.map(|(number, ..)| *number));
     }
 
-    /// Fills the unset limits of an HTTP listener from those of AMQP. The ciphers, the depth and
-    /// the file options belong to AMQP's certificate, and the ciphers also to its versions.
+    /// Fills the unset limits of another listener from those of AMQP. The ciphers and the depth
+    /// belong to AMQP's certificate, and the ciphers also to its versions.
     pub(crate) fn inherit(&mut self, amqp: &Self, has_own_certificate: bool) {
         if !has_own_certificate {
             self.depth = self.depth.or(amqp.depth);
-            self.files.inherit(&amqp.files);
             if self.allows_all_suites() {
                 self.ciphers.clone_from(&amqp.ciphers);
             }

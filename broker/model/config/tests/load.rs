@@ -2,15 +2,19 @@
 //! each mistake.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use leveret_config::{
     CertLogin, Config, ConfigError, Limit, ListenAddr, ListenHost, LogFormat, LogLevel, Mechanism,
-    PartitionHandling, PeerDiscovery, TlsVersion,
+    PartitionHandling, PeerDiscovery,
 };
 
 fn from(text: &str) -> Config {
     Config::from_text(text, "test.conf").unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn load(path: Option<&Path>, overrides: &[(String, String)]) -> Result<Config, ConfigError> {
+    Config::for_server(path, &|_| None, overrides)
 }
 
 fn problems(text: &str) -> Vec<String> {
@@ -29,8 +33,8 @@ fn file(directory: &tempfile::TempDir, name: &str, text: &str) -> PathBuf {
 
 #[test]
 fn nothing_at_all_is_the_default() {
-    let config = Config::load(None, &[]).unwrap();
-    assert_eq!(config, Config::default());
+    let config = load(None, &[]).unwrap();
+    assert_eq!(config, from(""));
     assert_eq!(config.net.tcp_listeners, [ListenAddr::loopback(5672)]);
 }
 
@@ -66,7 +70,7 @@ fn configuration_of_openstack_helm_loads() {
          management.listener.ip = ::\n\
          management.listener.port = 15672\n",
     );
-    assert_eq!(config.cluster.discovery, PeerDiscovery::Kubernetes);
+    assert_eq!(config.discovery.backend, PeerDiscovery::Kubernetes);
     assert_eq!(config.net.tcp_listeners[0].to_string(), "[::]:5672");
 }
 
@@ -138,7 +142,7 @@ fn a_configuration_from_the_field() {
         "test.conf:13",
         "deprecated_features.permit.management_metrics_collection"
     )));
-    assert!(config.behaviour().defaults_to_quorum);
+    assert!(config.queues.defaults_to_quorum);
     assert!(!ignored.iter().any(|(_, key)| *key == "default_user"));
 }
 
@@ -148,7 +152,7 @@ fn https_listener_verifies_clients_with_any_server_certificate() {
         let amqp =
             "ssl_options.certfile = /\nssl_options.keyfile = /\nssl_options.cacertfile = /dev\n";
         let config = from(&format!("{amqp}management.ssl.port = 1\n{text}"));
-        let tls = config.management.tls(&config.tls);
+        let tls = config.management.effective_tls(&config.tls);
         (tls.ca_file, tls.verify_peer, tls.require_peer_cert)
     };
     let path = |text: &str| Some(PathBuf::from(text));
@@ -253,7 +257,7 @@ fn lists_replace_their_default() {
         [Mechanism::External, Mechanism::Plain]
     );
     assert_eq!(config.access.default_user_tags, ["monitoring"]);
-    assert_eq!(config.tls.versions, [TlsVersion::V1_3]);
+    assert_eq!(config.tls.limits.suites(), [0x1301, 0x1302, 0x1303]);
 }
 
 #[test]
@@ -369,7 +373,7 @@ fn conf_d_and_overrides_come_after_the_file() {
         "heartbeat = 2\nframe_max = 16384\n",
     );
     file(&directory, "conf.d/30-c.conf.disabled", "heartbeat = 4\n");
-    let config = Config::load(Some(&main), &[]).unwrap();
+    let config = load(Some(&main), &[]).unwrap();
     assert_eq!(
         (config.limits.heartbeat_s, config.limits.frame_max),
         (3, 16384)
@@ -381,20 +385,20 @@ fn conf_d_and_overrides_come_after_the_file() {
 
     let set = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let overrides = [set("heartbeat", "9"), set("default_pass", "a # 'b'")];
-    let config = Config::load(Some(&main), &overrides).unwrap();
+    let config = load(Some(&main), &overrides).unwrap();
     assert_eq!(
         (config.limits.heartbeat_s, config.limits.frame_max),
         (9, 16384)
     );
     assert_eq!(config.access.default_pass, "a # 'b'");
 
-    let error = Config::load(None, &[set("hartbeat", "1"), set("no key", "1")]).unwrap_err();
+    let error = load(None, &[set("hartbeat", "1"), set("no key", "1")]).unwrap_err();
     assert_eq!(
         error.to_string(),
         "--set: `no key` is not a key\n--set: unknown key `hartbeat`: did you mean `heartbeat`?"
     );
 
-    let config = Config::load(Some(&directory.path().join("conf.d")), &[]).unwrap();
+    let config = load(Some(&directory.path().join("conf.d")), &[]).unwrap();
     assert_eq!(config.limits.heartbeat_s, 3);
 }
 
@@ -412,7 +416,7 @@ fn included_files_and_values_from_files() {
         "main.conf",
         "include more/*.conf\ndefault_pass = $(<secret)\nchannel_max = 7\n",
     );
-    let config = Config::load(Some(&main), &[]).unwrap();
+    let config = load(Some(&main), &[]).unwrap();
     assert_eq!(config.access.default_pass, "pass#word");
     assert_eq!(config.access.default_user, "pass#word");
     assert_eq!(
@@ -421,7 +425,7 @@ fn included_files_and_values_from_files() {
     );
 
     let missing = file(&directory, "missing.conf", "default_pass = $(<nothing)\n");
-    let error = Config::load(Some(&missing), &[]).unwrap_err().to_string();
+    let error = load(Some(&missing), &[]).unwrap_err().to_string();
     assert!(
         error.contains("missing.conf:1: `default_pass`") && error.contains("nothing"),
         "{error}"
@@ -436,23 +440,23 @@ fn files_that_cannot_be_read() {
         "itself.conf",
         "include itself.conf\nheartbeat = 1\n",
     );
-    let error = Config::load(Some(&itself), &[]).unwrap_err().to_string();
+    let error = load(Some(&itself), &[]).unwrap_err().to_string();
     assert!(
         error.contains("itself.conf:1: files include each other too deeply"),
         "{error}"
     );
 
     let absent = directory.path().join("absent.conf");
-    let error = Config::load(Some(&absent), &[]).unwrap_err().to_string();
+    let error = load(Some(&absent), &[]).unwrap_err().to_string();
     assert!(error.contains("absent.conf: cannot be read"), "{error}");
 
     let long = file(&directory, "long.conf", &"#\n".repeat(600_000));
-    let error = Config::load(Some(&long), &[]).unwrap_err().to_string();
+    let error = load(Some(&long), &[]).unwrap_err().to_string();
     assert!(error.contains("long.conf: longer than"), "{error}");
 
     let binary = directory.path().join("binary.conf");
     fs::write(&binary, [0xff, 0xfe, 0x00]).unwrap();
-    let error = Config::load(Some(&binary), &[]).unwrap_err().to_string();
+    let error = load(Some(&binary), &[]).unwrap_err().to_string();
     assert!(error.contains("binary.conf: is not UTF-8 text"), "{error}");
 }
 

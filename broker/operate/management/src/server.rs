@@ -18,7 +18,7 @@ use axum::routing::{any, get, post};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_audit::{Origin, Via};
-use leveret_config::{ApiRestrictions, ApiStatistics, CorsSettings};
+use leveret_config::{ApiRestrictions, ApiStatistics, CorsSettings, HttpConfig};
 use leveret_net::WorkTracker;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -58,8 +58,8 @@ pub struct Http {
 }
 
 impl Http {
-    /// The API, below `prefix` (RabbitMQ's `management.path_prefix`; mostly empty).
-    pub fn api(api: &Arc<Api>, prefix: &str) -> Http {
+    /// The API, below the path of `config` (RabbitMQ's `management.path_prefix`; mostly empty).
+    pub fn api(api: &Arc<Api>, config: &HttpConfig) -> Http {
         let mut router = Router::new();
         for route in ROUTES {
             let api = Arc::clone(api);
@@ -98,7 +98,7 @@ impl Http {
         // Bookmarks of RabbitMQ's page.
         router = router.route("/index.html", get(|| async { moved("./") }));
         let missing = || async { Failure::missing().into_response() };
-        let router = match prefix.trim_matches('/') {
+        let router = match config.path.trim_matches('/') {
             "" => router,
             prefix => {
                 let page = format!("/{prefix}/");
@@ -111,21 +111,20 @@ impl Http {
         };
         Http {
             router: router.fallback(missing),
-            cors: Arc::default(),
-            statistics: ApiStatistics::default(),
+            cors: Arc::new(config.cors.clone()),
+            statistics: config.statistics,
             rules,
             clients: api.clients.clone(),
         }
     }
 
-    /// The Prometheus endpoint under `path`. With `per_object`, `path` itself serves per-object
-    /// metrics.
-    pub fn metrics(api: &Arc<Api>, path: &str, per_object: bool) -> Http {
+    /// The Prometheus endpoint under the path of `config`.
+    pub fn metrics(api: &Arc<Api>, config: &HttpConfig) -> Http {
         let mut router = Router::new();
-        let root = format!("/{}", path.trim_matches('/'));
+        let root = format!("/{}", config.path.trim_matches('/'));
         for (end, scope) in metrics::SCOPES {
             let scope = match scope {
-                Scope::Aggregated if per_object => Scope::PerObject,
+                Scope::Aggregated if config.per_object => Scope::PerObject,
                 scope => *scope,
             };
             let api = Arc::clone(api);
@@ -140,18 +139,6 @@ impl Http {
             rules: Arc::default(),
             clients: api.clients.clone(),
         }
-    }
-
-    /// Lets the pages of other origins use the API.
-    pub fn with_cors(mut self, cors: &CorsSettings) -> Http {
-        self.cors = Arc::new(cors.clone());
-        self
-    }
-
-    /// Applies `management.disable_stats` and `management.enable_queue_totals`.
-    pub fn with_statistics(mut self, statistics: ApiStatistics) -> Http {
-        self.statistics = statistics;
-        self
     }
 
     /// Serves a connection until it is over. When the node stops, the connection closes after the
@@ -411,7 +398,7 @@ async fn answer(
             return answer.await.unwrap_or_else(Failure::into_response);
         }
     };
-    let limit = api.settings.restrictions().management.connections_max;
+    let limit = api.settings.restrictions().api.connections_max;
     let limit = limit.map_or(CONNECTIONS_MAX, |configured| {
         configured.min(CONNECTIONS_MAX)
     });

@@ -14,4 +14,4 @@ mod task;
 mod websocket;
 
 pub use in_process::dial;
-pub use protocols::{accept, accept_service, serve_stream};
+pub use protocols::{accept, serve_stream};

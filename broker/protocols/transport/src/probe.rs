@@ -21,7 +21,7 @@ pub(crate) trait OverTcp {
     fn socket(&self) -> &TcpStream;
 }
 
-impl OverTcp for Stream<TcpStream> {
+impl OverTcp for Stream {
     fn socket(&self) -> &TcpStream {
         match self {
             Stream::Tcp(socket) => socket,

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{Protocol, Service};
-use leveret_host::net::TcpStream;
+use leveret_config::Protocol;
 use leveret_net::{Accepted, Listeners, Serving};
 use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection};
@@ -26,23 +25,23 @@ fn is_amqp_10(header: &[u8]) -> bool {
     matches!(header, [b'A', b'M', b'Q', b'P', _, 1, 0, 0])
 }
 
-/// The state machine for a client of `service`. `header` is that of AMQP.
+/// The state machine for a client of `protocol`. `header` is that of AMQP.
 fn connect(
     node: &Arc<Node>,
     peer: Peer,
-    service: Service,
+    protocol: Protocol,
     header: &[u8],
     http_login: Option<(String, Vec<u8>)>,
 ) -> Box<dyn ProtocolConnection> {
-    let (sessions, protocol) = (node.sessions(), service.protocol());
-    let (mut connection, web_name): (Box<dyn ProtocolConnection>, _) = match service.carried() {
-        Service::Mqtt => return Box::new(leveret_mqtt::Connection::new(sessions, peer, protocol)),
-        Service::Stomp => {
+    let sessions = node.sessions();
+    let (mut connection, web_name): (Box<dyn ProtocolConnection>, _) = match protocol.carried() {
+        Protocol::Mqtt => return Box::new(leveret_mqtt::Connection::new(sessions, peer, protocol)),
+        Protocol::Stomp => {
             return Box::new(leveret_stomp::Connection::new(
                 sessions, peer, protocol, http_login,
             ));
         }
-        Service::Stream => {
+        Protocol::Stream => {
             return Box::new(leveret_stream::Connection::new(sessions, peer));
         }
         _ if is_amqp_10(header) => (
@@ -57,7 +56,7 @@ fn connect(
             "Web AMQP 0-9-1",
         ),
     };
-    if service.is_web() {
+    if protocol.is_web() {
         connection.client_mut().set_protocol(web_name);
     }
     connection
@@ -65,16 +64,11 @@ fn connect(
 
 /// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
 pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
-    accept_service(listeners, node, protocol.into())
-}
-
-/// Like [`accept`], for every kind of listener.
-pub fn accept_service(listeners: Listeners, node: Arc<Node>, protocol: Service) -> Serving {
     listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
 }
 
 /// Serves an accepted connection until it closes.
-async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service) {
+async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
     let mut peer = Peer {
         peer: accepted.peer,
@@ -87,9 +81,9 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service
     };
     let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
-    let mut start = Start::now(&node, protocol.protocol());
+    let mut start = Start::now(&node, protocol);
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
-    if protocol == Service::Amqp {
+    if protocol == Protocol::Amqp {
         let opening = async {
             let net = &node.configuration().net;
             let header = read_header(&mut stream).await?;
@@ -116,7 +110,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service
         }
     }
     let mqtt = &node.sessions().protocols().mqtt;
-    let has_id = protocol.carried() == Service::Mqtt && mqtt.client_id_from_certificate;
+    let has_id = protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate;
     let client_id = has_id.then(|| stream.certificate_name(mqtt.client_id_name));
     let (mut stream, http_login): (Box<dyn ByteStream>, _) = if protocol.is_web() {
         // Boxed, so that the task of an open connection does not keep this memory.
@@ -137,7 +131,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Service
     } else {
         (Box::new(stream), None)
     };
-    if protocol == Service::WebAmqp {
+    if protocol == Protocol::WebAmqp {
         let left = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
         let Ok(Some(header)) = tokio::time::timeout(left, read_header(&mut stream)).await else {
             return;

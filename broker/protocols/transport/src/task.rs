@@ -119,8 +119,8 @@ pub(super) struct Start {
 
 impl Start {
     pub fn now(node: &Node, protocol: Protocol) -> Start {
-        let service = node.sessions().protocols().service(protocol.carried());
-        let timeout = service
+        let settings = node.sessions().protocols().of(protocol.carried());
+        let timeout = settings
             .login_timeout_ms
             .or(node.configuration().net.handshake_timeout_ms);
         Start {

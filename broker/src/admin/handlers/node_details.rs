@@ -42,8 +42,8 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
         .map(|mechanism| mechanism.name());
     let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
     details.mechanisms = mechanisms.map(str::to_owned).collect();
-    details.tags = config.node_tags.to_pairs().into_iter().collect();
-    details.cluster_tags = config.cluster_tags.to_pairs().into_iter().collect();
+    details.tags = config.node.tags.to_pairs().into_iter().collect();
+    details.cluster_tags = config.cluster.tags.to_pairs().into_iter().collect();
     details.path_prefix.clone_from(&config.management.path);
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let peers = view.nodes().into_iter();

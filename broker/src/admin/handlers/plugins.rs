@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_config::Service;
+use leveret_config::Protocol;
 use leveret_ctl::plugin_listing::{self, Enabled};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
@@ -140,7 +140,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
             protocol == plain || protocol.strip_prefix("https") == plain.strip_prefix("http")
         })
     };
-    if let Some(protocol) = Service::of_plugin(name) {
+    if let Some(protocol) = Protocol::of_plugin(name) {
         return optional::addresses(node)
             .iter()
             .any(|listener| protocol == listener.0 || protocol == listener.0.carried());
@@ -230,7 +230,7 @@ fn check_listening(node: &Node, request: &Request) -> Result<()> {
     let mut protocols = request
         .args
         .iter()
-        .filter(|name| Service::of_plugin(name).is_some());
+        .filter(|name| Protocol::of_plugin(name).is_some());
     match protocols.find(|name| !plugin_is_enabled(node, name)) {
         Some(name) if node.serving_state().is_listening() => {
             let text = format!("{name} is enabled, but has no listener. See the node's log");
@@ -268,7 +268,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     let explicit = explicit(node)?;
     // As in RabbitMQ, a protocol takes its WebSocket plugin with it.
-    let is_named = |protocol: Service| {
+    let is_named = |protocol: Protocol| {
         request
             .args
             .iter()
@@ -280,7 +280,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .listener_with(protocol, &configured)
             .is_some()
     };
-    if let Some(kept) = Service::OPTIONAL
+    if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
         .find(|protocol| is_named(*protocol) && is_configured(*protocol))
     {

@@ -68,11 +68,11 @@ pub fn list(node: &Node, request: &Request) -> Result {
         "description" => json!(vhost.description()),
         "tags" => json!(vhost.tags()),
         "default_queue_type" => {
-            let (version, behaviour) = (node.base().rabbitmq_version(), node.base().behaviour());
+            let version = node.base().rabbitmq_version();
             json!(leveret_management::shown_queue_type(
                 vhost,
                 version,
-                behaviour.defaults_to_quorum
+                node.configuration().queues.defaults_to_quorum
             ))
         }
         "protected_from_deletion" => json!(vhost.protected_from_deletion()),

@@ -70,8 +70,7 @@ impl BrokerBuilder {
         let own = parse(&self.settings)?;
         let cluster = &own.cluster;
         if !cluster.nodes.is_empty()
-            || cluster.discovery != PeerDiscovery::ClassicConfig
-            || own.discovers_peers()
+            || own.discovery.backend != PeerDiscovery::ClassicConfig
             || cluster.cookie_file.is_some()
         {
             return Err(NO_CLUSTER.to_owned());
@@ -84,7 +83,7 @@ impl BrokerBuilder {
         settings.extend_from_slice(&self.settings);
         let mut config = parse(&settings)?;
         // Busy polling has one wakeup for the whole process, so it can serve only one runtime.
-        config.busy_polls = false;
+        config.node.busy_polls = false;
         Ok(config)
     }
 }

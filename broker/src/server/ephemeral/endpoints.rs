@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use leveret_config::{Config, Service};
+use leveret_config::{Config, Protocol};
 use leveret_node::Node;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
@@ -25,13 +25,13 @@ pub(crate) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(S
     let protocols = &config.protocols;
     let mut settings = Vec::new();
     for (protocol, list) in [
-        (Service::Amqp, "listeners.tcp"),
-        (Service::Mqtt, "mqtt.listeners.tcp"),
-        (Service::Stomp, "stomp.listeners.tcp"),
-        (Service::Stream, "stream.listeners.tcp"),
+        (Protocol::Amqp, "listeners.tcp"),
+        (Protocol::Mqtt, "mqtt.listeners.tcp"),
+        (Protocol::Stomp, "stomp.listeners.tcp"),
+        (Protocol::Stream, "stream.listeners.tcp"),
     ] {
-        let is_disabled = config.explicit.plugins.contains_key(&protocol)
-            && !protocol.settings(protocols).is_enabled;
+        let is_disabled =
+            config.explicit.plugins.contains_key(&protocol) && !protocols.of(protocol).is_enabled;
         if !has(list) && !is_disabled {
             let address = format!("127.0.0.1:{}", port(protocol.listener(false)));
             settings.push((format!("{list}.ephemeral"), address));
@@ -48,9 +48,13 @@ pub(crate) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(S
             "prometheus",
             config.prometheus.port.is_some(),
         ),
-        ("http/web-amqp", "web_amqp", is_enabled(Service::WebAmqp)),
-        ("http/web-mqtt", "web_mqtt", is_enabled(Service::WebMqtt)),
-        ("http/web-stomp", "web_stomp", is_enabled(Service::WebStomp)),
+        ("http/web-amqp", "web_amqp", is_enabled(Protocol::WebAmqp)),
+        ("http/web-mqtt", "web_mqtt", is_enabled(Protocol::WebMqtt)),
+        (
+            "http/web-stomp",
+            "web_stomp",
+            is_enabled(Protocol::WebStomp),
+        ),
     ] {
         let port_keys = ["tcp.port", "tcp.listener", "listener.port", "port"];
         if listens && !port_keys.iter().any(|key| has(&format!("{family}.{key}"))) {
@@ -64,7 +68,7 @@ pub(crate) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(S
 pub(crate) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
     let addresses = node.admin().addresses();
     let amqp = addresses.listeners().into_iter();
-    let amqp = amqp.map(|(address, tls)| (address, Service::Amqp.listener(tls).to_owned()));
+    let amqp = amqp.map(|(address, tls)| (address, Protocol::Amqp.listener(tls).to_owned()));
     let others = optional::addresses(node).into_iter();
     let others = others.map(|(protocol, at)| (at.address, protocol.listener(at.tls).to_owned()));
     let mut listeners = BTreeMap::new();
@@ -96,7 +100,7 @@ pub(crate) fn urls(
         prefix => format!("{prefix}/"),
     };
     let metrics = &config.prometheus.path;
-    let web = |protocol: Service| &protocol.settings(protocols).path;
+    let web = |protocol: Protocol| &protocols.of(protocol).path;
 
     let mut urls = BTreeMap::new();
     for (name, address) in listeners {
@@ -109,9 +113,9 @@ pub(crate) fn urls(
             "stream" => ("stream", "rabbitmq-stream", login.as_str(), Some(&vhost)),
             "http" => ("http", "http", "", Some(&page)),
             "http/prometheus" => ("metrics", "http", "", Some(metrics)),
-            "http/web-amqp" => ("web_amqp", "ws", "", Some(web(Service::WebAmqp))),
-            "http/web-mqtt" => ("web_mqtt", "ws", "", Some(web(Service::WebMqtt))),
-            "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Service::WebStomp))),
+            "http/web-amqp" => ("web_amqp", "ws", "", Some(web(Protocol::WebAmqp))),
+            "http/web-mqtt" => ("web_mqtt", "ws", "", Some(web(Protocol::WebMqtt))),
+            "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Protocol::WebStomp))),
             _ => continue,
         };
         let (key, scheme) = match plain == *name {

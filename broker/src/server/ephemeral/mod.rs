@@ -83,10 +83,8 @@ impl Ephemeral {
 
     /// The settings to apply on top of `configured`, which the user's own settings give.
     pub(crate) fn settings(&self, configured: &Config) -> Result<Vec<(String, String)>, String> {
-        let cluster = &configured.cluster;
-        if !cluster.nodes.is_empty()
-            || cluster.discovery != PeerDiscovery::ClassicConfig
-            || configured.discovers_peers()
+        if !configured.cluster.nodes.is_empty()
+            || configured.discovery.backend != PeerDiscovery::ClassicConfig
         {
             return Err(
                 "--ephemeral runs a standalone node, but `cluster_formation.*` lists or discovers \

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leveret_config::{TlsConfig, TlsLimits, TlsVersion};
+use leveret_config::{TlsConfig, TlsLimits};
 use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ServerConfig, SignatureAlgorithm, SupportedProtocolVersion};
+use rustls::{ServerConfig, SignatureAlgorithm};
 
 /// The TLS configuration cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -47,29 +47,29 @@ impl Loaded for Acceptor {
 }
 
 /// The files that a listener reads.
-pub(super) fn files(config: &TlsConfig, limits: &TlsLimits) -> Result<Files, TlsError> {
+pub(super) fn files(config: &TlsConfig) -> Result<Files, TlsError> {
     let required = |path: &Option<PathBuf>, key| path.clone().ok_or(TlsError::Missing(key));
     let mut files = Files::default();
     files.certificate = Some(required(&config.cert_file, "ssl_options.certfile")?);
     files.key.clone_from(&config.key_file);
-    files.password.clone_from(&limits.files.password);
+    files.password.clone_from(&config.files.password);
     if config.verify_peer {
         files.ca = Some(required(&config.ca_file, "ssl_options.cacertfile")?);
-        files.crl_check = CrlCheck::from_setting(limits.files.crl_check.as_deref());
-        files.crl_sources.clone_from(&limits.files.crl_sources);
+        files.crl_check = CrlCheck::from_setting(config.files.crl_check.as_deref());
+        files.crl_sources.clone_from(&config.files.crl_sources);
     }
     files.complete_chain_from(config.ca_file.as_deref());
     Ok(files)
 }
 
 /// Reads the files and makes the configuration of new connections.
-pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<Acceptor, TlsError> {
-    let credentials = files(config, limits)?.load()?;
+pub(super) fn load(config: &TlsConfig) -> Result<Acceptor, TlsError> {
+    let credentials = files(config)?.load()?;
     let identity = credentials.identity();
     let identity = identity.ok_or(TlsError::Missing("ssl_options.certfile"))?;
-    let provider = provider(limits, identity.key.algorithm())?;
+    let provider = provider(&config.limits, identity.key.algorithm())?;
     // A version without a cipher suite would be negotiated and then fail.
-    let mut versions = versions(&config.versions);
+    let mut versions = vec![&rustls::version::TLS13, &rustls::version::TLS12];
     versions.retain(|version| {
         provider
             .cipher_suites
@@ -78,7 +78,7 @@ pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<Acceptor, T
     });
     let mut verifier = credentials.verifier();
     verifier.requires_certificate = config.require_peer_cert;
-    if let Some(depth) = limits.depth {
+    if let Some(depth) = config.limits.depth {
         verifier.depth = usize::try_from(depth).unwrap_or(usize::MAX);
     }
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
@@ -105,16 +105,4 @@ fn provider(limits: &TlsLimits, key: SignatureAlgorithm) -> Result<CryptoProvide
         ))),
         _ => Ok(provider),
     }
-}
-
-fn versions(asked: &[TlsVersion]) -> Vec<&'static SupportedProtocolVersion> {
-    let offered = |version| asked.is_empty() || asked.contains(&version);
-    let all = [
-        (TlsVersion::V1_3, &rustls::version::TLS13),
-        (TlsVersion::V1_2, &rustls::version::TLS12),
-    ];
-    all.into_iter()
-        .filter(|(version, _)| offered(*version))
-        .map(|(_, known)| known)
-        .collect()
 }

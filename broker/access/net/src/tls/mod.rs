@@ -7,7 +7,7 @@ mod peer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{TlsConfig, TlsLimits};
+use leveret_config::TlsConfig;
 use leveret_tls::Watched;
 use rustls::ServerConfig;
 
@@ -40,21 +40,13 @@ impl TlsState {
     /// Reads the files. Blocks.
     ///
     /// # Errors
-    /// [`TlsError`], with the file at fault.
+    /// A file is unusable, or the limits leave no cipher suite for the certificate.
     pub fn load(config: &TlsConfig) -> Result<Self, TlsError> {
-        Self::load_with(config, &TlsLimits::default())
-    }
-
-    /// Like [`TlsState::load`], with limits on the versions, the cipher suites and client chains.
-    ///
-    /// # Errors
-    /// Also fails if the limits leave no cipher suite for the certificate.
-    pub fn load_with(config: &TlsConfig, limits: &TlsLimits) -> Result<Self, TlsError> {
-        let paths = files(config, limits)?.paths();
-        let (own, limits) = (config.clone(), limits.clone());
+        let paths = files(config)?.paths();
+        let own = config.clone();
         Ok(Self {
             config: config.clone(),
-            acceptor: Watched::load("TLS certificates", paths, move || load(&own, &limits))?,
+            acceptor: Watched::load("TLS certificates", paths, move || load(&own))?,
         })
     }
 

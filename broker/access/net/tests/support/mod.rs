@@ -144,10 +144,10 @@ pub struct Server {
 
 impl Server {
     pub async fn start(config: &Config) -> Self {
-        let listeners = Listeners::bind(config).await.unwrap();
+        let listeners = Listeners::bind(&config.amqp_listener()).await.unwrap();
         let address = listeners.local_addrs()[0].address;
         let (sender, accepted) = mpsc::unbounded_channel();
-        let serving = listeners.serve(move |accepted| {
+        let serving = listeners.accept(move |accepted| {
             let sender = sender.clone();
             async move {
                 // The test may have ended.

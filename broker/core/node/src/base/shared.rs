@@ -92,11 +92,6 @@ impl Base {
         self.inter_node_addresses.lock().clone()
     }
 
-    /// The configured behaviour of new queues and published messages.
-    pub fn behaviour(&self) -> &leveret_config::Behaviour {
-        &self.config.behaviour
-    }
-
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
         self.config.compatibility().quorum_rules != QuorumRules::RabbitMq3

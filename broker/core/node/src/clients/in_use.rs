@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
 
-use leveret_config::Service;
+use leveret_config::Protocol;
 use leveret_topology::{Name, OwnerId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ pub(crate) struct Tally {
     /// The channels in each virtual host.
     pub vhost_channels: Counts,
     /// The connections that have a socket, by virtual host, for each kind of listener.
-    pub sockets: BTreeMap<Service, Counts>,
+    pub sockets: BTreeMap<Protocol, Counts>,
     /// The channels of all users.
     pub all_channels: u64,
     /// The peer ports that a new in-process connection must not take, each with its connection.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, Name, NewQueue, Pattern, Refusal, SetPolicy, setting};
+use leveret_topology::{
+    Command, Name, NewQueue, Pattern, QuorumRules, Refusal, SetPolicy, setting,
+};
 
 use crate::MetadataLog;
 
@@ -99,17 +101,18 @@ impl MetadataLog {
             )));
         }
         if let Command::DeclareQueue(declare) = command
-            && let Some(count) = declare.initial_replicas(self.base.config.quorum_replicas)
+            && let Some(count) =
+                declare.initial_replicas(self.base.config.cluster.placement.quorum_replicas)
             && ClusterFeature::InitialClusterSize.is_on(&*self.base.topology())
         {
             let mut declare = self.with_defaults(declare.clone());
             declare.choices.initial_replicas = Some(count);
             return Cow::Owned(Command::DeclareQueue(declare));
         }
-        let behaviour = &self.base.config.behaviour;
+        let config = &self.base.config;
         if let Command::DeclareQueue(declare) = command
-            && (behaviour.rabbitmq_4
-                || behaviour.defaults_to_quorum
+            && (config.compatibility().quorum_rules != QuorumRules::RabbitMq3
+                || config.queues.defaults_to_quorum
                 || declare.restores_rabbitmq_43())
         {
             return Cow::Owned(Command::DeclareQueue(self.with_defaults(declare.clone())));
@@ -145,7 +148,7 @@ impl MetadataLog {
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
         let has_type =
             of_vhost.is_some() || declare.arguments.contains(setting::QUEUE_TYPE.argument);
-        if self.base.config.behaviour.defaults_to_quorum && fits && !has_type {
+        if self.base.config.queues.defaults_to_quorum && fits && !has_type {
             declare
                 .arguments
                 .insert(setting::QUEUE_TYPE.argument, "quorum");

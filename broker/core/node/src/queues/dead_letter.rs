@@ -73,7 +73,7 @@ pub(crate) struct DeadLetters {
 
 impl DeadLetters {
     pub(super) fn new(base: &Arc<Base>) -> DeadLetters {
-        let limits = base.config.dead_letters;
+        let limits = base.config.queues.dead_letters;
         DeadLetters {
             base: Arc::clone(base),
             cycles: Cycles::default(),

@@ -15,7 +15,7 @@ impl ClientSession {
         topology: &Topology,
         declare: &DeclareQueue,
     ) -> Option<DeclareQueue> {
-        if !self.base.config.behaviour.redeclare_ignores_durability {
+        if !self.base.config.queues.redeclare_ignores_durability {
             return None;
         }
         let durable = topology.queue(&declare.vhost, &declare.name)?.durable;
@@ -31,7 +31,7 @@ impl ClientSession {
         topology: &Topology,
         declare: &DeclareExchange,
     ) -> Option<DeclareExchange> {
-        if !self.base.config.behaviour.redeclare_ignores_durability {
+        if !self.base.config.queues.redeclare_ignores_durability {
             return None;
         }
         let durable = topology.exchange(&declare.vhost, &declare.name)?.durable;
@@ -48,7 +48,7 @@ impl ClientSession {
             fault.cause() == Some(FaultCause::Refused(RefusalCause::OtherDurability))
         };
         let config = &self.base.config;
-        (config.behaviour.redeclare_ignores_durability || config.relaxes_quorum_redeclares)
+        (config.queues.redeclare_ignores_durability || config.queues.relaxes_quorum_redeclares)
             && self.has_proposed()
             && result.as_ref().is_err_and(is_refusal)
     }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_config::Service;
+use leveret_config::Protocol;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
@@ -54,7 +54,7 @@ impl Sessions {
     /// Looks after the stored sessions. Never returns.
     pub async fn keep_stored(self: Arc<Self>) {
         let is_served = |protocol| self.base.config.listener(protocol).is_some();
-        if is_served(Service::Mqtt) || is_served(Service::WebMqtt) {
+        if is_served(Protocol::Mqtt) || is_served(Protocol::WebMqtt) {
             tokio::join!(self.pauses.watch(&self.base), self.run_keeper());
         } else {
             self.run_keeper().await;

@@ -9,7 +9,7 @@ use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
-use crate::clients::connections::{Fact, Traffic, service_of};
+use crate::clients::connections::{Fact, Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -178,7 +178,7 @@ impl ClientSession {
             .ok_or("the connection has already logged in")?;
         let login = self
             .protocols()
-            .anonymous_login(service_of(opening.protocol).protocol());
+            .anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
         let is_confined = self
             .base

@@ -31,7 +31,7 @@ impl ClientSession {
 
     /// Whether the node adds a timestamp to the properties of each published message.
     pub fn adds_timestamps(&self) -> bool {
-        self.base.config.behaviour.timestamp.is_some()
+        self.base.config.interceptors.timestamp.is_some()
     }
 
     /// The name of this node.

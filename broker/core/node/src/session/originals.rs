@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 
 use leveret_amqp10_codec::{converted_headers, mark_converted};
 use leveret_bytes::ClusterFeature;
-use leveret_config::Service;
+use leveret_config::Protocol;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
 
 use super::{ClientSession, amended_properties};
 use crate::Base;
-use crate::clients::connections::service_of;
+use crate::clients::connections::listener_of;
 
 /// The header that counts the headers which a delivery lacks.
 const OMITTED: &str = "x-leveret-omitted-headers";
@@ -35,7 +35,7 @@ impl ClientSession {
 /// The properties with the mark by which [`fit_properties`] knows an MQTT or STOMP message.
 #[cold]
 pub(super) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
-    let is_amqp = service_of(client.info.as_ref()?.protocol()).carried() == Service::Amqp;
+    let is_amqp = listener_of(client.info.as_ref()?.protocol()).carried() == Protocol::Amqp;
     (!is_amqp && client.base.stores_all_originals()).then(|| {
         let mut stored = properties.to_vec();
         mark_converted(&mut stored);

@@ -24,7 +24,7 @@ impl ClientSession {
         topology: &Topology,
         declare: &DeclareQueue,
     ) -> Option<DeclareQueue> {
-        if !self.base.config.relaxes_quorum_redeclares {
+        if !self.base.config.queues.relaxes_quorum_redeclares {
             return None;
         }
         let queue = topology.queue(&declare.vhost, &declare.name)?;

@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 
 use super::{ClientSession, Fault, Held};
 use crate::ConnectionInfo;
-use crate::clients::connections::service_of;
+use crate::clients::connections::listener_of;
 use crate::clients::in_use::Tally;
 
 /// The memory that the connections of one virtual host hold on this node.
@@ -105,7 +105,7 @@ impl ClientSession {
         let Some(opening) = self.opening.as_ref().filter(|it| !it.peer.within) else {
             return Ok(());
         };
-        let (listener, vhost) = (service_of(info.protocol()), &info.vhost);
+        let (listener, vhost) = (listener_of(info.protocol()), &info.vhost);
         let each = tally.sockets.values().map(|it| it.all_and(vhost));
         let all = each.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         let of_listener = tally.sockets.get(&listener).map(|it| it.all_and(vhost));
@@ -120,7 +120,7 @@ impl ClientSession {
             ),
             (
                 "connections of this protocol",
-                listener.settings(self.protocols()).connections_max,
+                self.protocols().of(listener).connections_max,
                 of_listener.unwrap_or_default(),
             ),
             (

@@ -104,7 +104,7 @@ pub(super) fn open(
         config.resources.memory_budget(memory_bytes),
         Box::new(move |reason| on_failure.request(reason)),
     );
-    let limits = config.dead_letters;
+    let limits = config.queues.dead_letters;
     let bodies = Arc::new(bodies.with_dead_letter_limits(leveret_queue::UnderWay::new(
         limits.queue_messages as usize,
         limits.queue_bytes,

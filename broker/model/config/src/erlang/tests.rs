@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::translate::{elements, pair};
-use crate::configuration::Config;
+use crate::Config;
 use crate::files::Settings;
 use crate::keys::{Effect, KeySpec, all, find};
 use crate::kind::Kind;
@@ -162,7 +162,7 @@ fn invalid_parameter_has_the_fallback_of_its_key() {
     let terms = "[{syslog, [{dest_port, 0}]}, {rabbit, [{log, [{file, [{count, many}]}]}]}].";
     let earlier = ["log.syslog = true", "log.file.rotation.size = 7000"];
     let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
-    assert!(!loaded.logging.syslog.is_on && loaded.logging.rotations.is_empty());
+    assert!(!loaded.log.syslog.is_on && loaded.log.rotations.is_empty());
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn parameter_of_web_amqp_narrows_a_listener_and_opens_none() {
     let terms = r#"[{rabbitmq_web_amqp, [{tcp_config, [{ip, "127.0.0.2"}, {port, 7001}]}]}]."#;
     let addresses = |earlier: &str| {
         let loaded = load(&[earlier], |all| all.add_terms(terms, "file")).unwrap();
-        let listener = loaded.listener(crate::service::Service::WebAmqp)?;
+        let listener = loaded.listener(crate::Protocol::WebAmqp)?;
         Some(listener.net.tcp_listeners[0].to_string())
     };
     let (on, everywhere) = (

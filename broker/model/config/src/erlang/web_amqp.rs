@@ -1,12 +1,12 @@
 //! The addresses in the parameters of `rabbitmq_web_amqp`. Release 0.5.0 ignored them, and an
 //! upgrade must open no port that was closed.
 
+use crate::Protocol;
 use crate::files::Settings;
 use crate::ignored::Consequence;
 use crate::kind;
 use crate::protocols::Protocols;
 use crate::reader::Key;
-use crate::service::Service;
 
 /// The keys of the interfaces without and with TLS.
 const INTERFACE_KEYS: [&str; 2] = ["web_amqp.tcp.ip", "web_amqp.ssl.ip"];
@@ -22,7 +22,7 @@ impl Settings {
     /// other withheld addresses. `protocols` gets the interfaces in any case, because the plugin
     /// can be enabled later.
     pub(crate) fn add_narrowing_addresses(&mut self, protocols: &mut Protocols) {
-        let endpoints = &mut protocols.service_mut(Service::WebAmqp).endpoints;
+        let endpoints = &mut protocols.of_mut(Protocol::WebAmqp).endpoints;
         for (endpoint, name) in endpoints.iter_mut().zip(INTERFACE_KEYS) {
             let key = Key::dotted(name);
             let last = self.withheld_addresses.iter().rfind(|set| set.key == key);

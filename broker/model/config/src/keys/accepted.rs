@@ -29,8 +29,8 @@ macro_rules! ignored {
 }
 
 const UNREAD: Kind = Kind::Text(|_, _| ());
-const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster_tags.entry(&c.name) = text);
-const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node_tags.entry(&c.name) = text);
+const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster.tags.entry(&c.name) = text);
+const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node.tags.entry(&c.name) = text);
 
 pub(super) const KEYS: &[KeySpec] = ignored! {
     #[tuning] "Connections are accepted by one task per listener." => {

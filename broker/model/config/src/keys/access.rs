@@ -1,7 +1,7 @@
 //! Users, the first start, and authentication.
 
 use super::KeySpec;
-use crate::config::Mechanism;
+use crate::Mechanism;
 use crate::draft::Draft;
 use crate::kind::Kind;
 

@@ -2,27 +2,42 @@
 
 use super::KeySpec;
 use super::net::{CIPHERS, DEPTH_MAX};
-use crate::config::{PartitionHandling, PeerDiscovery, TlsVersion};
-use crate::discovery::RegistryKind;
+use crate::cluster::VERSIONS;
 use crate::draft::Draft;
-use crate::inter_node_tls::VERSIONS;
 use crate::kind::Kind;
+use crate::{PartitionHandling, PeerDiscovery, TlsVersion};
 
 pub(super) const NOT_FOR_DISCOVERY: &str = "Leveret's peer discovery does not use this.";
 const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
+const BACKENDS: &[&str] = &[
+    "classic_config",
+    "rabbit_peer_discovery_classic_config",
+    "dns",
+    "rabbit_peer_discovery_dns",
+    "k8s",
+    "kubernetes",
+    "rabbit_peer_discovery_k8s",
+    "etcd",
+    "rabbit_peer_discovery_etcd",
+    "consul",
+    "rabbit_peer_discovery_consul",
+];
 
 fn allow_between_nodes(draft: &mut Draft, version: Option<TlsVersion>) {
-    draft.inter_node_tls.limits.allow_version(VERSIONS, version);
+    draft.cluster.tls.limits.allow_version(VERSIONS, version);
 }
 
-fn use_etcd(draft: &mut Draft) {
-    draft.discovery.registry = Some(RegistryKind::Etcd);
-}
-
-fn use_consul(draft: &mut Draft) {
-    draft.discovery.registry = Some(RegistryKind::Consul);
+/// Selects the backend with this short name or module name.
+fn use_backend(draft: &mut Draft, name: &str) {
+    draft.discovery.backend = match name.trim_start_matches("rabbit_peer_discovery_") {
+        "dns" => PeerDiscovery::Dns,
+        "k8s" | "kubernetes" => PeerDiscovery::Kubernetes,
+        "etcd" => PeerDiscovery::Etcd,
+        "consul" => PeerDiscovery::Consul,
+        _ => PeerDiscovery::ClassicConfig,
+    };
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
@@ -41,7 +56,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster.second_cookie",
         "",
-        Kind::Text(|c, cookie| c.second_cookie = Some(cookie)),
+        Kind::Text(|c, cookie| c.cluster.second_cookie = Some(cookie)),
         "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/clustering.md#rotate-the-cookie).",
     ),
     KeySpec::used(
@@ -63,10 +78,10 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: PEM file of this node's private key; `certfile` when not given.",
     ),
     super::net::password("cluster.ssl_options.password", |c, text| {
-        c.inter_node_files.password = Some(text)
+        c.cluster.tls.files.password = Some(text)
     }),
     super::net::crl_check("cluster.ssl_options.crl_check", |c, mode| {
-        c.inter_node_files.crl_check = Some(mode.into())
+        c.cluster.tls.files.crl_check = Some(mode.into())
     }),
     KeySpec::used(
         "cluster.ssl_options.versions.$version",
@@ -87,7 +102,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.ciphers.$cipher",
         "",
         Kind::Text(|c, names| {
-            let limits = &mut c.inter_node_tls.limits;
+            let limits = &mut c.cluster.tls.limits;
             limits.allow_ciphers("cluster.ssl_options.ciphers", &names);
         }),
         CIPHERS,
@@ -96,20 +111,20 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.depth",
         "",
         Kind::Int(0, DEPTH_MAX, "certificates", |c, n| {
-            c.inter_node_tls.limits.depth = Some(n)
+            c.cluster.tls.limits.depth = Some(n)
         }),
         "Leveret's own: the most intermediate certificates in another node's chain.",
     ),
     KeySpec::used(
         "cluster.ssl_options.check_hostname",
         "true",
-        Kind::Flag(|c, on| c.inter_node_tls.checks_hostname = on),
+        Kind::Flag(|c, on| c.cluster.tls.checks_hostname = on),
         "Leveret's own: a node's certificate must name the host that the others dial. Its chain is always verified.",
     ),
     KeySpec::used(
         "cluster.ssl_options.check_purpose",
         "true",
-        Kind::Flag(|c, on| c.inter_node_tls.checks_purpose = on),
+        Kind::Flag(|c, on| c.cluster.tls.checks_purpose = on),
         "Leveret's own: a connecting node's certificate must permit client authentication. With `false`, one for servers is accepted too.",
     ),
     KeySpec::used(
@@ -124,33 +139,37 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster.zone",
         "",
-        Kind::Header(|c, zone| c.placement.zone = zone),
+        Kind::Header(|c, zone| c.cluster.placement.zone = zone),
         "Leveret's own: this node's failure domain, such as a rack or an availability zone. The replicas of a queue are spread over zones. A node without one counts as a zone of its own.",
     ),
     KeySpec::used(
         "quorum_queue.initial_cluster_size",
         "",
-        Kind::Int(1, 255, "replicas", |c, n| c.quorum_replicas = Some(n as u8)),
+        Kind::Int(1, 255, "replicas", |c, n| {
+            c.cluster.placement.quorum_replicas = Some(n as u8)
+        }),
         "The replica count of a quorum queue that is declared through this node and asks for none; 2 becomes 3. It comes before `cluster.default_replicas`. Existing queues do not change.",
     ),
     KeySpec::used(
         "cluster.default_replicas",
         "",
         Kind::Int(1, 255, "replicas", |c, n| {
-            c.placement.default_replicas = Some(n as u8)
+            c.cluster.placement.default_replicas = Some(n as u8)
         }),
         "Leveret's own: the replica count of a new queue that asks for none; 2 becomes 3. Without it, such a queue is on every node. The highest value of any node counts.",
     ),
     KeySpec::used(
         "cluster.replace_after",
         "",
-        Kind::Duration(|c, ms| c.placement.replace_after_ms = Some(ms).filter(|ms| *ms > 0)),
+        Kind::Duration(|c, ms| {
+            c.cluster.placement.replace_after_ms = Some(ms).filter(|ms| *ms > 0)
+        }),
         "Leveret's own: how long a node is down before its replicas are rebuilt on other nodes. Without it, or with 0, only `forget_cluster_node` and `shrink` rebuild them. Set the same on all nodes.",
     ),
     KeySpec::used(
         "cluster.move_interval",
         "1s",
-        Kind::Duration(|c, ms| c.placement.move_interval_ms = ms),
+        Kind::Duration(|c, ms| c.cluster.placement.move_interval_ms = ms),
         "Leveret's own: the pause before each move that evens out the replicas over nodes or zones. Rebuilding a missing replica does not wait for it. Set the same on all nodes.",
     ),
     KeySpec::used(
@@ -185,8 +204,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.alarm_scope",
         "node",
         Kind::Choice(&[
-            ("node", |c| c.has_cluster_wide_alarms = false),
-            ("cluster", |c| c.has_cluster_wide_alarms = true),
+            ("node", |c| c.cluster.shares_alarms = false),
+            ("cluster", |c| c.cluster.shares_alarms = true),
         ]),
         "Leveret's own: whom a memory or disk alarm affects. With `node`, the other nodes continue without the node that has it, as long as they are a majority. With `cluster`, it blocks the publishers of all nodes, as in RabbitMQ. Set the same on all nodes.",
     ),
@@ -212,29 +231,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         super::formation::BACKEND,
         "classic_config",
-        Kind::Choice(&[
-            ("classic_config", |c| {
-                c.cluster.discovery = PeerDiscovery::ClassicConfig
-            }),
-            ("rabbit_peer_discovery_classic_config", |c| {
-                c.cluster.discovery = PeerDiscovery::ClassicConfig;
-            }),
-            ("dns", |c| c.cluster.discovery = PeerDiscovery::Dns),
-            ("rabbit_peer_discovery_dns", |c| {
-                c.cluster.discovery = PeerDiscovery::Dns
-            }),
-            ("k8s", |c| c.cluster.discovery = PeerDiscovery::Kubernetes),
-            ("kubernetes", |c| {
-                c.cluster.discovery = PeerDiscovery::Kubernetes
-            }),
-            ("rabbit_peer_discovery_k8s", |c| {
-                c.cluster.discovery = PeerDiscovery::Kubernetes
-            }),
-            ("etcd", use_etcd),
-            ("rabbit_peer_discovery_etcd", use_etcd),
-            ("consul", use_consul),
-            ("rabbit_peer_discovery_consul", use_consul),
-        ]),
+        Kind::OneOf(BACKENDS, use_backend),
         "How a node without `cluster_formation.classic_config.nodes.*` [finds its cluster](../operate/clustering.md#peer-discovery).",
     ),
     KeySpec::used(
@@ -255,13 +252,17 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster_formation.target_cluster_size_hint",
         "",
-        Kind::Int(0, u64::MAX, "nodes", |c, n| c.target_cluster_size = Some(n)),
+        Kind::Int(0, u64::MAX, "nodes", |c, n| {
+            c.discovery.target_size = Some(n)
+        }),
         "With the backend `k8s` or `dns`: the number of pods of the StatefulSet that form the cluster. The health check `reached-target-cluster-size` also waits for this many members.",
     ),
     KeySpec::used(
         "cluster_formation.k8s.ordinal_start",
         "",
-        Kind::Int(0, u64::MAX, "an ordinal", |c, n| c.first_pod_ordinal = n),
+        Kind::Int(0, u64::MAX, "an ordinal", |c, n| {
+            c.discovery.first_pod_ordinal = n
+        }),
         "The ordinal of the StatefulSet's first pod; 0 when not given.",
     ),
     KeySpec::used(
@@ -272,7 +273,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     KeySpec::accepted(
         "cluster_formation.dns.hostname",
-        Kind::Text(|c, name| c.cluster.dns_hostname = Some(name)),
+        Kind::Text(|_, _| ()),
         NOT_FOR_DISCOVERY,
     ),
     KeySpec::used(
@@ -294,34 +295,34 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "management.ssl.certfile",
         "",
-        Kind::Existing(|c, path| c.management.cert_file = Some(path)),
+        Kind::Existing(|c, path| c.management.tls.cert_file = Some(path)),
         SOME_CERTIFICATE,
     ),
     KeySpec::used(
         "management.ssl.keyfile",
         "",
-        Kind::Existing(|c, path| c.management.key_file = Some(path)),
+        Kind::Existing(|c, path| c.management.tls.key_file = Some(path)),
         "PEM file of its key.",
     ),
     KeySpec::used(
         "management.ssl.cacertfile",
         "",
-        Kind::Existing(|c, path| c.management.ca_file = Some(path)),
+        Kind::Existing(|c, path| c.management.tls.ca_file = Some(path)),
         "PEM file of the authorities that client certificates are checked against. It also completes the server's chain.",
     ),
     KeySpec::used(
         "management.ssl.verify",
         "verify_none",
         Kind::Choice(&[
-            ("verify_none", |c| c.management.verify_peer = false),
-            ("verify_peer", |c| c.management.verify_peer = true),
+            ("verify_none", |c| c.management.tls.verify_peer = false),
+            ("verify_peer", |c| c.management.tls.verify_peer = true),
         ]),
         "Whether clients are asked for a certificate, which is then checked.",
     ),
     KeySpec::used(
         "management.ssl.fail_if_no_peer_cert",
         "false",
-        Kind::Flag(|c, on| c.management.require_peer_cert = on),
+        Kind::Flag(|c, on| c.management.tls.require_peer_cert = on),
         "Whether clients without a certificate are refused. Needs `verify_peer`.",
     ),
     KeySpec::used(
@@ -404,34 +405,34 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "prometheus.ssl.certfile",
         "",
-        Kind::Existing(|c, path| c.prometheus.cert_file = Some(path)),
+        Kind::Existing(|c, path| c.prometheus.tls.cert_file = Some(path)),
         SOME_CERTIFICATE,
     ),
     KeySpec::used(
         "prometheus.ssl.keyfile",
         "",
-        Kind::Existing(|c, path| c.prometheus.key_file = Some(path)),
+        Kind::Existing(|c, path| c.prometheus.tls.key_file = Some(path)),
         "PEM file of its key.",
     ),
     KeySpec::used(
         "prometheus.ssl.cacertfile",
         "",
-        Kind::Existing(|c, path| c.prometheus.ca_file = Some(path)),
+        Kind::Existing(|c, path| c.prometheus.tls.ca_file = Some(path)),
         "PEM file of the authorities that client certificates are checked against. It also completes the server's chain.",
     ),
     KeySpec::used(
         "prometheus.ssl.verify",
         "verify_none",
         Kind::Choice(&[
-            ("verify_none", |c| c.prometheus.verify_peer = false),
-            ("verify_peer", |c| c.prometheus.verify_peer = true),
+            ("verify_none", |c| c.prometheus.tls.verify_peer = false),
+            ("verify_peer", |c| c.prometheus.tls.verify_peer = true),
         ]),
         "Whether clients are asked for a certificate, which is then checked.",
     ),
     KeySpec::used(
         "prometheus.ssl.fail_if_no_peer_cert",
         "false",
-        Kind::Flag(|c, on| c.prometheus.require_peer_cert = on),
+        Kind::Flag(|c, on| c.prometheus.tls.require_peer_cert = on),
         "Whether clients without a certificate are refused. Needs `verify_peer`.",
     ),
     KeySpec::used(

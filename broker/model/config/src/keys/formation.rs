@@ -2,7 +2,7 @@
 
 use super::KeySpec;
 use super::net::{CRL_MODES, PASSWORD, REVOCATION};
-use crate::discovery::RegistryKind;
+use crate::PeerDiscovery;
 use crate::draft::Draft;
 use crate::kind::Kind;
 use crate::reader::Key;
@@ -34,7 +34,7 @@ pub(crate) fn follow_etcd_tls_options(draft: &mut Draft) {
     let given = draft.given.iter().map(|(key, _)| key);
     let mut keys = given.chain(draft.ignored.iter().map(|ignored| &ignored.key));
     let has_option = keys.any(|key| key.starts_with("cluster_formation.etcd.ssl_options."));
-    let is_backend = draft.discovery.registry == Some(RegistryKind::Etcd);
+    let is_backend = draft.discovery.backend == PeerDiscovery::Etcd;
     draft.discovery.etcd.is_https |= is_backend && has_option;
 }
 

@@ -2,10 +2,10 @@
 
 use super::KeySpec;
 use super::net::{CIPHERS, DEPTH, DEPTH_MAX, crl_check, password};
-use crate::config::{ListenHost, TlsVersion};
 use crate::draft::Draft;
 use crate::kind::Kind;
 use crate::restrictions::lower;
+use crate::{ListenHost, TlsVersion};
 
 const CONNECTIONS: &str = "Open connections, with and without TLS together. The lower of the two keys applies, and at most 256.";
 const OLD_NAME: &str = "The old name of the `management.ssl` key.";
@@ -14,7 +14,7 @@ const OLD_NAME: &str = "The old name of the `management.ssl` key.";
 macro_rules! versions {
     ($key:literal, $service:ident) => {{
         fn allow(draft: &mut Draft, version: Option<TlsVersion>) {
-            draft.restrictions.$service.tls.allow_version($key, version);
+            draft.$service.tls.limits.allow_version($key, version);
         }
         KeySpec::used(
             concat!($key, ".$version"),
@@ -102,30 +102,32 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     flag(
         "management.disable_stats",
-        |c, on| c.api_statistics.is_disabled = on,
+        |c, on| c.management.statistics.is_disabled = on,
         "The HTTP API answers as if each query had `disable_stats=true`.",
     ),
     flag(
         "management.enable_queue_totals",
-        |c, on| c.api_statistics.has_queue_totals = on,
+        |c, on| c.management.statistics.has_queue_totals = on,
         "Queues keep their figures despite `disable_stats`.",
     ),
     KeySpec::used(
         "management.cors.allow_origins.$name",
         "",
-        Kind::Text(|c, origin| c.cors.origins.push(origin)),
+        Kind::Text(|c, origin| c.management.cors.origins.push(origin)),
         "An origin, such as `https://ops.example.com`, whose pages may use the HTTP API with the browser's credentials. `*` allows every page that sends a login of its own.",
     ),
     KeySpec::used(
         "management.cors.allow_origins",
         "",
-        Kind::Choice(&[("none", |c| c.cors.origins.clear())]),
+        Kind::Choice(&[("none", |c| c.management.cors.origins.clear())]),
         "No page of another origin may use the HTTP API.",
     ),
     KeySpec::used(
         "management.cors.max_age",
         "1800",
-        Kind::Int(0, u64::MAX, "seconds", |c, n| c.cors.max_age_s = n),
+        Kind::Int(0, u64::MAX, "seconds", |c, n| {
+            c.management.cors.max_age_s = n
+        }),
         "How long a browser may cache the answer to a preflight request.",
     ),
     header(
@@ -159,23 +161,23 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The `X-XSS-Protection` header.",
     ),
     connections("management.tcp.max_connections", |c, n| {
-        lower(&mut c.restrictions.management.connections_max, n)
+        lower(&mut c.restrictions.api.connections_max, n)
     }),
     connections("management.ssl.max_connections", |c, n| {
-        lower(&mut c.restrictions.management.connections_max, n)
+        lower(&mut c.restrictions.api.connections_max, n)
     }),
     versions!("management.ssl.versions", management),
     KeySpec::used(
         "management.ssl.ciphers.$cipher",
         "",
         Kind::Text(|c, names| {
-            let tls = &mut c.restrictions.management.tls;
-            tls.allow_ciphers("management.ssl.ciphers", &names);
+            let limits = &mut c.management.tls.limits;
+            limits.allow_ciphers("management.ssl.ciphers", &names);
         }),
         CIPHERS,
     ),
     depth("management.ssl.depth", |c, n| {
-        lower(&mut c.restrictions.management.tls.depth, Some(n))
+        lower(&mut c.management.tls.limits.depth, Some(n))
     }),
     password("management.ssl.password", |c, text| {
         c.management_files.password = Some(text)
@@ -187,7 +189,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.listener.ssl_opts.certfile",
         "",
         Kind::Path(|c, path| {
-            c.management.cert_file.get_or_insert(path);
+            c.management.tls.cert_file.get_or_insert(path);
         }),
         OLD_NAME,
     ),
@@ -195,7 +197,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.listener.ssl_opts.keyfile",
         "",
         Kind::Path(|c, path| {
-            c.management.key_file.get_or_insert(path);
+            c.management.tls.key_file.get_or_insert(path);
         }),
         OLD_NAME,
     ),
@@ -203,7 +205,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.listener.ssl_opts.cacertfile",
         "",
         Kind::Path(|c, path| {
-            c.management.ca_file.get_or_insert(path);
+            c.management.tls.ca_file.get_or_insert(path);
         }),
         OLD_NAME,
     ),
@@ -212,19 +214,19 @@ pub(super) const KEYS: &[KeySpec] = &[
         "",
         Kind::Choice(&[
             ("verify_none", |_| ()),
-            ("verify_peer", |c| c.management.verify_peer = true),
+            ("verify_peer", |c| c.management.tls.verify_peer = true),
         ]),
         OLD_NAME,
     ),
     KeySpec::used(
         "management.listener.ssl_opts.fail_if_no_peer_cert",
         "",
-        Kind::Flag(|c, on| c.management.require_peer_cert |= on),
+        Kind::Flag(|c, on| c.management.tls.require_peer_cert |= on),
         OLD_NAME,
     ),
     versions!("management.listener.ssl_opts.versions", management),
     depth("management.listener.ssl_opts.depth", |c, n| {
-        lower(&mut c.restrictions.management.tls.depth, Some(n))
+        lower(&mut c.management.tls.limits.depth, Some(n))
     }),
     password("management.listener.ssl_opts.password", |c, text| {
         c.old_management_files.password = Some(text)
@@ -250,28 +252,28 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The plain listener of metrics. It replaces `prometheus.tcp.ip` and `prometheus.tcp.port`.",
     ),
     connections("prometheus.tcp.max_connections", |c, n| {
-        lower(&mut c.restrictions.prometheus.connections_max, n)
+        lower(&mut c.restrictions.metrics_connections_max, n)
     }),
     connections("prometheus.ssl.max_connections", |c, n| {
-        lower(&mut c.restrictions.prometheus.connections_max, n)
+        lower(&mut c.restrictions.metrics_connections_max, n)
     }),
     versions!("prometheus.ssl.versions", prometheus),
     KeySpec::used(
         "prometheus.ssl.ciphers.$cipher",
         "",
         Kind::Text(|c, names| {
-            let tls = &mut c.restrictions.prometheus.tls;
-            tls.allow_ciphers("prometheus.ssl.ciphers", &names);
+            let limits = &mut c.prometheus.tls.limits;
+            limits.allow_ciphers("prometheus.ssl.ciphers", &names);
         }),
         CIPHERS,
     ),
     depth("prometheus.ssl.depth", |c, n| {
-        c.restrictions.prometheus.tls.depth = Some(n)
+        c.prometheus.tls.limits.depth = Some(n)
     }),
     password("prometheus.ssl.password", |c, text| {
-        c.prometheus_files.password = Some(text)
+        c.prometheus.tls.files.password = Some(text)
     }),
     crl_check("prometheus.ssl.crl_check", |c, mode| {
-        c.prometheus_files.crl_check = Some(mode.into())
+        c.prometheus.tls.files.crl_check = Some(mode.into())
     }),
 ];

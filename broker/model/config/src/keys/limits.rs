@@ -2,9 +2,9 @@
 
 use super::KeySpec;
 use super::net::TIME_MS_MAX;
-use crate::config::{LeaderLocator, Limit};
 use crate::draft::Draft;
 use crate::kind::Kind;
+use crate::{LeaderLocator, Limit};
 
 /// A century. Longer timeouts count as this one, so that adding one to a time cannot overflow.
 const CONSUMER_TIMEOUT_MS_MAX: u64 = 100 * 365 * 86_400_000;
@@ -129,7 +129,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "channel_tx_message_max",
         "infinity",
         Kind::IntOrInfinity(1, u64::MAX, "messages", |c, count| {
-            c.transaction_messages_max = count;
+            c.limits.transaction_messages_max = count;
         }),
         "The most publishes in one open transaction. A further one closes the channel with 406.",
     ),
@@ -145,33 +145,33 @@ pub(super) const KEYS: &[KeySpec] = &[
         "default_consumer_prefetch.count",
         "0",
         Kind::Int(0, u32::MAX as u64, "messages", |c, n| {
-            c.default_prefetch.count = n as u32
+            c.queues.default_prefetch.count = n as u32
         }),
         "The prefetch of an AMQP 0-9-1 or STOMP consumer that sets none; 0 is unlimited. RabbitMQ has it only in `advanced.config`.",
     ),
     KeySpec::used(
         "default_consumer_prefetch.global",
         "false",
-        Kind::Flag(|c, on| c.default_prefetch.is_global = on),
+        Kind::Flag(|c, on| c.queues.default_prefetch.is_global = on),
         "The consumers of an AMQP 0-9-1 channel share that prefetch.",
     ),
     KeySpec::used(
         "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
         "false",
-        Kind::Flag(|c, on| c.relaxes_quorum_redeclares = on),
+        Kind::Flag(|c, on| c.queues.relaxes_quorum_redeclares = on),
         "A classic declare of an existing quorum queue compares only the TTLs, the length limits, the dead-letter target and `x-single-active-consumer`.",
     ),
     KeySpec::used(
         "default_queue_type",
         "classic",
         Kind::Choice(&[
-            ("classic", |c| c.behaviour.defaults_to_quorum = false),
+            ("classic", |c| c.queues.defaults_to_quorum = false),
             ("rabbit_classic_queue", |c| {
-                c.behaviour.defaults_to_quorum = false
+                c.queues.defaults_to_quorum = false
             }),
-            ("quorum", |c| c.behaviour.defaults_to_quorum = true),
+            ("quorum", |c| c.queues.defaults_to_quorum = true),
             ("rabbit_quorum_queue", |c| {
-                c.behaviour.defaults_to_quorum = true
+                c.queues.defaults_to_quorum = true
             }),
             ("stream", |_| ()),
             ("rabbit_stream_queue", |_| ()),
@@ -181,31 +181,31 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "message_interceptors.incoming.set_header_timestamp.overwrite",
         "",
-        Kind::Flag(|c, overwrite| c.behaviour.timestamp = Some(overwrite)),
+        Kind::Flag(|c, overwrite| c.interceptors.timestamp = Some(overwrite)),
         "With either value, published messages get the `timestamp` property and the header `timestamp_in_ms`. `true` replaces those of the publisher.",
     ),
     KeySpec::used(
         "message_interceptors.incoming.set_header_routing_node.overwrite",
         "",
-        Kind::Flag(|c, overwrite| c.behaviour.routing_node = Some(overwrite)),
+        Kind::Flag(|c, overwrite| c.interceptors.routing_node = Some(overwrite)),
         "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
     ),
     KeySpec::used(
         "message_interceptors.outgoing.timestamp.enabled",
         "false",
-        Kind::Flag(|c, on| c.stamps_deliveries = on),
+        Kind::Flag(|c, on| c.interceptors.stamps_deliveries = on),
         "Deliveries get their time in milliseconds in the header `x-opt-rabbitmq-sent-time`.",
     ),
     KeySpec::used(
         "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
         "false",
-        Kind::Flag(|c, on| c.annotates_mqtt_client_ids = on),
+        Kind::Flag(|c, on| c.interceptors.annotates_mqtt_client_ids = on),
         "Messages from MQTT get the header `x-opt-mqtt-client-id`, which MQTT subscribers do not see.",
     ),
     KeySpec::used(
         "shovel.topology.predeclared",
         "false",
-        Kind::Flag(|c, on| c.has_predeclared_shovel_queues = on),
+        Kind::Flag(|c, on| c.shovels.is_predeclared = on),
         "The default of a shovel's `src-predeclared` and `dest-predeclared`.",
     ),
     KeySpec::used(

@@ -1,7 +1,7 @@
 //! The log.
 
 use super::KeySpec;
-use crate::config::LogFormat;
+use crate::LogFormat;
 use crate::draft::Draft;
 use crate::kind::Kind;
 use crate::logging::{
@@ -29,15 +29,15 @@ fn facility(name: &str) -> u8 {
 }
 
 fn format(draft: &mut Draft) -> &mut LineFormat {
-    draft.config.logging.formats.entry(&draft.name)
+    draft.config.log.formats.entry(&draft.name)
 }
 
 fn rotation(draft: &mut Draft) -> &mut Rotation {
-    draft.config.logging.rotations.entry(&draft.name)
+    draft.config.log.rotations.entry(&draft.name)
 }
 
 fn server(draft: &mut Draft) -> &mut SyslogServer {
-    &mut draft.logging.syslog_server
+    &mut draft.log.syslog_server
 }
 
 /// The key with the level of a category.
@@ -46,7 +46,7 @@ macro_rules! category {
         KeySpec::used(
             concat!("log.", $name, ".level"),
             "",
-            Kind::Level(|c, level| *c.logging.levels.entry($name) = level),
+            Kind::Level(|c, level| *c.log.category_levels.entry($name) = level),
             "The level of this [category](../operate/logging.md#categories).",
         )
     };
@@ -186,7 +186,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "",
         Kind::Path(|c, path| {
             if path.as_os_str() != "false" {
-                *c.config.logging.files.entry(&c.name) = path;
+                *c.config.log.category_files.entry(&c.name) = path;
             }
         }),
         "A file that gets a category's lines instead of the other outputs.",
@@ -220,66 +220,66 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "log.exchange",
         "false",
-        Kind::Flag(|c, on| c.logging.exchange.is_on = on),
+        Kind::Flag(|c, on| c.log.exchange.is_on = on),
         "Publishes the log to `amq.rabbitmq.log` in the default virtual host.",
     ),
     KeySpec::used(
         "log.exchange.level",
         "",
-        Kind::Level(|c, level| c.logging.exchange.level = Some(level)),
+        Kind::Level(|c, level| c.log.exchange.level = Some(level)),
         "Least severe level that the exchange gets.",
     ),
     KeySpec::used(
         "log.exchange.formatter",
         "plaintext",
         Kind::Choice(&[
-            ("plaintext", |c| c.logging.exchange.format = LogFormat::Text),
-            ("json", |c| c.logging.exchange.format = LogFormat::Json),
+            ("plaintext", |c| c.log.exchange.format = LogFormat::Text),
+            ("json", |c| c.log.exchange.format = LogFormat::Json),
         ]),
         "The format of the lines for the exchange.",
     ),
     KeySpec::used(
         "log.journald",
         "false",
-        Kind::Flag(|c, on| c.logging.journald.is_on = on),
+        Kind::Flag(|c, on| c.log.journald.is_on = on),
         "Sends the log to systemd's journal.",
     ),
     KeySpec::used(
         "log.journald.level",
         "",
-        Kind::Level(|c, level| c.logging.journald.level = Some(level)),
+        Kind::Level(|c, level| c.log.journald.level = Some(level)),
         "Least severe level that the journal gets.",
     ),
     KeySpec::used(
         "log.journald.fields",
         "",
-        Kind::Header(|c, text| c.logging.journald.fields = Some(text)),
+        Kind::Header(|c, text| c.log.journald.fields = Some(text)),
         "The fields of an entry: `SYSLOG_IDENTIFIER=\"mq\" priority CODE_LINE=line`.",
     ),
     KeySpec::used(
         "log.journald.socket",
         "/run/systemd/journal/socket",
-        Kind::Path(|c, path| c.logging.journald.socket = path),
+        Kind::Path(|c, path| c.log.journald.socket = path),
         "Leveret's own: the journal's socket.",
     ),
     KeySpec::used(
         "log.syslog",
         "false",
-        Kind::Flag(|c, on| c.logging.syslog.is_on = on),
+        Kind::Flag(|c, on| c.log.syslog.is_on = on),
         "Sends the log to a syslog server.",
     ),
     KeySpec::used(
         "log.syslog.level",
         "",
-        Kind::Level(|c, level| c.logging.syslog.level = Some(level)),
+        Kind::Level(|c, level| c.log.syslog.level = Some(level)),
         "Least severe level that syslog gets.",
     ),
     KeySpec::used(
         "log.syslog.formatter",
         "plaintext",
         Kind::Choice(&[
-            ("plaintext", |c| c.logging.syslog.format = LogFormat::Text),
-            ("json", |c| c.logging.syslog.format = LogFormat::Json),
+            ("plaintext", |c| c.log.syslog.format = LogFormat::Text),
+            ("json", |c| c.log.syslog.format = LogFormat::Json),
         ]),
         "The format of the lines for syslog.",
     ),

@@ -1,9 +1,9 @@
 //! Listeners, sockets and TLS.
 
 use super::KeySpec;
-use crate::config::{CertLogin, SanKind, TlsVersion};
 use crate::draft::Draft;
 use crate::kind::Kind;
+use crate::{CertLogin, SanKind, TlsVersion};
 
 /// A day: longer than any timeout that is meant.
 pub(super) const TIME_MS_MAX: u64 = 86_400_000;
@@ -28,10 +28,12 @@ pub(super) fn buffer_bytes(given: u64) -> Option<u32> {
     u32::try_from(given).ok().filter(|bytes| *bytes > 0)
 }
 
-/// Records a listed TLS version that Leveret does not have.
-fn obsolete_version(draft: &mut Draft) {
-    let tls = &mut draft.restrictions.amqp_tls;
-    tls.allow_version("ssl_options.versions", None);
+/// Records a listed TLS version. `None` is one that Leveret does not have.
+fn allow(draft: &mut Draft, version: Option<TlsVersion>) {
+    draft
+        .tls
+        .limits
+        .allow_version("ssl_options.versions", version);
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
@@ -165,19 +167,16 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         Kind::Flag(|c, on| c.tls.require_peer_cert = on),
         "Whether clients without a certificate are refused. Needs `verify_peer`.",
     ),
-    KeySpec::list(
+    KeySpec::used(
         "ssl_options.versions.$version",
         "",
-        (
-            |c| c.tls.versions.clear(),
-            Kind::Choice(&[
-                ("tlsv1.3", |c| c.tls.versions.push(TlsVersion::V1_3)),
-                ("tlsv1.2", |c| c.tls.versions.push(TlsVersion::V1_2)),
-                ("tlsv1.1", obsolete_version),
-                ("tlsv1", obsolete_version),
-                ("sslv3", obsolete_version),
-            ]),
-        ),
+        Kind::Choice(&[
+            ("tlsv1.3", |c| allow(c, Some(TlsVersion::V1_3))),
+            ("tlsv1.2", |c| allow(c, Some(TlsVersion::V1_2))),
+            ("tlsv1.1", |c| allow(c, None)),
+            ("tlsv1", |c| allow(c, None)),
+            ("sslv3", |c| allow(c, None)),
+        ]),
         "TLS versions to offer; both 1.2 and 1.3 when not given. Older ones may be named and are never offered.",
     ),
     KeySpec::used(
@@ -220,25 +219,22 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
     KeySpec::used(
         "ssl_options.ciphers.$cipher",
         "",
-        Kind::Text(|c, names| {
-            let tls = &mut c.restrictions.amqp_tls;
-            tls.allow_ciphers("ssl_options.ciphers", &names);
-        }),
+        Kind::Text(|c, names| c.tls.limits.allow_ciphers("ssl_options.ciphers", &names)),
         CIPHERS,
     ),
     KeySpec::used(
         "ssl_options.depth",
         "",
         Kind::Int(0, DEPTH_MAX, "certificates", |c, n| {
-            c.restrictions.amqp_tls.depth = Some(n)
+            c.tls.limits.depth = Some(n)
         }),
         DEPTH,
     ),
     password("ssl_options.password", |c, text| {
-        c.amqp_files.password = Some(text)
+        c.tls.files.password = Some(text)
     }),
     crl_check("ssl_options.crl_check", |c, mode| {
-        c.amqp_files.crl_check = Some(mode.into())
+        c.tls.files.crl_check = Some(mode.into())
     }),
     KeySpec::absent(
         "ssl_options.crl_sources.$index",

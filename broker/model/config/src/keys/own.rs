@@ -35,7 +35,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.clock_settle_ms",
         "60000",
         Kind::Int(0, 86_400_000, "milliseconds", |c, ms| {
-            c.clock_settle_ms = ms
+            c.node.clock_settle_ms = ms
         }),
         "After a reboot of all hosts, how long their clocks may take to be corrected. The downtime counts towards the age of messages only after this. 0 trusts the clocks at once.",
     ),
@@ -58,8 +58,8 @@ pub(super) const KEYS: &[KeySpec] = &[
         "event_exchange.protocol",
         "amqp_0_9_1",
         Kind::Choice(&[
-            ("amqp_0_9_1", |c| c.has_amqp10_events = false),
-            ("amqp_1_0", |c| c.has_amqp10_events = true),
+            ("amqp_0_9_1", |c| c.event_exchange.is_amqp10 = false),
+            ("amqp_1_0", |c| c.event_exchange.is_amqp10 = true),
         ]),
         "The format of this node's events. (RabbitMQ's key.)",
     ),
@@ -75,35 +75,36 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.min_active_workers",
         "1",
         Kind::Int(1, 1024, "threads", |c, n| {
-            c.active_workers_min = usize::try_from(n).unwrap_or(1);
+            c.node.active_workers_min = usize::try_from(n).unwrap_or(1);
         }),
         "The worker threads that stay active without a load. More of them take a sudden burst at once, and make each message cost more processor time.",
     ),
     KeySpec::used(
         "leveret.measure_serial_parts",
         "false",
-        Kind::Flag(|c, on| c.measures_serial_parts = on),
+        Kind::Flag(|c, on| c.node.measures_serial_parts = on),
         "Adds the metric `leveret_serial_part_seconds_total`, which shows the lock or peer connection that [limits a large host](../operate/sizing.md#ceilings-on-large-hosts). It costs two system calls for each use of a lock.",
     ),
     KeySpec::used(
         "leveret.compatibility",
         "rabbitmq-3",
         Kind::OneOf(Compatibility::NAMES, |c, name| {
-            c.set_compatibility(Compatibility::named(name));
+            c.explicit.compatibility = true;
+            c.compatibility = Compatibility::named(name);
         }),
         "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version. `rabbitmq-4.3` follows [RabbitMQ 4.3](rabbitmq-4.3.md).",
     ),
     KeySpec::used(
         "leveret.redeclare_ignores_durability",
         "false",
-        Kind::Flag(|c, on| c.behaviour.redeclare_ignores_durability = on),
+        Kind::Flag(|c, on| c.queues.redeclare_ignores_durability = on),
         "A redeclare of a queue or exchange with another durability succeeds. The existing object [keeps its durability](../clients/queues.md#redeclaring-with-another-durability).",
     ),
     KeySpec::used(
         "leveret.static_shovels.$name",
         "",
         Kind::Text(|c, term| {
-            let shovels = &mut c.config.behaviour.static_shovels;
+            let shovels = &mut c.config.shovels.static_terms;
             shovels.insert(c.name.clone(), term);
         }),
         "The Erlang term of a [static shovel](../operate/shovels.md#static-shovels). The shovels of `advanced.config` appear under this key.",
@@ -111,7 +112,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "leveret.busy_poll",
         "true",
-        Kind::Flag(|c, on| c.busy_polls = on),
+        Kind::Flag(|c, on| c.node.busy_polls = on),
         "A worker of a standalone node polls its sockets for up to 100 µs before it sleeps, while small requests follow each other that closely. `false` saves that CPU time and adds the latency of a wakeup.",
     ),
     KeySpec::used(
@@ -134,26 +135,28 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.dead_letters.queue_messages",
         "8192",
         Kind::Int(1, 1 << 20, "messages", |c, n| {
-            c.dead_letters.queue_messages = n
+            c.queues.dead_letters.queue_messages = n
         }),
         "The dead letters or due messages that one queue has in flight to their targets. Further ones wait in the queue.",
     ),
     KeySpec::used(
         "leveret.dead_letters.queue_bytes",
         "8MiB",
-        Kind::Bytes(1, 1 << 30, |c, n| c.dead_letters.queue_bytes = n),
+        Kind::Bytes(1, 1 << 30, |c, n| c.queues.dead_letters.queue_bytes = n),
         "The same bound in bytes. A message counts with 256 bytes more than its body.",
     ),
     KeySpec::used(
         "leveret.dead_letters.node_bytes",
         "32MiB",
-        Kind::Bytes(1, 1 << 30, |c, n| c.dead_letters.node_bytes = n),
+        Kind::Bytes(1, 1 << 30, |c, n| c.queues.dead_letters.node_bytes = n),
         "The bytes of dead letters and due messages that all queues of the node have in flight.",
     ),
     KeySpec::used(
         "leveret.dead_letters.targets",
         "4096",
-        Kind::Int(1, 1 << 20, "queues", |c, n| c.dead_letters.targets = n),
+        Kind::Int(1, 1 << 20, "queues", |c, n| {
+            c.queues.dead_letters.targets = n
+        }),
         "The targets of the node's dead letters and due messages in flight, not counting the first target of each.",
     ),
     KeySpec::used(
@@ -199,14 +202,16 @@ pub(super) const KEYS: &[KeySpec] = &[
         "journal.scrub_interval_ms",
         "86400000",
         Kind::Int(0, 366 * 86_400_000, "milliseconds", |c, ms| {
-            c.scrub.interval_ms = ms
+            c.journal.scrub.interval_ms = ms
         }),
         "Time from the end of one scrub, which verifies all stored data, to the start of the next. 0 turns periodic scrubs off.",
     ),
     KeySpec::used(
         "journal.scrub_bytes_per_second",
         "32MiB",
-        Kind::Bytes(1 << 10, 1 << 40, |c, n| c.scrub.bytes_per_second = n),
+        Kind::Bytes(1 << 10, 1 << 40, |c, n| {
+            c.journal.scrub.bytes_per_second = n
+        }),
         "Limit on the rate at which a scrub reads.",
     ),
 ];

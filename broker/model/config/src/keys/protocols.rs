@@ -4,26 +4,26 @@ use super::KeySpec;
 use super::net::{
     CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX, buffer_bytes,
 };
+use crate::Protocol::{self, Amqp, Mqtt, Stomp, Stream, WebAmqp, WebMqtt, WebStomp};
 use crate::draft::Draft;
 use crate::kind::Kind::{
     AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
 };
-use crate::service::Service::{self, Amqp, Mqtt, Stomp, Stream, WebAmqp, WebMqtt, WebStomp};
-use crate::{CertLogin, SanKind, ServiceSettings, TlsVersion};
+use crate::{CertLogin, ProtocolSettings, SanKind, TlsVersion};
 
 const U16: u64 = u16::MAX as u64;
 const I32: u64 = i32::MAX as u64;
 const U32: u64 = u32::MAX as u64;
 const PACKET_BYTES_MAX: u64 = 512 << 20;
 
-fn of(draft: &mut Draft, protocol: Service) -> &mut ServiceSettings {
-    draft.protocols.service_mut(protocol)
+fn of(draft: &mut Draft, protocol: Protocol) -> &mut ProtocolSettings {
+    draft.protocols.of_mut(protocol)
 }
 
-fn enable(draft: &mut Draft, protocol: Service, on: bool) {
+fn enable(draft: &mut Draft, protocol: Protocol, on: bool) {
     draft.explicit.plugins.insert(protocol, on);
     if on {
-        protocol.enable(&mut draft.protocols);
+        draft.protocols.enable(protocol);
     }
 }
 
@@ -117,7 +117,7 @@ macro_rules! endpoint {
 /// The other keys of a protocol over WebSockets.
 macro_rules! web {
     (@version $key:literal, $p:expr, $version:expr) => {
-        |c| of(c, $p).tls_limits.allow_version(concat!($key, ".ssl.versions"), $version)
+        |c| of(c, $p).tls.limits.allow_version(concat!($key, ".ssl.versions"), $version)
     };
     ($key:literal, $p:expr) => { keys! {
         $key ".ws_path" = "/ws", Text(|c, text| of(c, $p).path = text), "The path of the WebSocket.";
@@ -133,7 +133,7 @@ macro_rules! web {
         $key ".ssl.keyfile" = "", Existing(|c, path| of(c, $p).tls.key_file = Some(path)),
             "The certificate's private key.";
         $key ".ssl.password" = "",
-            Text(|c, text| of(c, $p).tls_limits.files.password = Some(text)), PASSWORD;
+            Text(|c, text| of(c, $p).tls.files.password = Some(text)), PASSWORD;
         $key ".ssl.cacertfile" = "", Existing(|c, path| of(c, $p).tls.ca_file = Some(path)),
             "The authorities of client certificates.";
         $key ".ssl.verify" = "", OneOf(&["verify_none", "verify_peer"], |c, mode| {
@@ -143,12 +143,12 @@ macro_rules! web {
         $key ".ssl.fail_if_no_peer_cert" = "", Flag(|c, on| of(c, $p).tls.require_peer_cert = on),
             "Whether clients without a certificate are refused.";
         $key ".ssl.crl_check" = "",
-            OneOf(CRL_MODES, |c, mode| of(c, $p).tls_limits.files.crl_check = Some(mode.into())),
+            OneOf(CRL_MODES, |c, mode| of(c, $p).tls.files.crl_check = Some(mode.into())),
             REVOCATION;
         $key ".ssl.depth" = "",
-            Int(0, DEPTH_MAX, "certificates", |c, n| of(c, $p).tls_limits.depth = Some(n)), DEPTH;
+            Int(0, DEPTH_MAX, "certificates", |c, n| of(c, $p).tls.limits.depth = Some(n)), DEPTH;
         $key ".ssl.ciphers.$cipher" = "",
-            Text(|c, text| of(c, $p).tls_limits.allow_ciphers(concat!($key, ".ssl.ciphers"), &text)),
+            Text(|c, text| of(c, $p).tls.limits.allow_ciphers(concat!($key, ".ssl.ciphers"), &text)),
             CIPHERS;
         $key ".ssl.versions.$version" = "", Choice(&[
             ("tlsv1.3", web!(@version $key, $p, Some(TlsVersion::V1_3))),

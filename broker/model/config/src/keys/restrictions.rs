@@ -263,7 +263,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "distribution.listener.interface",
         "",
-        Kind::Ip(|c, ip| c.restrictions.inter_node_interface = Some(ip)),
+        Kind::Ip(|c, ip| c.cluster.interface = Some(ip)),
         "The interface of the inter-node listener, unless `cluster.listen` is set.",
     ),
     KeySpec::absent("queue_types.classic.enabled", &["true"], TYPES),

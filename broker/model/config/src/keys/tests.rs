@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::configuration::Config;
 use crate::reader::Key;
 
 /// Keys that only modify another key.
@@ -94,31 +93,6 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
             && !PASSIVE.contains(&spec.name);
         assert!(changes || !expected, "{} changes nothing", spec.name);
     }
-}
-
-#[test]
-fn every_key_survives_the_conversion_to_the_released_type_and_back() {
-    let mut compared = 0;
-    for spec in all().filter(|spec| spec.effect == Effect::Used) {
-        // The meaning of this unit depends on the compatibility mode.
-        let with_unit = matches!(spec.kind, Kind::Bytes(..)).then(|| "2M".to_owned());
-        for value in samples(&spec.kind).into_iter().chain(with_unit) {
-            let line = format!("{} = {value}", written(spec.name));
-            let text =
-                format!("leveret.compatibility = rabbitmq-4\nauth_backends.1 = oauth2\n{line}");
-            // Some keys are refused without another one.
-            if let Ok(mut config) = Config::from_text(&text, "test") {
-                config.origins.clear();
-                config.warnings.clear();
-                assert!(
-                    Config::from_released(&config.to_released()) == config,
-                    "{line}"
-                );
-                compared += 1;
-            }
-        }
-    }
-    assert!(compared > 600, "{compared}");
 }
 
 #[test]

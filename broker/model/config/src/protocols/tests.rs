@@ -1,9 +1,8 @@
 use super::*;
-use crate::Config;
 
 fn ports(config: &Config) -> Vec<String> {
     let of = |protocol: Protocol| {
-        let net = config.protocols().listener(protocol, config)?.0.net;
+        let net = config.listener(protocol)?.net;
         let all = net.tcp_listeners.into_iter().chain(net.tls_listeners);
         Some(all.map(move |address| format!("{} {address}", protocol.key())))
     };
@@ -50,9 +49,13 @@ fn bad_setting_stops_the_start_if_its_protocol_is_to_listen() {
     ] {
         let config = conf(&format!("stomp.listeners.tcp.1 = 7\n{bad}"));
         assert_eq!(ports(&config), ["stomp 7"], "{bad}");
-        let mut enabled_later = config.protocols();
+        let mut enabled_later = config.protocols.clone();
         enabled_later.enable(Protocol::WebMqtt);
-        assert!(enabled_later.listener(Protocol::WebMqtt, &config).is_none());
+        assert!(
+            config
+                .listener_with(Protocol::WebMqtt, &enabled_later)
+                .is_none()
+        );
         for request in ["leveret.plugins.web_mqtt = true", "web_mqtt.tcp.port = 7"] {
             let error = Config::from_text(&format!("{request}\n{bad}"), "a.conf").unwrap_err();
             assert!(error.to_string().contains("a.conf:2"), "{error}");
@@ -66,7 +69,7 @@ fn bad_setting_stops_the_start_if_its_protocol_is_to_listen() {
         assert!(Config::from_text(bad, "a.conf").is_err(), "{bad}");
     }
     assert_eq!(
-        conf("link_max_per_session = x").protocols().amqp10.link_max,
+        conf("link_max_per_session = x").protocols.amqp10.link_max,
         256
     );
 }
@@ -78,12 +81,10 @@ fn erlang_terms_configure_the_protocols() {
         {rabbitmq_stomp, [{tcp_listeners, [8]}, {default_user, [{login, "a"}, {passcode, "b"}]}]},
         {rabbitmq_web_stomp, [{tcp_config, [{port, 9}]}]}]."#;
     settings.add_terms(terms, "advanced.config");
-    let config = crate::load::apply(settings, &|_| None)
-        .unwrap()
-        .to_released();
+    let config = crate::load::apply(settings, &|_| None).unwrap();
     assert_eq!(ports(&config), ["stomp 8", "web_stomp 127.0.0.1:9"]);
     assert_eq!(
-        config.protocols().anonymous_login(Protocol::WebStomp),
+        config.protocols.anonymous_login(Protocol::WebStomp),
         Some(("a", "b"))
     );
 }
@@ -99,13 +100,17 @@ fn anonymous_logins_follow_their_keys() {
         ("mqtt.allow_anonymous = false", [true, false, true]),
         ("mqtt.allow_anonymous = False", [true, false, true]),
     ] {
-        let all = conf(text).protocols();
+        let all = conf(text).protocols;
         let protocols = [Protocol::Amqp, Protocol::WebMqtt, Protocol::Stomp];
         assert_eq!(
             protocols.map(|protocol| all.anonymous_login(protocol).is_some()),
             expected,
             "{text}"
         );
+        for like_amqp in [Protocol::Stream, Protocol::WebAmqp] {
+            let login = all.anonymous_login(like_amqp);
+            assert_eq!(login, all.anonymous_login(Protocol::Amqp), "{text}");
+        }
     }
 }
 
@@ -116,7 +121,7 @@ fn booleans_have_any_case_and_text_keeps_its_own() {
          loopback_users.guest = FALSE\nstomp.implicit_connect = On",
     );
     assert_eq!(config.management.tls_port, Some(15672));
-    assert_eq!(config.section("default_pass").get(""), Some("True"));
-    assert_eq!(config.section("loopback_users").flag("guest"), Some(false));
-    assert_eq!(config.section("stomp").flag("implicit_connect"), Some(true));
+    assert_eq!(config.access.default_pass, "True");
+    assert!(config.access.loopback_users.is_empty());
+    assert!(config.protocols.stomp.implicit_connect);
 }

@@ -1,8 +1,8 @@
 //! Restrictions from `rabbitmq.conf` and from Erlang terms.
 
 use super::*;
-use crate::Loaded;
 use crate::files::Settings;
+use crate::{Config, TlsLimits};
 
 const LISTENER: &str = "listeners.ssl.1 = 1\nssl_options.certfile = /\nssl_options.keyfile = /\n";
 const AES_128: u16 = 0x1301;
@@ -10,17 +10,15 @@ const ECDSA_256: u16 = 0xc02c;
 const RSA_128: u16 = 0xc02f;
 const RSA_256: u16 = 0xc030;
 
-fn load(conf: &str, terms: &str) -> Result<Loaded, String> {
+fn load(conf: &str, terms: &str) -> Result<Config, String> {
     let mut settings = Settings::text_only();
     settings.add_text(conf, "a.conf".as_ref(), 0);
     settings.add_terms(terms, "advanced.config");
-    crate::load::apply(settings, &|_| None)
-        .map(Loaded::new)
-        .map_err(|error| error.to_string())
+    crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())
 }
 
-fn of(conf: &str, terms: &str) -> Restrictions {
-    load(conf, terms).unwrap().config.restrictions()
+fn of(conf: &str, terms: &str) -> Config {
+    load(conf, terms).unwrap()
 }
 
 fn error(conf: &str) -> String {
@@ -37,25 +35,30 @@ fn ciphers_have_openssl_iana_and_erlang_names() {
     let names = "ssl_options.ciphers.1 = ECDHE-RSA-AES256-GCM-SHA384\n\
                  ssl_options.ciphers.2 = TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256\n\
                  ssl_options.ciphers.3 = DHE-RSA-AES256-SHA:TLS_AES_128_GCM_SHA256";
-    assert_eq!(suites(&of(names, "").amqp_tls), [AES_128, RSA_128, RSA_256]);
+    assert_eq!(
+        suites(&of(names, "").tls.limits),
+        [AES_128, RSA_128, RSA_256]
+    );
     let terms = r#"[{rabbit, [{ssl_options, [{ciphers, [
         {any, aes_128_gcm, aead, sha256}, {rsa, aes_256_cbc, sha}, "ECDHE-RSA-AES128-GCM-SHA256",
         #{key_exchange => ecdhe_ecdsa, cipher => aes_256_gcm, mac => aead, prf => sha384}]}]}]}]."#;
     assert_eq!(
-        suites(&of(names, terms).amqp_tls),
+        suites(&of(names, terms).tls.limits),
         [AES_128, ECDSA_256, RSA_128]
     );
-    assert_eq!(suites(&of("", "").amqp_tls).len(), 9);
+    assert_eq!(suites(&of("", "").tls.limits).len(), 9);
 }
 
 #[test]
 fn http_listener_inherits_only_the_limits_that_it_does_not_set() {
     let amqp = "ssl_options.ciphers.1 = ECDHE-RSA-AES256-GCM-SHA384\nssl_options.depth = 1\n";
     let all = of(&format!("{amqp}management.ssl.versions.1 = tlsv1.3"), "");
-    assert_eq!(suites(&all.management.tls), [0x1301, 0x1302, 0x1303]);
-    assert_eq!(all.prometheus.tls, all.amqp_tls);
+    let api = all.management.effective_tls(&all.tls);
+    assert_eq!(suites(&api.limits), [0x1301, 0x1302, 0x1303]);
+    assert_eq!(all.prometheus.effective_tls(&all.tls), all.tls);
     let own = "ssl_options.versions.1 = tlsv1.2\nprometheus.ssl.certfile = /";
-    let tls = of(&format!("{amqp}{own}"), "").prometheus.tls;
+    let all = of(&format!("{amqp}{own}"), "");
+    let tls = all.prometheus.effective_tls(&all.tls).limits;
     assert_eq!((suites(&tls).len(), tls.depth), (6, None));
 }
 
@@ -104,8 +107,10 @@ fn erlang_terms_give_the_same_restrictions() {
           {default_users, [{<<"a.b">>, [{<<"tags">>, [one, two]}]}]}]},
         {rabbitmq_prometheus, [{authentication, [{enabled, true}]}]},
         {rabbitmq_management, [{restrictions, [{operator_policy_changes, [{disabled, true}]}]}]}]."#;
-    let all = of(conf, "");
-    assert_eq!(all, of("", terms));
+    let (of_keys, of_terms) = (of(conf, ""), of("", terms));
+    assert_eq!(of_keys.cluster.interface, of_terms.cluster.interface);
+    let all = of_keys.restrictions;
+    assert_eq!(all, of_terms.restrictions);
     assert_eq!(all.default_users["a.b"].tags, ["one", "two"]);
     assert_eq!(all.default_policies["p"].definition["expires"], "3600000");
     assert!(all.metrics_need_login && all.api.operator_policies_locked);
@@ -123,7 +128,7 @@ fn validation_backend_selects_the_rule() {
             "credential_validator.validation_backend = rabbit_credential_validator_{backend}\n\
              credential_validator.regexp = x"
         );
-        let rules = of(&text, "").passwords;
+        let rules = of(&text, "").restrictions.passwords;
         (rules.length_min, rules.pattern.is_some())
     };
     assert_eq!(rules("min_password_length"), (Some(5), false));
@@ -179,7 +184,7 @@ fn unknown_key_stops_the_start_if_it_may_be_a_restriction() {
 #[test]
 fn lowest_connection_limit_applies() {
     let text = "connection_max = 9\nmax_connections = infinity\nranch_connection_max = 7";
-    assert_eq!(load(text, "").unwrap().config.net.connection_max, Some(7));
+    assert_eq!(load(text, "").unwrap().net.connection_max, Some(7));
 }
 
 #[test]
@@ -187,7 +192,6 @@ fn metrics_listener_replaces_address_and_port() {
     let address = |value: &str| {
         let loaded = load(&format!("prometheus.tcp.listener = {value}"), "").unwrap();
         loaded
-            .config
             .prometheus
             .tcp_listener()
             .map(|value| value.to_string())
@@ -206,7 +210,7 @@ fn invisible_characters_and_foreign_quotes_are_reported() {
         ("'tulip", "quotes are part"),
     ] {
         let loaded = load(&format!("default_pass = {value}"), "").unwrap();
-        assert_eq!(loaded.config.access.default_pass, value);
+        assert_eq!(loaded.access.default_pass, value);
         let warnings = loaded.warnings;
         assert!(
             matches!(&warnings[..], [one] if one.contains(expected) && !one.contains("tulip")),
@@ -230,7 +234,7 @@ fn report_has_origins_and_no_secrets() {
                 disk_free_limit.relative = 2\nlisteners.tcp.1 = 5673\nleveret.plugins.mqtt = true";
     let report = load(conf, "[{rabbit, [{heartbeat, 7}]}].")
         .unwrap()
-        .report("--set");
+        .report("--set", None);
     for line in [
         "amqp on port 5673 of all interfaces",
         "default_pass = ********  # a.conf:1",
@@ -257,9 +261,10 @@ fn listeners_get_the_key_password_and_the_revocation_settings() {
     let text = "ssl_options.password = s3cret\nmanagement.listener.ssl_opts.password = own";
     let cache = r#"{crl_cache, {ssl_crl_hash_dir, {internal, [{dir, "/"}]}}}"#;
     let all = of(text, "");
-    assert_eq!(all.prometheus.tls.files.password.as_deref(), Some("s3cret"));
+    let metrics = all.prometheus.effective_tls(&all.tls);
+    assert_eq!(metrics.files.password.as_deref(), Some("s3cret"));
     assert_eq!(all.management.tls.files.password.as_deref(), Some("own"));
-    assert!(!format!("{all:?}").contains("s3cret"));
+    assert!(!format!("{metrics:?}").contains("s3cret"));
     let all = of("", &format!("[{{rabbit, [{{ssl_options, [{cache}]}}]}}]."));
     assert_eq!(
         all.management.tls.files.crl_sources,

@@ -1,11 +1,11 @@
 //! Whole configurations: files in a directory, and an environment.
 
-use crate::{Config, Limit, Loaded, Mechanism, TlsVersion};
+use crate::{Config, Limit, Mechanism};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 /// Loads `files` as `rabbitmq-server` does. `DIR` in a variable is their directory.
-fn load(files: Pairs, environment: Pairs) -> Result<Loaded, String> {
+fn load(files: Pairs, environment: Pairs) -> Result<Config, String> {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().to_str().unwrap();
     for (name, text) in files {
@@ -17,15 +17,15 @@ fn load(files: Pairs, environment: Pairs) -> Result<Loaded, String> {
         let found = environment.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.replace("DIR", root))
     };
-    Loaded::for_rabbitmq_server(directory.path(), &variables, &[])
+    Config::for_rabbitmq_server(directory.path(), &variables, &[])
         .map_err(|error| error.to_string().replace(root, "DIR"))
 }
 
-fn conf(text: &str, environment: Pairs) -> Result<Loaded, String> {
+fn conf(text: &str, environment: Pairs) -> Result<Config, String> {
     load(&[("rabbitmq.conf", text)], environment)
 }
 
-fn advanced(parameters: &str) -> Result<Loaded, String> {
+fn advanced(parameters: &str) -> Result<Config, String> {
     load(
         &[("advanced.config", &format!("[{{rabbit, [{parameters}]}}]."))],
         &[],
@@ -44,7 +44,7 @@ fn references_take_keys_then_variables() {
         ("N", "3"),
         ("default_user", "no"),
     ];
-    let config = conf(text, &environment).unwrap().config;
+    let config = conf(text, &environment).unwrap();
     assert_eq!(config.access.default_user, "a-u-u");
     assert_eq!(config.access.default_vhost, "a-u-u");
     assert_eq!(config.access.default_pass, "$(U)#");
@@ -55,10 +55,7 @@ fn references_take_keys_then_variables() {
 #[test]
 fn values_from_files_are_literal() {
     let files = [("rabbitmq.conf", "default_pass = $(<p)"), ("p", "$(x)")];
-    assert_eq!(
-        load(&files, &[]).unwrap().config.access.default_pass,
-        "$(x)"
-    );
+    assert_eq!(load(&files, &[]).unwrap().access.default_pass, "$(x)");
 }
 
 #[test]
@@ -100,7 +97,7 @@ fn encrypted_values_stop_the_start_and_are_not_shown() {
 #[test]
 fn values_of_keys_without_effect_never_stop_the_start() {
     let text = "ssl_options.password = encrypted:AAAA\nmqtt.default_pass = $(UNSET)";
-    assert_eq!(conf(text, &[]).unwrap().config.ignored.len(), 2);
+    assert_eq!(conf(text, &[]).unwrap().ignored.len(), 2);
 }
 
 #[test]
@@ -123,7 +120,7 @@ fn each_source_replaces_the_ones_before_it() {
             &environment[..count.saturating_sub(4)],
         )
         .unwrap();
-        assert_eq!(loaded.config.access.default_user, count.to_string());
+        assert_eq!(loaded.access.default_user, count.to_string());
         assert_eq!(loaded.warnings.len(), usize::from(count >= 4));
     }
 }
@@ -135,9 +132,8 @@ fn server_takes_default_variables_and_overrides_replace_them() {
             .map(str::to_lowercase)
     };
     let overrides = [("default_vhost".to_owned(), "set".to_owned())];
-    let access = Loaded::for_server(None, &variables, &overrides)
+    let access = Config::for_server(None, &variables, &overrides)
         .unwrap()
-        .config
         .access;
     assert_eq!(
         [
@@ -148,8 +144,8 @@ fn server_takes_default_variables_and_overrides_replace_them() {
         ["user", "pass", "set"]
     );
     assert_eq!(
-        Loaded::for_server(None, &|_| None, &[]).unwrap().config,
-        Config::default()
+        Config::for_server(None, &|_| None, &[]).unwrap(),
+        Config::from_text("", "test").unwrap()
     );
 }
 
@@ -168,10 +164,8 @@ fn classic_file_gives_the_same_settings() {
            {vm_memory_high_watermark, {absolute, "1GiB"}}, {disk_free_limit, {mem_relative, 1.5}}]},
          {rabbitmq_management, [{listener, [{port, 1}, {ip, {10,0,0,1}}, {ssl, true},
            {ssl_opts, [{verify, verify_peer}, {depth, 2}]}]}]}]."#;
-    let Loaded {
-        config, warnings, ..
-    } = load(&[("rabbitmq.config", text)], &[]).unwrap();
-    assert_eq!(warnings, [""; 0]);
+    let config = load(&[("rabbitmq.config", text)], &[]).unwrap();
+    assert_eq!(config.warnings, [""; 0]);
     let listeners: Vec<_> = config
         .net
         .tcp_listeners
@@ -180,7 +174,7 @@ fn classic_file_gives_the_same_settings() {
         .collect();
     assert_eq!(listeners, ["5673", "127.0.0.1:5674", "[::1]:5675"]);
     assert_eq!(config.net.tcp.backlog, 7);
-    assert_eq!(config.tls.versions, [TlsVersion::V1_2]);
+    assert_eq!(config.tls.limits.suites().len(), 6);
     assert_eq!(config.access.loopback_users, ["a.b"]);
     assert!(config.access.default_user_tags.is_empty());
     assert_eq!(config.access.default_permissions.write, "w");
@@ -196,7 +190,7 @@ fn classic_file_gives_the_same_settings() {
         config.management.tls_listener().unwrap().to_string(),
         "10.0.0.1:1"
     );
-    assert!(config.management.verify_peer && config.management.port.is_none());
+    assert!(config.management.tls.verify_peer && config.management.port.is_none());
 }
 
 #[test]
@@ -204,9 +198,7 @@ fn advanced_file_adds_tls_options_and_replaces_lists() {
     let main = "ssl_options.cacertfile = /\nloopback_users = none\nlisteners.tcp.a = 1";
     let terms = r#"[{rabbit, [{ssl_options, [{verify, verify_peer}, {fail_if_no_peer_cert, true}]},
         {loopback_users, [<<"guest">>]}, {tcp_listeners, []}]}]."#;
-    let config = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[])
-        .unwrap()
-        .config;
+    let config = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
     assert!(config.tls.verify_peer && config.tls.require_peer_cert && config.tls.ca_file.is_some());
     assert_eq!(config.access.loopback_users, ["guest"]);
     assert!(config.net.tcp_listeners.is_empty());
@@ -249,9 +241,7 @@ fn tuning_is_ignored() {
     let terms = "[{kernel, [{inet_dist_listen_min, 25672}]}, {mnesia, [{dc_dump_limit, 40}]},
         {rabbit, [{channel_tick_interval, 1}, {heartbeat, often}]}].";
     let arguments = "-kernel shell_history enabled +S 2:2 -setcookie secret";
-    let Loaded {
-        config, warnings, ..
-    } = load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
+    let config = load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
     let ignored: Vec<_> = config.ignored.iter().map(|ignored| &ignored.key).collect();
     assert_eq!(
         ignored,
@@ -264,9 +254,9 @@ fn tuning_is_ignored() {
             "-setcookie"
         ]
     );
-    assert!(warnings[0].contains("`rabbit.heartbeat` has no effect"));
+    assert!(config.warnings[0].contains("`rabbit.heartbeat` has no effect"));
     assert!(
-        matches!(&warnings[1..], [one] if one.contains("cookie file") && !one.contains("secret"))
+        matches!(&config.warnings[1..], [one] if one.contains("cookie file") && !one.contains("secret"))
     );
     assert!(config.given.is_empty());
 }
@@ -278,11 +268,11 @@ fn tuning_of_listeners_does_not_stop_the_start() {
             {tcp_listen_options, [{user_timeout, 5}]},
             {incoming_message_interceptors, [{set_header_timestamp, true}]}]},
         {rabbitmq_management, [{listener, [{num_acceptors, 4}, {max_connections, 9}]}]}].";
-    let config = load(&[("advanced.config", terms)], &[]).unwrap().config;
+    let config = load(&[("advanced.config", terms)], &[]).unwrap();
     assert_eq!(config.ignored.len(), 4);
-    assert_eq!(config.behaviour().timestamp, Some(true));
-    assert_eq!(config.tls.versions, [TlsVersion::V1_3]);
-    assert_eq!(config.restrictions().management.connections_max, Some(9));
+    assert_eq!(config.interceptors.timestamp, Some(true));
+    assert_eq!(config.tls.limits.suites().len(), 3);
+    assert_eq!(config.restrictions.api.connections_max, Some(9));
     assert!(advanced("{default_users, [{backlog, [{read, {a, b}}]}]}").is_err());
 }
 
@@ -290,7 +280,7 @@ fn tuning_of_listeners_does_not_stop_the_start() {
 fn restrictions_of_other_applications_are_not_ignored() {
     let terms = |text| load(&[("advanced.config", text)], &[]);
     let hidden = terms("[{rabbitmq_management, [{hide_http_allow_header, true}]}].");
-    assert!(hidden.unwrap().config.restrictions().api.hide_allow_header);
+    assert!(hidden.unwrap().restrictions.api.hide_allow_header);
     let error = terms("[{amqp_client, [{ssl_options, [{verify, verify_peer}]}]}].").unwrap_err();
     assert!(error.contains("amqp_client.ssl_options.verify"), "{error}");
     terms("[{amqp_client, [{prefer_ipv6, true}, {ssl_options, []}]}].").unwrap();
@@ -299,7 +289,7 @@ fn restrictions_of_other_applications_are_not_ignored() {
 #[test]
 fn erlang_arguments_are_followed() {
     let line = r#"+P 9 -rabbitmq_management load_definitions "/" -rabbit consumer_timeout 36 tcp_listeners [1, 2]"#;
-    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap();
     assert_eq!(config.definitions.path, Some("/".into()));
     assert_eq!(config.queues.consumer_timeout_ms, Some(36));
     assert_eq!(config.net.tcp_listeners.len(), 2);
@@ -324,7 +314,7 @@ fn erlang_flags_that_may_restrict_access_stop_the_start() {
 #[test]
 fn argument_with_spaces_does_not_hide_the_next_one() {
     let line = "-rabbit log_levels [{a, b}] tcp_listeners [1, 2] auth_mechanisms ['EXTERNAL']";
-    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap();
     assert_eq!(config.net.tcp_listeners.len(), 2);
     assert_eq!(config.access.mechanisms, [Mechanism::External]);
     let line = "-rabbit log_levels [{a, b} auth_mechanisms ['EXTERNAL']";
@@ -344,7 +334,7 @@ fn byte_order_mark_and_cr_line_ends_are_read() {
             "\u{feff}% comment\r[{rabbit, [{default_pass, \"b\"}]}].\r",
         ),
     ];
-    let access = load(&files, &[]).unwrap().config.access;
+    let access = load(&files, &[]).unwrap().access;
     assert_eq!([access.default_user, access.default_pass], ["a", "b"]);
     assert!(conf("#\r\n#\rwrong", &[]).unwrap_err().contains("conf:3:"));
 }
@@ -356,7 +346,7 @@ fn values_that_rabbitmq_takes_are_taken() {
         "consumer_timeout = 31622400000\nvm_memory_high_watermark.absolute = 512Mi\n\
          disk_free_limit.absolute = 1TB\n{anonymous}anonymous_login_user = none"
     );
-    let config = conf(&text, &[]).unwrap().config;
+    let config = conf(&text, &[]).unwrap();
     assert_eq!(config.queues.consumer_timeout_ms, Some(31_622_400_000));
     assert_eq!(
         config.resources.memory_high_watermark,
@@ -378,7 +368,7 @@ fn additional_files_are_found_without_a_main_file() {
     ];
     let heartbeat = |variable, value| {
         load(&files, &[(variable, value)])
-            .map(|loaded| (loaded.config.limits.heartbeat_s, loaded.warnings.len()))
+            .map(|loaded| (loaded.limits.heartbeat_s, loaded.warnings.len()))
     };
     assert_eq!(heartbeat("RABBITMQ_CONFIG_FILES", "DIR/more"), Ok((1, 0)));
     assert_eq!(
@@ -396,12 +386,10 @@ fn additional_files_are_found_without_a_main_file() {
 fn absolute_limit_beats_relative_with_a_warning() {
     let text = "vm_memory_high_watermark.absolute = 1\nvm_memory_high_watermark.relative = 0.6\n\
                 disk_free_limit.relative = 2\ndisk_free_limit.absolute = 3";
-    let Loaded {
-        config, warnings, ..
-    } = conf(text, &[]).unwrap();
+    let config = conf(text, &[]).unwrap();
     assert_eq!(config.resources.memory_high_watermark, Limit::Absolute(1));
     assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
-    assert_eq!(warnings.len(), 2);
+    assert_eq!(config.warnings.len(), 2);
 }
 
 const IMAGE_DEFAULTS: (&str, &str) = ("conf.d/10-defaults.conf", "loopback_users.guest = false");
@@ -413,7 +401,7 @@ fn main_file_elsewhere_excludes_the_default_additional_files() {
         ("own/a.conf", "loopback_users.guest = true"),
     ];
     let loaded = load(&files, &[("RABBITMQ_CONFIG_FILE", "DIR/own/a")]).unwrap();
-    assert_eq!(loaded.config.access.loopback_users, ["guest"]);
+    assert_eq!(loaded.access.loopback_users, ["guest"]);
 }
 
 #[test]
@@ -430,15 +418,15 @@ fn directory_that_cannot_be_listed_stops_the_start() {
     // A link to itself fails for root too, unlike a missing permission.
     std::os::unix::fs::symlink("conf.d", &additional).unwrap();
     for result in [
-        Loaded::for_server(Some(&main), &|_| None, &[]),
-        Loaded::for_rabbitmq_server(directory.path(), &|_| None, &[]),
+        Config::for_server(Some(&main), &|_| None, &[]),
+        Config::for_rabbitmq_server(directory.path(), &|_| None, &[]),
     ] {
         let error = result.unwrap_err().to_string();
         assert!(error.contains("conf.d: cannot be listed"), "{error}");
     }
     let named =
         |name: &str| (name == "RABBITMQ_CONFIG_FILES").then(|| additional.display().to_string());
-    assert!(Loaded::for_rabbitmq_server(directory.path(), &named, &[]).is_err());
+    assert!(Config::for_rabbitmq_server(directory.path(), &named, &[]).is_err());
 }
 
 #[test]
@@ -446,7 +434,7 @@ fn file_that_cannot_be_examined_stops_the_start() {
     for name in ["rabbitmq.conf", "rabbitmq.config", "advanced.config"] {
         let directory = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(name, directory.path().join(name)).unwrap();
-        let error = Loaded::for_rabbitmq_server(directory.path(), &|_| None, &[]).unwrap_err();
+        let error = Config::for_rabbitmq_server(directory.path(), &|_| None, &[]).unwrap_err();
         let expected = format!("{name}: cannot be read");
         assert!(error.to_string().contains(&expected), "{error}");
     }
@@ -458,15 +446,15 @@ fn directory_as_main_file_includes_its_erlang_terms() {
         let directory = tempfile::tempdir().unwrap();
         let terms = "[{rabbit, [{auth_mechanisms, ['EXTERNAL']}]}].";
         std::fs::write(directory.path().join(name), terms).unwrap();
-        let loaded = Loaded::for_server(Some(directory.path()), &|_| None, &[]).unwrap();
-        assert_eq!(loaded.config.access.mechanisms, [Mechanism::External]);
+        let loaded = Config::for_server(Some(directory.path()), &|_| None, &[]).unwrap();
+        assert_eq!(loaded.access.mechanisms, [Mechanism::External]);
     }
 }
 
 #[test]
 fn reference_that_is_not_a_name_is_literal() {
     let text = "default_pass = a$(k9!x)z$()$(9a)$(a-b)";
-    let access = conf(text, &[("a-b", "set")]).unwrap().config.access;
+    let access = conf(text, &[("a-b", "set")]).unwrap().access;
     assert_eq!(access.default_pass, "a$(k9!x)z$()$(9a)set");
 }
 
@@ -491,11 +479,8 @@ fn relative_override_beats_an_absolute_limit_in_a_file() {
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
     let limit = |overrides| {
-        let loaded = Loaded::for_server(Some(&main), &|_| None, overrides).unwrap();
-        (
-            loaded.config.resources.disk_free_limit,
-            loaded.warnings.len(),
-        )
+        let loaded = Config::for_server(Some(&main), &|_| None, overrides).unwrap();
+        (loaded.resources.disk_free_limit, loaded.warnings.len())
     };
     assert_eq!(limit(&overrides[..1]), (Limit::Relative(2.0), 0));
     assert_eq!(limit(&overrides[..]), (Limit::Absolute(4), 1));
@@ -505,12 +490,10 @@ fn relative_override_beats_an_absolute_limit_in_a_file() {
 fn rejected_term_keeps_the_earlier_setting() {
     let main = "disk_free_limit.absolute = 3\ncluster_formation.classic_config.nodes.1 = r@a";
     let terms = r#"[{rabbit, [{disk_free_limit, "much"}, {cluster_nodes, {[r@b, []], disc}}]}]."#;
-    let Loaded {
-        config, warnings, ..
-    } = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
+    let config = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
     assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
     assert_eq!(config.cluster.nodes, ["r@a"]);
-    assert_eq!(warnings.len(), 2);
+    assert_eq!(config.warnings.len(), 2);
 }
 
 #[test]
@@ -518,7 +501,7 @@ fn literal_values_may_start_with_encrypted() {
     const VALUE: &str = "encrypted:x";
     let overrides = [("default_pass".to_owned(), VALUE.to_owned())];
     for result in [
-        Loaded::for_server(None, &|_| None, &overrides).map_err(|error| error.to_string()),
+        Config::for_server(None, &|_| None, &overrides).map_err(|error| error.to_string()),
         load(
             &[("rabbitmq.conf", "default_pass = $(<p)"), ("p", VALUE)],
             &[],
@@ -527,14 +510,14 @@ fn literal_values_may_start_with_encrypted() {
         conf("", &[("RABBITMQ_DEFAULT_PASS", VALUE)]),
         advanced(r#"{default_pass, <<"encrypted:x">>}"#),
     ] {
-        assert_eq!(result.unwrap().config.access.default_pass, VALUE);
+        assert_eq!(result.unwrap().access.default_pass, VALUE);
     }
 }
 
 #[test]
 fn distribution_interface_argument_is_followed() {
     let line = "-kernel inet_dist_use_interface {10,0,0,1}";
-    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
-    let interface = config.restrictions().inter_node_interface;
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap();
+    let interface = config.cluster.interface;
     assert_eq!(interface, Some([10, 0, 0, 1].into()));
 }

@@ -172,7 +172,7 @@ impl Connection {
             timeout_ms: u64::from(negotiated.heartbeat_s) * 2000,
         };
         self.wire.counts_failures = self.client.keeps_amendments();
-        self.wire.has_sent_times = self.client.configuration().stamps_deliveries;
+        self.wire.has_sent_times = self.client.configuration().interceptors.stamps_deliveries;
         self.send_open();
         self.phase = Phase::Running;
         // A new connection has never had credit, so none of its messages can be in flight.

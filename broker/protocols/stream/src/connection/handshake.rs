@@ -11,7 +11,7 @@ use leveret_topology::Permission;
 use serde_json::Value;
 
 use super::dispatch::unexpected_frame;
-use super::{CHANNEL, Connection, StreamSettings};
+use super::{CHANNEL, Connection};
 use crate::error::{Error, Result};
 
 /// The default limits on a frame of the handshake, without and with a backend that takes tokens.
@@ -66,7 +66,9 @@ pub(super) fn initial_frame_max(client: &ClientSession) -> usize {
         true => TOKEN_FRAME_BYTES,
         false => INITIAL_FRAME_BYTES,
     };
-    StreamSettings::of(client.protocols())
+    client
+        .protocols()
+        .stream
         .initial_frame_max
         .unwrap_or(default) as usize
 }

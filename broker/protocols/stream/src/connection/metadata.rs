@@ -7,8 +7,8 @@ use leveret_node::streams::{StreamAddress, StreamLocator, StreamNodes};
 use leveret_stream_codec::{Broker, Code, ResponseBody, StreamMetadata};
 use leveret_topology::Resource;
 
+use super::Connection;
 use super::lookup::expect_stream;
-use super::{Connection, StreamSettings};
 use crate::error::Result;
 
 /// The reference of a missing leader.
@@ -85,7 +85,9 @@ impl Connection {
         // Certificates have names, and a deployment that was made for RabbitMQ resolves its nodes.
         let needs_name = (info.tls || protocols.all_interfaces)
             && !info.local.ip().is_loopback()
-            && !StreamSettings::is_proxied(protocols);
+            && !protocols
+                .of(leveret_config::Protocol::Stream)
+                .proxy_protocol;
         let node_host = self
             .client
             .own_node()

@@ -119,7 +119,7 @@ impl Connection {
     }
 
     fn settings(&self) -> &StreamSettings {
-        StreamSettings::of(self.client.protocols())
+        &self.client.protocols().stream
     }
 
     fn flush(&mut self) {

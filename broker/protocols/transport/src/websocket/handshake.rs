@@ -4,7 +4,7 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_config::{Protocols, Service, ServiceSettings};
+use leveret_config::{Protocol, ProtocolSettings, Protocols};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, Response, create_response, write_response};
@@ -25,10 +25,10 @@ fn bad_request(why: impl ToString) -> Refusal {
 /// Answers the request. Returns the WebSocket, and the request's user and password.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
-    protocol: Service,
+    protocol: Protocol,
     settings: &Protocols,
 ) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
-    let (service, is_stomp) = (protocol.settings(settings), protocol == Service::WebStomp);
+    let (service, is_stomp) = (settings.of(protocol), protocol == Protocol::WebStomp);
     let request = read_request(&mut stream).await;
     let checked = request
         .and_then(|request| Ok((respond(&request, service, protocol)?, basic_login(&request))));
@@ -74,8 +74,8 @@ async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, 
 
 fn respond(
     request: &Request,
-    service: &ServiceSettings,
-    protocol: Service,
+    service: &ProtocolSettings,
+    protocol: Protocol,
 ) -> Result<Response, Refusal> {
     if request.uri().path() != service.path {
         return Err((
@@ -100,8 +100,8 @@ fn respond(
     }
     let mut response = create_response(request).map_err(bad_request)?;
     let known: &[&str] = match protocol {
-        Service::WebAmqp => &["amqp", "AMQPWSB10"],
-        Service::WebStomp => &["v12.stomp", "v11.stomp", "v10.stomp"],
+        Protocol::WebAmqp => &["amqp", "AMQPWSB10"],
+        Protocol::WebStomp => &["v12.stomp", "v11.stomp", "v10.stomp"],
         _ => &["mqtt", "mqttv3.1"],
     };
     let lists = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter();
@@ -114,7 +114,7 @@ fn respond(
         response
             .headers_mut()
             .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
-    } else if protocol == Service::WebMqtt {
+    } else if protocol == Protocol::WebMqtt {
         return Err(bad_request("the client must offer the subprotocol mqtt"));
     }
     Ok(response)

@@ -88,7 +88,7 @@ impl QueueTime {
             id => u64::from(id) << 32 | u64::from(crc32c::crc32c(pretended.as_encoded_bytes())),
         };
         let saved = saved.filter(|_| !is_empty);
-        let timeline = Timeline::start(saved, read(&clock, boot), config.clock_settle_ms);
+        let timeline = Timeline::start(saved, read(&clock, boot), config.node.clock_settle_ms);
         bodies.set_clock(timeline.clock);
         let steady = clock.clone();
         bodies.set_delivery_times(Box::new(move |added| steady.delivery_time_ms(added)));

@@ -13,7 +13,7 @@ use crate::default_name;
 
 /// The configured inter-node address, or else `port` of the configured interface.
 fn listen_address(config: &Config, port: u16) -> ListenAddr {
-    let interface = config.restrictions.inter_node_interface;
+    let interface = config.cluster.interface;
     config.cluster.listen.clone().unwrap_or(ListenAddr {
         host: interface.map_or(ListenHost::All, ListenHost::Ip),
         port,
@@ -62,7 +62,7 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
         (Some(ca), Some(cert), key) => {
-            let options = config.inter_node_files.clone();
+            let options = tls.files.clone();
             let mut files = Files::default();
             files.ca = Some(ca.clone());
             files.certificate = Some(cert.clone());
@@ -84,7 +84,7 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
 }
 
 fn policy(config: &Config) -> TlsPolicy {
-    let (tls, mut policy) = (&config.inter_node_tls, TlsPolicy::default());
+    let (tls, mut policy) = (&config.cluster.tls, TlsPolicy::default());
     policy.suites = Some(tls.limits.suites());
     policy.depth = tls.limits.depth.and_then(|depth| depth.try_into().ok());
     policy.skips_hostname = !tls.checks_hostname;

@@ -47,7 +47,7 @@ pub(crate) fn group_config(base: &Base, group: leveret_cluster::GroupId, me: u64
 
 /// Loads the configured cookie, without which a node cannot talk to another.
 pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
-    let second = config.second_cookie.as_deref().map(str::trim);
+    let second = config.cluster.second_cookie.as_deref().map(str::trim);
     let second = second.filter(|cookie| !cookie.is_empty()).map(Cookie::new);
     match &config.cluster.cookie_file {
         Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),

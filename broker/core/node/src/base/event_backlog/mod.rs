@@ -84,12 +84,12 @@ fn acting_user() -> String {
 
 impl Events {
     pub(crate) fn new(node: &str, config: &Config, topology: &Topology) -> Events {
-        let default_queue_type = if config.behaviour.defaults_to_quorum {
+        let default_queue_type = if config.queues.defaults_to_quorum {
             QueueType::Quorum
         } else {
             QueueType::Classic
         };
-        let format = if config.has_amqp10_events {
+        let format = if config.event_exchange.is_amqp10 {
             Format::Amqp10
         } else {
             Format::Amqp091

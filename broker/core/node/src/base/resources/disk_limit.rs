@@ -11,7 +11,7 @@ const DISK_DIVISOR: u64 = 8;
 /// The configured limit, or else one that suits the segments and a disk of `disk_bytes`.
 pub(crate) fn initial(config: &Config, disk_bytes: Option<u64>) -> Limit {
     let limit = config.resources.disk_free_limit;
-    // A program sets the field without a key.
+    // Tests set the field without a key.
     let is_given =
         config.explicit.disk_free_limit || limit != ResourcesConfig::default().disk_free_limit;
     match limit {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use leveret_config::{Protocol, Service};
+use leveret_config::Protocol;
 use leveret_stats::{
     ConnectionDetails, Counted, Flow, Look, ProtocolName, Series, VhostReport, Window,
 };
@@ -117,11 +117,6 @@ impl ConnectionInfo {
         details
     }
 
-    /// The kind of listener that accepted the connection.
-    pub fn listener(&self) -> Protocol {
-        service_of(self.protocol()).protocol()
-    }
-
     fn count_in(&self, tally: &mut Tally, change: i64) {
         tally.connections(&self.user, &self.vhost, change);
         if self.peer.ip() == Ipv4Addr::LOCALHOST && self.peer.port() <= IN_PROCESS_PORT_MAX {
@@ -134,7 +129,7 @@ impl ConnectionInfo {
         if !self.traffic.is_in_process {
             let sockets = tally
                 .sockets
-                .entry(service_of(self.protocol()))
+                .entry(listener_of(self.protocol()))
                 .or_default();
             sockets.add(&self.vhost, change);
         }
@@ -142,15 +137,15 @@ impl ConnectionInfo {
 }
 
 /// The kind of listener that serves a connection of `protocol`.
-pub fn service_of(protocol: ProtocolName) -> Service {
+pub fn listener_of(protocol: ProtocolName) -> Protocol {
     match (protocol.family(), protocol.0.starts_with("Web ")) {
-        ("mqtt", false) => Service::Mqtt,
-        ("mqtt", true) => Service::WebMqtt,
-        ("stomp", false) => Service::Stomp,
-        ("stomp", true) => Service::WebStomp,
-        ("stream", _) => Service::Stream,
-        (_, true) => Service::WebAmqp,
-        _ => Service::Amqp,
+        ("mqtt", false) => Protocol::Mqtt,
+        ("mqtt", true) => Protocol::WebMqtt,
+        ("stomp", false) => Protocol::Stomp,
+        ("stomp", true) => Protocol::WebStomp,
+        ("stream", _) => Protocol::Stream,
+        (_, true) => Protocol::WebAmqp,
+        _ => Protocol::Amqp,
     }
 }
 

@@ -76,7 +76,7 @@ impl Placement {
         queue_mover: Arc<QueueMover>,
     ) -> Arc<Placement> {
         Arc::new(Placement {
-            mover: Mutex::new(Mover::new(base.config.placement.clone())),
+            mover: Mutex::new(Mover::new(base.config.cluster.placement.clone())),
             base,
             groups,
             holders,

@@ -118,7 +118,7 @@ impl Placement {
         let change = description(
             &self.base.topology(),
             self.groups.id(),
-            &self.base.config.placement,
+            &self.base.config.cluster.placement,
         );
         if let Some(change) = change {
             // `move_replicas` retries after a failure.

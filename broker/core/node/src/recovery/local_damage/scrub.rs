@@ -78,7 +78,7 @@ impl Scrubber {
         let _scrubbing = self.scrubbing.lock();
         let rate = match full_speed {
             true => u64::MAX,
-            false => self.base.config.scrub.bytes_per_second,
+            false => self.base.config.journal.scrub.bytes_per_second,
         };
         self.scrub_all(rate, &|time| {
             leveret_host::thread::sleep(time);
@@ -204,7 +204,7 @@ impl Scrubber {
     /// The thread `scrub`: resolves reported damage, and scrubs when that is due. `sleep` paces a
     /// scrub. `await_poll` waits between scrubs, and may take longer while nothing is damaged.
     pub(crate) fn run(&self, sleep: Sleep<'_>, await_poll: Sleep<'_>) {
-        let settings = self.base.config.scrub;
+        let settings = self.base.config.journal.scrub;
         let (started_ms, mut retry_ms) = (self.base.now_ms(), 0);
         let sleep = |time| {
             self.resolve_damage();

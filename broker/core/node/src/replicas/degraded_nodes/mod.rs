@@ -108,7 +108,7 @@ impl DegradedNodes {
     pub(crate) async fn watch_health(self: Arc<Self>) {
         let mut watch = Watch::default();
         let mut sampled_at = next_tick();
-        let is_cluster_wide = self.base.config.has_cluster_wide_alarms;
+        let is_cluster_wide = self.base.config.cluster.shares_alarms;
         loop {
             let mut line = on_beat(sampled_at + SAMPLE_INTERVAL).max(next_tick());
             let changed = self.base.blocker.changed.notified();

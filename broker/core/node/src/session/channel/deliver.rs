@@ -114,7 +114,7 @@ impl SessionChannel {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::mover::count_move(client, queue, so_far).or(counted);
         }
-        if client.base.config.stamps_deliveries {
+        if client.base.config.interceptors.stamps_deliveries {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::intercept::with_sent_time(client, so_far).or(counted);
         }

@@ -108,7 +108,7 @@ impl SessionChannel {
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
         let mut counted = with_counts(properties, &queue, &got.message, got.delivery_count);
-        if client.base.config.stamps_deliveries {
+        if client.base.config.interceptors.stamps_deliveries {
             let so_far = counted.as_deref().unwrap_or(properties);
             counted = super::intercept::with_sent_time(client, so_far).or(counted);
         }

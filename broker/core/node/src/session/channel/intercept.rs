@@ -12,7 +12,7 @@ use crate::session::ClientSession;
 /// Whether any interceptor of publishes is configured.
 #[inline]
 pub(super) fn is_on(base: &Base) -> bool {
-    base.config.behaviour.timestamp.is_some() || base.config.behaviour.routing_node.is_some()
+    base.config.interceptors.timestamp.is_some() || base.config.interceptors.routing_node.is_some()
 }
 
 /// Returns `properties` with the interceptors' values; `None` if the headers cannot be decoded.
@@ -25,7 +25,7 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
         }
     };
     let mut edit = PropertiesEdit::new(properties);
-    if let Some(overwrite) = base.config.behaviour.timestamp {
+    if let Some(overwrite) = base.config.interceptors.timestamp {
         let now_ms = crate::wall_ms();
         set(
             "timestamp_in_ms",
@@ -36,7 +36,7 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
             edit = edit.set(Property::Timestamp, (now_ms / 1000).to_be_bytes().to_vec());
         }
     }
-    if let Some(overwrite) = base.config.behaviour.routing_node {
+    if let Some(overwrite) = base.config.interceptors.routing_node {
         set("x-routed-by", base.name().into(), overwrite);
     }
     Some(edit.headers(&headers).to_bytes())

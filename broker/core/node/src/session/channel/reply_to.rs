@@ -344,7 +344,7 @@ impl SessionChannel {
             return;
         };
         let mut edited = PropertiesRef::new(properties).without_original();
-        if client.base.config.stamps_deliveries {
+        if client.base.config.interceptors.stamps_deliveries {
             let so_far = edited.as_deref().unwrap_or(properties);
             edited = super::intercept::with_sent_time(client, so_far).or(edited);
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_config::StreamSettings;
+use leveret_config::Protocol;
 use leveret_queue::SessionId;
 use leveret_topology::QueueInfo;
 use litemap::LiteMap;
@@ -72,7 +72,8 @@ impl Sessions {
         if open.is_empty() && self.stream_addresses.0.lock().own.is_none() {
             return;
         }
-        let (protocols, settings) = (self.protocols(), StreamSettings::of(self.protocols()));
+        let protocols = self.protocols();
+        let settings = &protocols.stream;
         let addresses = |has_tls| {
             let alike = open.iter().filter(move |(_, tls)| *tls == has_tls);
             alike.map(|(address, _)| *address).collect()
@@ -101,7 +102,7 @@ impl Sessions {
                 port: settings.advertised_tls_port,
                 advertises_name: true,
             };
-            own.is_proxied = StreamSettings::is_proxied(protocols);
+            own.is_proxied = protocols.of(Protocol::Stream).proxy_protocol;
             own.name = name.map(String::from);
             own.cluster_host = host.to_owned();
             if let Ok(ip) = host.parse() {

@@ -11,7 +11,6 @@ use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::bootstrap::{Answer, InitialMembers, standalone};
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{DialError, Peers, RequestError};
-use leveret_config::PeerDiscovery;
 
 use crate::{Base, Presence};
 
@@ -29,8 +28,8 @@ pub(super) async fn request_conversion(
     pods: &[NodeAddress],
     names: &InitialMembers,
 ) -> Infallible {
-    let cluster = &base.config.cluster;
-    let is_derived = cluster.discovery != PeerDiscovery::ClassicConfig && !cluster.nodes.is_empty();
+    let config = &base.config;
+    let is_derived = config.discovery.backend.is_stateful_set() && !config.cluster.nodes.is_empty();
     let is_other = |pod: &&NodeAddress| pod.name.as_str() != base.name();
     let Some(first) = pods.first().filter(is_other).filter(|_| is_derived) else {
         return std::future::pending().await;

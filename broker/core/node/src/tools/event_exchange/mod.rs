@@ -137,7 +137,7 @@ impl EventExchange {
     /// precedes the import of definitions, which may bind to it.
     pub(crate) fn enable_at_start(&self) {
         self.is_log_due
-            .store(self.base.config.logging.exchange.is_on, Ordering::Relaxed);
+            .store(self.base.config.log.exchange.is_on, Ordering::Relaxed);
         if let Err(refusal) = self.declare_log_if_due() {
             tracing::warn!(
                 reason = refusal.text,

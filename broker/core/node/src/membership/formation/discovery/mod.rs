@@ -39,7 +39,7 @@ pub fn discovers_as_member(config: &Config) -> Result<bool, String> {
     if !config.discovers_peers() {
         return Ok(false);
     }
-    if config.discovery.registry.is_some() || is_member_dir(&config.node.data_dir)? {
+    if config.discovery.backend.is_registry() || is_member_dir(&config.node.data_dir)? {
         return Ok(true);
     }
     Ok(Pods::of(config, &own_name(config)?)?.rank != Rank::First)

@@ -28,7 +28,7 @@ const NO_SUCH_HOST: [&str; 5] = [
 /// # Errors
 /// The name has no ordinal, or the configured first ordinal is too high.
 pub fn pod_names(config: &Config, name: &str, count: u64) -> Result<Vec<String>, String> {
-    let first = config.first_pod_ordinal;
+    let first = config.discovery.first_pod_ordinal;
     if u32::try_from(first).is_err() {
         return Err(format!(
             "cluster_formation.k8s.ordinal_start must be at most {}",

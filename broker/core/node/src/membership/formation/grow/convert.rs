@@ -138,7 +138,7 @@ fn queue_states(
         transport,
         Default::default(),
     );
-    let default_replicas = base.config.placement.default_replicas;
+    let default_replicas = base.config.cluster.placement.default_replicas;
     let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
     let placed = BTreeMap::from_iter(placed);
     let mut in_base_groups = [0; 2];

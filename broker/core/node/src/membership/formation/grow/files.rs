@@ -21,7 +21,7 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
-use leveret_config::{Config, PeerDiscovery};
+use leveret_config::Config;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
@@ -181,7 +181,7 @@ fn write_member_files(
         incarnation: Some(identity.incarnation),
         address: own_address(config, &identity.name, &listed),
     };
-    if listed.is_empty() && config.cluster.discovery == PeerDiscovery::ClassicConfig {
+    if listed.is_empty() && !config.discovery.backend.is_stateful_set() {
         // This file makes a node without a list start in cluster mode.
         join_file::write(&**disk, &dir, std::slice::from_ref(&own.address))?;
     }

@@ -130,7 +130,7 @@ impl Formation {
         let disk = Some(super::disk_id(&self.base));
         let mut search = Search::new(&self.base.config, disk).map_err(SetupError::Credentials)?;
         // A node with data must claim the founder's key before the empty nodes that start with it.
-        if self.base.config.discovery.registry.is_some() {
+        if self.base.config.discovery.backend.is_registry() {
             search.notice_timeout = Duration::ZERO;
         }
         if search.may_found()

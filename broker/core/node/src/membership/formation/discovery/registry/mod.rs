@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeAddress;
-use leveret_config::{Config, RegistryKind};
+use leveret_config::{Config, PeerDiscovery};
 use serde_json::{Value, json};
 
 use super::own_name;
@@ -58,17 +58,16 @@ impl Registry {
     /// Builds the client, if the configuration names a registry. Sends nothing.
     pub(crate) fn of(config: &Config) -> Result<Option<Registry>, String> {
         let settings = &config.discovery;
-        let Some(kind) = settings.registry else {
+        if !settings.backend.is_registry() {
             return Ok(None);
-        };
+        }
         let name = own_name(config)?;
         // A registration that another program has written has no inter-node port.
         let port = port_between_nodes(config, name.as_str());
-        Ok(Some(match kind {
-            RegistryKind::Etcd => Registry::Etcd(Box::new(Etcd::new(&settings.etcd, port)?)),
-            RegistryKind::Consul => {
-                Registry::Consul(Box::new(Consul::new(&settings.consul, &name, port)?))
-            }
+        Ok(Some(if settings.backend == PeerDiscovery::Etcd {
+            Registry::Etcd(Box::new(Etcd::new(&settings.etcd, port)?))
+        } else {
+            Registry::Consul(Box::new(Consul::new(&settings.consul, &name, port)?))
         }))
     }
 

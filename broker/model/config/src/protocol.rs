@@ -1,11 +1,8 @@
-//! The kinds of client listeners. The released [`Protocol`] lacks AMQP over WebSockets and the
-//! stream protocol.
-
-use crate::{Protocol, Protocols, ServiceSettings};
+//! The kinds of client listeners.
 
 /// A protocol, directly on TCP or over WebSockets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Service {
+pub enum Protocol {
     /// AMQP 0-9-1 or 1.0, as the client's protocol header says.
     Amqp,
     /// MQTT.
@@ -22,20 +19,8 @@ pub enum Service {
     Stream,
 }
 
-impl From<Protocol> for Service {
-    fn from(protocol: Protocol) -> Service {
-        match protocol {
-            Protocol::Amqp => Self::Amqp,
-            Protocol::Mqtt => Self::Mqtt,
-            Protocol::Stomp => Self::Stomp,
-            Protocol::WebMqtt => Self::WebMqtt,
-            Protocol::WebStomp => Self::WebStomp,
-        }
-    }
-}
-
-impl Service {
-    /// The services that listen only if a plugin or a key asks for it.
+impl Protocol {
+    /// The protocols that listen only if a plugin or a key asks for it.
     pub const OPTIONAL: [Self; 6] = [
         Self::Mqtt,
         Self::Stomp,
@@ -44,28 +29,6 @@ impl Service {
         Self::WebAmqp,
         Self::Stream,
     ];
-
-    /// The closest released value.
-    pub fn protocol(self) -> Protocol {
-        match self {
-            Self::Amqp | Self::WebAmqp | Self::Stream => Protocol::Amqp,
-            Self::Mqtt => Protocol::Mqtt,
-            Self::Stomp => Protocol::Stomp,
-            Self::WebMqtt => Protocol::WebMqtt,
-            Self::WebStomp => Protocol::WebStomp,
-        }
-    }
-
-    /// The settings of this service among `all`.
-    pub fn settings(self, all: &Protocols) -> &ServiceSettings {
-        &all.services[self as usize]
-    }
-
-    /// Enables the plugin and, as RabbitMQ does, that of the protocol which it carries.
-    pub fn enable(self, all: &mut Protocols) {
-        all.service_mut(self).is_enabled = true;
-        all.service_mut(self.carried()).is_enabled = true;
-    }
 
     pub(crate) fn default_port(self) -> u16 {
         self.facts().3
