@@ -43,7 +43,7 @@ def test_keys(binary, tmp_path):
         parts = [others] if others != keys else [keys[::2], keys[1::2]]
         return found + [key for part in parts if part for key in unknown(part)]
 
-    assert unknown(["mqtt.no_such_thing", "no_such_thing", "proxy_protocol"]) == ["no_such_thing", "mqtt.no_such_thing"]
+    assert unknown(["mqtt.no_such_thing", "no_such_thing", "proxy_protocol"]) == ["mqtt.no_such_thing", "no_such_thing"]
     keys = [re.sub(r"\$[^.]*", "1", key) for key in OFFERED["keys"]]
     surface.assert_listed("Keys", [key for at in range(0, len(keys), KEYS_AT_ONCE) for key in unknown(keys[at : at + KEYS_AT_ONCE])])
 

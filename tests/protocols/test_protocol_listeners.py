@@ -153,9 +153,10 @@ def test_requested_listener_that_cannot_open_fails_the_check_and_the_start(pytes
         assert "startup complete" not in done.stdout + done.stderr
 
 
-def test_bad_setting_of_an_unused_protocol_keeps_only_its_ports_closed(launch):
-    with launch("lenient", **{"mqtt.allow_anonymous": "never", "link_max_per_session": "many"}).start() as node:
-        until(lambda: "expected `true` or `false`. The ports of this protocol stay closed" in node.log(), "the warning is logged")
+def test_bad_parameter_of_an_unused_protocol_keeps_only_its_ports_closed(launch, monkeypatch):
+    monkeypatch.setenv("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-rabbitmq_mqtt allow_anonymous never")
+    with launch("unused").start() as node:
+        until(lambda: "takes `true` or `false`. The ports of this protocol stay closed" in node.log(), "the warning is logged")
         enabling = subprocess.run(["rabbitmq-plugins", "--data-dir", node.data_dir, "enable", "rabbitmq_mqtt"], executable=node.binary, check=False)
         assert enabling.returncode == 69 and "mqtt" not in ctl(node, "listeners")
         find(node, "node_refuses_clients", "mqtt.allow_anonymous")

@@ -58,7 +58,7 @@ def test_rotation_keeps_other_files_and_the_mode_and_needs_a_valid_count(launch,
 
 
 def test_categories_have_their_own_files_and_levels(launch, tmp_path):
-    settings = {"log.dir": tmp_path, "log.connection.file": "connections", "log.connection.level": "error", "log.channel.level": "debug", "log.queue.file": "no/such"}
+    settings = {"log.dir": tmp_path, "log.connection.file": "connections", "log.connection.level": "error", "log.channel.level": "debug", "log.queue.file": "new/queues"}
     with launch("categories", **settings).start() as node:
         visit(node, "unseen")
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
@@ -68,7 +68,7 @@ def test_categories_have_their_own_files_and_levels(launch, tmp_path):
         visit(node)
         until(lambda: "visitor" in (tmp_path / "connections").read_text(), "the connection is logged")
         assert not re.search("opened.*unseen|closing channel", (tmp_path / "connections").read_text())
-        assert "connection opened" not in node.log() and "cannot open the log file of a category" in node.log()
+        assert "connection opened" not in node.log() and (tmp_path / "new/queues").exists()
 
 
 def to_syslog(listener, **more):
@@ -140,16 +140,25 @@ def test_log_exchange_routes_lines_by_level(launch):
     ("management.http_log_dir = /x", "`management.http_log_dir` has no effect"),
     ("log.file.rotation.size = 1000", "no log file"),
     ("log.file = x\nlog.file.rotation.date = $D0\nconnection_max = 100", "Warnings: none"),
-    ("log.file.rotation.count = many", "No log file is rotated"),
     ("connection_max = 4000000000", "open-file limit"),
-    ("log.conection.file = x", "no such category"),
-    ("management.cors.allow_origin.1 = x", "ignoring the unknown key"),
-    ("log.syslog.transport = quic", "Nothing is sent to syslog"),
-    *((f"{key} = {value}", "The default applies") for value in ("$D99", "$(UNSET)")
-      for key in ("log.file.rotation.date", "log.exchange", "log.syslog.level", "management.cors.max_age", "quorum_queue.initial_cluster_size")),
 ])
 def test_config_check_warns_and_passes(pytestconfig, tmp_path, setting, warning):
     (tmp_path / "rabbitmq.conf").write_text(setting)
     options = ["--config", tmp_path / "rabbitmq.conf", "--data-dir", tmp_path / "data"]
     report = subprocess.check_output([pytestconfig.getoption("--binary"), "config", "check", *options], text=True)
     assert warning in report[report.index("Warnings:"):]
+
+
+@pytest.mark.parametrize("setting", [
+    "log.file.rotation.count = many",
+    "log.conection.file = x",
+    "management.cors.allow_origin.1 = x",
+    "log.syslog.transport = quic",
+    *(f"{key} = {value}" for value in ("$D99", "$(UNSET)")
+      for key in ("log.file.rotation.date", "log.exchange", "log.syslog.level", "management.cors.max_age", "quorum_queue.initial_cluster_size")),
+])
+def test_config_check_names_a_bad_key_or_value_and_fails(pytestconfig, tmp_path, setting):
+    (tmp_path / "rabbitmq.conf").write_text(setting)
+    options = ["--config", tmp_path / "rabbitmq.conf", "--data-dir", tmp_path / "data"]
+    done = subprocess.run([pytestconfig.getoption("--binary"), "config", "check", *options], capture_output=True, text=True, check=False)
+    assert done.returncode == 1 and f"`{setting.split()[0]}" in done.stderr, done

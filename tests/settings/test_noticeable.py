@@ -144,7 +144,6 @@ def test_ignored_setting_is_a_warning_with_its_consequence(check, given, warning
     ("management.ssl.verify = verify_peer", ""),
     ("mqtt.vhost = a", ""),
     ("log.syslog.port = 7001", ""),
-    ("log.exchange = perhaps", ""),
     ("auth_ldap.port = 7001", "auth_backends.1 = http"),
 ])
 def test_key_without_effect_is_not_among_the_settings(check, key, rest):

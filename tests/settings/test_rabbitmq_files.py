@@ -100,23 +100,18 @@ def test_leveret_server_takes_the_default_user_from_variables(node):
         ("rabbitmq.conf", "default_pass = $(c2VjcmV0)", "default_pass"),
         ("rabbitmq.conf", "default_pass = encrypted:c2VjcmV0", "default_pass"),
         ("advanced.config", "[{rabbit, [{auth_backends, [rabbit_auth_backend_amqp]}]}].", "auth_backends"),
+        ("advanced.config", "[{rabbit, [{prevent_startup_if_node_was_reset, true}]}].", "prevent_startup_if_node_was_reset"),
+        ("advanced.config", '[{rabbit, [{log, [{file, [{file, "/dev/null/own.log"}]}]}]}].', "cannot open the log file"),
+        ("rabbitmq.conf", "log.queue.file = /dev/null/queues.log", "cannot open the log file"),
+        ("rabbitmq.conf", "raft.no_such_key = 2", "unknown key `raft.no_such_key`"),
     ],
 )
-def test_access_setting_that_cannot_be_followed_stops_the_start(node, file, text, name):
+def test_setting_that_cannot_be_followed_stops_the_start(node, file, text, name):
     with node.process({file: text}, {}) as process:
         node.wait_for(lambda: process.poll() is not None or serves(node.port))
         assert process.poll() == 1
     assert name in node.log.read_text()
     assert "c2VjcmV0" not in node.log.read_text()
-
-
-def test_harmless_unknown_key_is_a_warning(node):
-    def lines():
-        return [line for line in node.log.read_text().splitlines() if "raft.no_such_key" in line]
-
-    with node.process({"rabbitmq.conf": "raft.no_such_key = 2"}, {}):
-        node.wait_for(lines)
-    assert "WARN" in lines()[0]
 
 
 def test_advanced_file_sets_origins_addresses_and_the_log(node):
@@ -138,15 +133,7 @@ def test_advanced_file_sets_origins_addresses_and_the_log(node):
         node.wait_for(lambda: (node.root / "own.log").read_text().startswith("{"))
 
 
-@pytest.mark.parametrize(
-    ("parameter", "warning"),
-    [
-        ('{log, [{file, [{file, "absent/own.log"}]}, {console, [{enabled, false}]}]}', "cannot open the log file"),
-        ('{log_root, "absent"}', "cannot open the log file"),
-        ("{prevent_startup_if_node_was_reset, true}", "`rabbit.prevent_startup_if_node_was_reset` has no effect"),
-    ],
-)
-def test_harmless_parameter_that_cannot_be_followed_is_a_warning(node, parameter, warning):
-    files = {"rabbitmq.conf": "log.file = main.log", "advanced.config": f"[{{rabbit, [{parameter}]}}]."}
+def test_log_directory_is_created(node):
+    files = {"rabbitmq.conf": "log.file = main.log", "advanced.config": '[{rabbit, [{log_root, "absent"}]}].'}
     with node.process(files, {}):
-        node.wait_for(lambda: serves(node.port) and warning in node.log.read_text())
+        node.wait_for(lambda: serves(node.port) and (node.root / "absent/main.log").exists())

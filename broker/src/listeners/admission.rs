@@ -19,7 +19,7 @@ pub(crate) fn record(node: &Node, protocol: Protocol, bound: Result<&Listeners, 
 
 /// Records that a bad setting keeps the listeners of a protocol closed.
 pub(crate) fn record_bad_setting(node: &Node, protocol: Protocol, setting: &Ignored) {
-    let reason = format!("{}: `{}` is invalid", setting.origin, setting.key);
+    let reason = format!("{}: `{}` cannot be followed", setting.origin, setting.key);
     node.extension::<Gates>()
         .0
         .lock()

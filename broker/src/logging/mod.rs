@@ -193,7 +193,11 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         category_levels: log.category_levels.clone(),
         ..Selection::default()
     };
-    let file_layer = |file: LogFile, lines: Selection| {
+    let file_layer = |path: &Path, name: &str, lines: Selection| {
+        let directory = path.parent().unwrap_or(Path::new(""));
+        let file = std::fs::create_dir_all(directory)
+            .and_then(|()| LogFile::open(path, log.rotation(name)))
+            .map_err(|error| format!("cannot open the log file {}: {error}", path.display()))?;
         let writer = LogThread::start(std::sync::Mutex::new(file));
         let style = Style::of(config, "file", log.file_format);
         writer.map(|writer| layer(style, writer, lines.reloadable()))
@@ -202,42 +206,22 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         .file
         .as_ref()
         .map(|name| log.dir.clone().unwrap_or_default().join(name));
-    let (mut layers, mut unopened) = (Vec::<Boxed>::new(), Vec::new());
+    let mut layers = Vec::<Boxed>::new();
     for (path, categories) in category_files(config, main.as_deref()) {
-        match LogFile::open(&path, log.rotation(categories[0])) {
-            Ok(file) => {
-                let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);
-                let excluded = all.filter(|other| !categories.contains(other)).collect();
-                layers.push(file_layer(
-                    file,
-                    Selection {
-                        excluded,
-                        ..shared.clone()
-                    },
-                )?);
-                shared.excluded.extend(categories);
-            }
-            Err(error) => unopened.push((path, error)),
-        }
+        let all = LOG_CATEGORIES.into_iter().chain([DEFAULT]);
+        let lines = Selection {
+            excluded: all.filter(|other| !categories.contains(other)).collect(),
+            ..shared.clone()
+        };
+        layers.push(file_layer(&path, categories[0], lines)?);
+        shared.excluded.extend(categories);
     }
     let at = |output_level| Selection {
         output_level,
         ..shared.clone()
     };
-    let mut main_failure = None;
     if let Some(path) = &main {
-        match LogFile::open(path, log.rotation("file")) {
-            Ok(file) => {
-                let lines = at(file_level);
-                layers.push(file_layer(file, lines)?);
-            }
-            // Earlier releases ignored the parameter, so they started with any path.
-            Err(error) if explicit.log_parameter => main_failure = Some((path, error)),
-            Err(error) => {
-                let path = path.display();
-                return Err(format!("cannot open the log file {path}: {error}"));
-            }
-        }
+        layers.push(file_layer(path, "file", at(file_level))?);
     }
     let (mut journal_failure, mut has_console) = (None, log.console);
     match log
@@ -259,7 +243,7 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
         Some(Err(error)) => journal_failure = Some(error),
         None => {}
     }
-    if has_console || main_failure.is_some() || journal_failure.is_some() {
+    if has_console || journal_failure.is_some() {
         let lines = at(console_level).reloadable();
         let style = Style {
             has_colors: log.console_colors && std::io::stdout().is_terminal(),
@@ -313,28 +297,12 @@ pub(crate) fn start(config: &Config) -> Result<(), String> {
     ));
     let subscriber = tracing_subscriber::registry().with(layers);
     subscriber.try_init().map_err(|e| e.to_string())?;
-    if let Some((path, error)) = main_failure {
-        tracing::warn!(
-            path = %path.display(),
-            %error,
-            "cannot open the log file of an Erlang parameter; the log goes to the console. Correct \
-             the path, then restart the node"
-        );
-    }
     if let Some(error) = journal_failure {
         tracing::warn!(
             socket = %log.journald.socket.display(),
             %error,
             "cannot reach journald; the log goes to the console. Start journald or remove \
              `log.journald`, then restart the node"
-        );
-    }
-    for (path, error) in unopened {
-        tracing::warn!(
-            path = %path.display(),
-            %error,
-            "cannot open the log file of a category; its lines go to the other outputs. Correct \
-             the path, then restart the node"
         );
     }
     Ok(())

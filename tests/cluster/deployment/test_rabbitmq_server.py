@@ -234,7 +234,6 @@ def test_erlang_parameter_keeps_web_amqp_on_its_interface(host, is_enabled_at_st
     one.start()
     one.call("rabbitmqctl await_startup")
     if not is_enabled_at_start:
-        assert not accepts("127.0.0.2")
         one.call("rabbitmq-plugins enable rabbitmq_web_amqp")
     assert accepts("127.0.0.2") and not accepts("127.0.0.3")
 

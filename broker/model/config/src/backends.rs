@@ -142,9 +142,9 @@ pub(crate) fn is_backend_key(key: &Key) -> bool {
     }
 }
 
-/// Returns whether an external backend is enabled. If none is, the backends' settings move to the
-/// ignored ones unread, so that leftovers of a former setup never stop a start.
-pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) -> bool {
+/// Unless an external backend is enabled, moves the backends' settings to the ignored ones. Their
+/// values stay unread, like those of all keys without effect.
+pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) {
     let is_external = all.iter().any(|setting| {
         is_chain_key(&setting.key)
             && BackendKind::named(&setting.value) != Some(BackendKind::Internal)
@@ -154,7 +154,7 @@ pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) 
         for (origin, message) in deferred {
             settings.problem(&origin, message);
         }
-        return true;
+        return;
     }
     let is_unused = |set: &mut Setting| is_backend_key(&set.key) && find(&set.key).is_some();
     let unused = all.extract_if(.., is_unused).map(|setting| Ignored {
@@ -164,7 +164,6 @@ pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) 
         consequence: Consequence::NoEffect,
     });
     settings.ignored.extend(unused);
-    false
 }
 
 /// Whether a value is a URL with a user name or a password in it.
@@ -206,7 +205,6 @@ mod tests {
     fn bad_backend_setting_stops_the_start_only_if_a_backend_is_enabled() {
         for line in [
             "auth_ldap.port = many",
-            "auth_ldap.queries.vhost_acess = {constant, false}",
             "auth_ldap.other_bind.password = encrypted:abc",
             "auth_http.ssl_options.crl_check = sometimes",
             "management.oauth_initiated_logon_type = idp_initiated",

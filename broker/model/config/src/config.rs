@@ -97,8 +97,6 @@ settings! {
         pub console_level: bool,
         /// The level of the log file.
         pub file_level: bool,
-        /// The log's file or its directory, as an Erlang parameter.
-        pub log_parameter: bool,
         /// The list of SASL mechanisms.
         pub mechanisms: bool,
         /// The switch of the event exchange.

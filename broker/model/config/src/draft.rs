@@ -6,8 +6,7 @@ use std::path::PathBuf;
 
 use crate::Config;
 use crate::cluster::VERSIONS;
-use crate::ignored::Fallback;
-use crate::{DefaultLimits, DefaultPolicy, DefaultUser, TlsFileOptions, TlsVersion};
+use crate::{DefaultLimits, DefaultPolicy, DefaultUser, Protocol, TlsFileOptions, TlsVersion};
 
 /// The target of the key table's setters. It dereferences to the [`Config`]. Its own fields
 /// serve only the checks and [`Draft::complete`].
@@ -43,18 +42,8 @@ impl Draft {
                 .auth
                 .missing_key(crate::BackendKind::OAuth2)
                 .is_none();
-        config.log.syslog.is_on &= Fallback::NoSyslog.causes(&config.ignored).next().is_none();
-        if Fallback::NoRotation
-            .causes(&config.ignored)
-            .next()
-            .is_some()
-        {
-            config.log.rotations = crate::named::Named::default();
-        }
         let offers_anonymous = self.lists_anonymous_mechanism || !config.explicit.mechanisms;
-        config
-            .protocols
-            .restrict_anonymous(offers_anonymous, &config.ignored);
+        config.protocols.of_mut(Protocol::Amqp).allows_anonymous = offers_anonymous;
     }
 
     fn complete_tls(&mut self) {

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use crate::deferred::Deferred;
 use crate::error::{Problem, escape};
 use crate::ignored::Ignored;
 use crate::reader::{Item, Key, read};
@@ -52,20 +53,12 @@ pub(crate) struct Settings {
     pub(crate) problems: Vec<Problem>,
     /// Problems that count only if an external backend is enabled, as (origin, message).
     pub(crate) backend_problems: Vec<(String, String)>,
-    /// Problems that count only if their protocol is to listen, as (key, origin, message).
-    pub(crate) protocol_problems: Vec<(Key, String, String)>,
-    /// Problems that count only if a listener has TLS, as (origin, message).
-    pub(crate) tls_problems: Vec<(String, String)>,
-    /// Problems that count only if their registry is the backend, as (key, origin, message).
-    pub(crate) registry_problems: Vec<(Key, String, String)>,
-    /// Addresses from Erlang parameters that must not open a port.
-    pub(crate) withheld_addresses: Vec<Setting>,
+    /// Problems that count only if the node uses their keys.
+    pub(crate) deferred: Vec<Deferred>,
     /// Erlang parameters and flags without effect.
     pub(crate) ignored: Vec<Ignored>,
     /// Lines for the log at level WARN.
     pub(crate) warnings: Vec<String>,
-    /// An Erlang parameter has set the log's file or its directory.
-    pub(crate) has_log_parameter: bool,
     text_only: bool,
     files: usize,
 }

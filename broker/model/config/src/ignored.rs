@@ -1,7 +1,5 @@
 //! Settings that a node does not follow, and with which it still starts.
 
-use crate::reader::Key;
-
 /// What it means for the node that a setting is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consequence {
@@ -11,10 +9,10 @@ pub enum Consequence {
     NoEffect,
     /// A client, a firewall or a name lookup can notice that. Loading warns about it.
     Visible,
-    /// Like `NoEffect`, for an unknown key or an unreadable value. Loading warns about these.
-    NotUnderstood,
-    /// The value is invalid.
-    Invalid(Fallback),
+    /// Like `NoEffect`, for an encrypted password of a private key. Loading warns about it.
+    Encrypted,
+    /// The setting's protocol is off, and no command can open its ports. Loading warns about it.
+    ClosesPorts,
 }
 
 impl Consequence {
@@ -32,91 +30,6 @@ impl Consequence {
             ),
         };
         if is_as_here { Self::Harmless } else { self }
-    }
-}
-
-/// What a node does instead of following an invalid value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fallback {
-    /// The key's protocol does not listen.
-    PortsClosed,
-    /// Clients need credentials.
-    NoAnonymous,
-    /// No line goes to syslog, because a default could send it to another host or without TLS.
-    NoSyslog,
-    /// No log file is rotated, because the default count would delete its lines.
-    NoRotation,
-    /// The key has its default.
-    DefaultApplies,
-}
-
-impl Fallback {
-    /// The fallback for `key`, or `None` if an invalid value stops the start. Earlier releases
-    /// started with any value of these keys.
-    pub(crate) fn of(key: &Key) -> Option<Fallback> {
-        match Vec::from_iter(key.words().iter().map(String::as_str))[..] {
-            [
-                "mqtt",
-                "message_interceptors",
-                "incoming",
-                "set_client_id_annotation",
-                "enabled",
-            ] => Some(Self::DefaultApplies),
-            [
-                "mqtt" | "stomp" | "stream" | "web_amqp" | "web_mqtt" | "web_stomp",
-                ..,
-            ] => Some(Self::PortsClosed),
-            ["anonymous_login_pass" | "amqp1_0", ..] => Some(Self::NoAnonymous),
-            [
-                "log",
-                "syslog",
-                "host" | "ip" | "port" | "transport" | "ssl_options",
-                ..,
-            ] => Some(Self::NoSyslog),
-            ["log", _, "rotation", "count"] => Some(Self::NoRotation),
-            [
-                "default_consumer_prefetch"
-                | "deprecated_features"
-                | "link_max_per_session"
-                | "max_incoming_window"
-                | "max_link_credit"
-                | "session_max_per_connection",
-                ..,
-            ]
-            | ["log", "syslog" | "exchange" | "journald", ..]
-            | ["log", _, "formatter", _, ..]
-            | ["log", _, "rotation" | "file", ..]
-            | ["event_exchange", "protocol"]
-            | ["management", "cors", ..]
-            | ["management", "disable_stats" | "enable_queue_totals"]
-            | ["message_interceptors", "outgoing", "timestamp", "enabled"]
-            | ["shovel", "topology", "predeclared"]
-            | [
-                "quorum_queue",
-                "initial_cluster_size" | "property_equivalence",
-                ..,
-            ] => Some(Self::DefaultApplies),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::PortsClosed => {
-                "The ports of this protocol stay closed until the setting is corrected."
-            }
-            Self::NoAnonymous => "Anonymous logins are refused until the setting is corrected.",
-            Self::NoSyslog => "Nothing is sent to syslog until the setting is corrected.",
-            Self::NoRotation => "No log file is rotated until the setting is corrected.",
-            Self::DefaultApplies => "The default applies until the setting is corrected.",
-        }
-    }
-
-    /// The settings that have caused this fallback.
-    pub(crate) fn causes(self, ignored: &[Ignored]) -> impl Iterator<Item = &Ignored> {
-        ignored
-            .iter()
-            .filter(move |setting| setting.consequence == Consequence::Invalid(self))
     }
 }
 

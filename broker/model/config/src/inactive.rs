@@ -4,7 +4,7 @@ use crate::draft::Draft;
 use crate::ignored::Consequence::{self, Harmless, NoEffect, Visible};
 use crate::ignored::Ignored;
 use crate::keys::{Effect, find};
-use crate::logging::{FORMATTED_OUTPUTS, LOG_CATEGORIES, SyslogTransport};
+use crate::logging::SyslogTransport;
 use crate::reader::Key;
 use crate::{BackendKind, Config, Protocol};
 
@@ -211,16 +211,10 @@ impl Config {
                 log.file.is_none() && log.category_files.is_empty(),
                 "The node has no log file.",
             ),
-            ["log", category, "file" | "rotation", ..] if !LOG_CATEGORIES.contains(&category) => {
-                (true, "The log has no such category.")
-            }
             ["log", category, "rotation", _] => (
                 log.category_files.get(category).is_none(),
                 "The category has no file of its own.",
             ),
-            ["log", output, "formatter", ..] if !FORMATTED_OUTPUTS.contains(&output) => {
-                (true, "The log has no such output.")
-            }
             ["log", "syslog", "ssl_options", _] if log.syslog.is_on => (
                 log.syslog_server.transport != SyslogTransport::Tls,
                 "`log.syslog.transport` is not `tls`.",

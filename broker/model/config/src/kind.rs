@@ -334,7 +334,7 @@ impl LogLevel {
     }
 }
 
-pub(crate) fn ip(text: &str) -> Result<IpAddr, WrongForm> {
+fn ip(text: &str) -> Result<IpAddr, WrongForm> {
     let inner = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));

@@ -19,6 +19,7 @@ mod checks;
 mod cluster;
 mod compatibility;
 mod config;
+mod deferred;
 mod discovery;
 mod draft;
 mod erlang;
@@ -70,7 +71,7 @@ pub use discovery::{ConsulSettings, DiscoverySettings, EtcdSettings, PeerDiscove
 pub use erlang::Term;
 pub use error::{ConfigError, Problem};
 pub use http::{ApiStatistics, CorsSettings, HttpConfig};
-pub use ignored::{Consequence, Fallback, Ignored};
+pub use ignored::{Consequence, Ignored};
 pub use limits::{Limit, LimitsConfig, ResourcesConfig};
 pub use logging::{
     Days, Journald, LOG_CATEGORIES, LevelFormat, LineFormat, LogConfig, LogFormat, LogLevel,

@@ -11,13 +11,10 @@ use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
 use crate::ignored::{Consequence, Ignored};
-use crate::keys::{Effect, KeySpec, find, formation, is_tolerated, may_restrict, similar};
+use crate::keys::{Effect, KeySpec, find, formation, similar, unknown_log_name};
 use crate::kind::Kind;
 use crate::sources::Variables;
-use crate::{backends, checks, protocols, values};
-
-/// Unknown keys of one configuration that get a warning. Each costs a search for a similar key.
-const UNKNOWN_WARNINGS_MAX: usize = 20;
+use crate::{backends, checks, values};
 
 /// The families of keys in which a unit of one letter is a power of 1024 in every compatibility mode.
 const BINARY_UNIT_FAMILIES: &[&str] = &[
@@ -61,71 +58,38 @@ pub(crate) fn absolute(path: &Path) -> String {
 pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Config, ConfigError> {
     let mut draft = Draft::default();
     let mut known = Vec::new();
-    let mut unknown_count = 0;
-    settings.add_narrowing_addresses(&mut draft.protocols);
     let mut all = last_of_each_key(std::mem::take(&mut settings.all));
-    let is_external = backends::set_aside_unused(&mut all, &mut settings);
+    backends::set_aside_unused(&mut all, &mut settings);
     for mut setting in values::resolve(&all, variables, &mut settings) {
-        let origin = &setting.origin;
-        let mut ignore = |why, consequence| {
-            let (key, origin) = (setting.key.to_string(), origin.clone());
-            draft.ignored.push(Ignored {
-                key,
-                origin,
-                why,
-                consequence,
-            });
-        };
-        match find(&setting.key) {
-            Some((place, spec)) => {
-                let stray = checks::stray_characters(&setting);
-                match spec.effect {
-                    Effect::NoEffect => {
-                        let key = setting.key.to_string();
-                        ignore(
-                            spec.meaning,
-                            spec.consequence.with_value(&key, &setting.value),
-                        );
-                    }
-                    Effect::Used => settings
-                        .warnings
-                        .extend(stray.map(|warning| format!("{origin}: {warning}"))),
-                }
-                if spec.name == "mqtt.subscription_ttl" && setting.value == "undefined" {
-                    "infinity".clone_into(&mut setting.value);
-                }
-                spec.kind.normalize(&mut setting.value);
-                known.push((place, spec, setting));
-            }
-            None if is_external && backends::is_backend_key(&setting.key) => {
-                settings.problem(origin, unknown(&setting));
-            }
-            None if protocols::is_optional(&setting.key)
-                && (unknown_count >= UNKNOWN_WARNINGS_MAX || may_restrict(&setting.key)) =>
-            {
-                unknown_count += 1;
-                let message = match unknown_count <= UNKNOWN_WARNINGS_MAX {
-                    true => unknown(&setting),
-                    false => format!("unknown key `{}`", setting.key),
-                };
-                settings.refuse(&setting.key, origin, message);
-            }
-            None if is_tolerated(&setting.key) => {
-                ignore(
-                    "Neither RabbitMQ nor Leveret has this key.",
-                    Consequence::NotUnderstood,
-                );
-                unknown_count += 1;
-                if unknown_count <= UNKNOWN_WARNINGS_MAX {
-                    let warning = format!("{origin}: ignoring the {}", unknown(&setting));
-                    settings.warnings.push(warning);
-                }
-            }
-            None => settings.problem(origin, unknown(&setting)),
-        }
+        // Each unknown key costs a search for a similar one.
         if settings.problems.len() >= crate::files::PROBLEMS_MAX {
             break;
         }
+        let origin = &setting.origin;
+        let Some((place, spec)) = find(&setting.key) else {
+            settings.problem(origin, unknown(&setting));
+            continue;
+        };
+        if let Some(message) = unknown_log_name(spec, &setting.key) {
+            settings.problem(origin, message);
+            continue;
+        }
+        if spec.effect == Effect::NoEffect {
+            let key = setting.key.to_string();
+            draft.ignored.push(Ignored {
+                consequence: spec.consequence.with_value(&key, &setting.value),
+                key,
+                origin: origin.clone(),
+                why: spec.meaning,
+            });
+        } else if let Some(warning) = checks::stray_characters(&setting) {
+            settings.warnings.push(format!("{origin}: {warning}"));
+        }
+        if spec.name == "mqtt.subscription_ttl" && setting.value == "undefined" {
+            "infinity".clone_into(&mut setting.value);
+        }
+        spec.kind.normalize(&mut setting.value);
+        known.push((place, spec, setting));
     }
     let backend = known
         .iter()
@@ -140,7 +104,6 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Conf
         why: formation::UNUSED,
         consequence: Consequence::NoEffect,
     }));
-    settings.check_registry_parameters(&backend);
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
     draft.given = given
@@ -164,15 +127,13 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Conf
         let decimal = crate::kind::with_decimal_unit(&setting.value).filter(|_| is_decimal);
         let value = decimal.as_ref().unwrap_or(&setting.value);
         if spec.apply(&mut draft, &setting.key, value).is_err() {
-            settings.refuse(&setting.key, &setting.origin, refused(spec, setting));
+            settings.problem(&setting.origin, refused(spec, setting));
         }
     }
-    settings.check_requested_protocols(&draft.protocols);
+    settings.check_deferred(&draft, &backend);
     draft.ignored.append(&mut settings.ignored);
     formation::follow_etcd_tls_options(&mut draft);
-    draft.explicit.log_parameter = settings.has_log_parameter;
     draft.complete();
-    settings.check_tls_parameters(draft.has_tls_listener());
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {
             let named = |exactly: bool| {

@@ -1,15 +1,12 @@
 //! The settings of AMQP 1.0, MQTT, STOMP and WebSockets.
 //!
-//! A bad setting stops the start if its protocol is to listen. Otherwise the node starts, as
-//! releases without these protocols did. The setting may be a restriction, so no command can then
-//! open the protocol's ports.
+//! A protocol that is off can have a [deferred](crate::deferred) problem. The setting may be a
+//! restriction, so no command can then open the protocol's ports.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::files::Settings;
-use crate::ignored::{Consequence, Fallback, Ignored};
+use crate::ignored::{Consequence, Ignored};
 use crate::macros::settings;
-use crate::reader::Key;
 use crate::{
     CertLogin, Config, ListenAddr, ListenHost, ListenerSettings, Protocol, SanKind, StreamSettings,
     TcpOptions, TlsConfig, TlsFileOptions,
@@ -154,14 +151,12 @@ pub(crate) struct Endpoint {
     pub(crate) listed: Option<Vec<ListenAddr>>,
     pub(crate) ip: Option<IpAddr>,
     pub(crate) port: Option<u16>,
-    /// The interface that replaces all interfaces. Unlike `ip`, it requests no listener.
-    pub(crate) narrowed_to: Option<IpAddr>,
 }
 
 impl Endpoint {
     fn addresses(&self, all_interfaces: bool, default_port: Option<u16>) -> Vec<ListenAddr> {
         let host = match self.ip {
-            None if all_interfaces => self.narrowed_to.map_or(ListenHost::All, ListenHost::Ip),
+            None if all_interfaces => ListenHost::All,
             ip => ListenHost::Ip(ip.unwrap_or(Ipv4Addr::LOCALHOST.into())),
         };
         let single = self
@@ -225,31 +220,9 @@ impl Protocols {
         self.addresses(protocol).iter().any(|list| !list.is_empty())
     }
 
-    /// Refuses anonymous logins over AMQP unless they are offered, and over every protocol if one
-    /// of their settings is bad.
-    pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[Ignored]) {
-        self.of_mut(Protocol::Amqp).allows_anonymous = is_offered;
-        let is_refused = Fallback::NoAnonymous.causes(ignored).next().is_some();
-        for service in &mut self.each {
-            service.allows_anonymous &= !is_refused;
-        }
-    }
-
     /// The file options of every protocol's TLS listener.
     pub(crate) fn tls_files(&mut self) -> impl Iterator<Item = &mut TlsFileOptions> {
         self.each.iter_mut().map(|service| &mut service.tls.files)
-    }
-
-    pub(crate) fn obstacle_among<'a>(
-        &self,
-        protocol: Protocol,
-        ignored: &'a [Ignored],
-    ) -> Option<&'a Ignored> {
-        let found = Fallback::PortsClosed.causes(ignored).find(|setting| {
-            let family = setting.key.split('.').next().unwrap_or_default();
-            protocol.has_keys_in(family)
-        });
-        found.filter(|_| self.is_requested(protocol))
     }
 }
 
@@ -275,7 +248,11 @@ impl Config {
 
     /// The bad setting that keeps the listeners of `protocol` closed, if `protocols` requests them.
     pub fn obstacle(&self, protocol: Protocol, protocols: &Protocols) -> Option<&Ignored> {
-        protocols.obstacle_among(protocol, &self.ignored)
+        let found = self.ignored.iter().find(|setting| {
+            let family = setting.key.split('.').next().unwrap_or_default();
+            setting.consequence == Consequence::ClosesPorts && protocol.has_keys_in(family)
+        });
+        found.filter(|_| protocols.is_requested(protocol))
     }
 
     /// The configured listeners of an optional protocol, if it has any.
@@ -308,51 +285,6 @@ impl Config {
         tls.verify_peer |= own.require_peer_cert;
         Some(ListenerSettings { net, tls })
     }
-}
-
-impl Settings {
-    /// Reports a setting that cannot be followed. It stops the start unless it has a fallback; see
-    /// [`Self::check_requested_protocols`].
-    pub(crate) fn refuse(&mut self, key: &Key, origin: &str, message: String) {
-        let Some(fallback) = Fallback::of(key) else {
-            return self.problem(origin, message);
-        };
-        let why = fallback.text();
-        self.warnings.push(format!("{origin}: {message}. {why}"));
-        if fallback == Fallback::PortsClosed {
-            let problem = (key.clone(), origin.to_owned(), message);
-            self.protocol_problems.push(problem);
-        }
-        let (key, origin) = (key.to_string(), origin.to_owned());
-        self.ignored.push(Ignored {
-            key,
-            origin,
-            why,
-            consequence: Consequence::Invalid(fallback),
-        });
-    }
-
-    /// Stops the start for each bad setting that keeps a requested listener closed, or that is
-    /// itself the request for one.
-    pub(crate) fn check_requested_protocols(&mut self, protocols: &Protocols) {
-        for (key, origin, message) in std::mem::take(&mut self.protocol_problems) {
-            let words = key.words();
-            let names_address = |word: &String| word.contains("listener") || word == "port";
-            let is_kept_closed = |protocol: Protocol| {
-                protocols.is_requested(protocol)
-                    && words.first().is_some_and(|word| protocol.has_keys_in(word))
-            };
-            if words.iter().any(names_address) || Protocol::OPTIONAL.into_iter().any(is_kept_closed)
-            {
-                self.problem(&origin, message);
-            }
-        }
-    }
-}
-
-/// Whether `key` belongs to a protocol with ports of its own.
-pub(crate) fn is_optional(key: &Key) -> bool {
-    Fallback::of(key) == Some(Fallback::PortsClosed)
 }
 
 #[cfg(test)]

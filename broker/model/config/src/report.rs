@@ -22,9 +22,8 @@ impl Config {
     pub fn report(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
         let inactive = self.inactive();
         let all_ignored = || self.ignored.iter().chain(&inactive);
-        let is_invalid =
-            |setting: &&Ignored| matches!(setting.consequence, Consequence::Invalid(_));
-        let hidden = self.ignored.iter().filter(is_invalid).chain(&inactive);
+        let closes_ports = |setting: &&Ignored| setting.consequence == Consequence::ClosesPorts;
+        let hidden = self.ignored.iter().filter(closes_ports).chain(&inactive);
         let hidden: HashSet<&String> = hidden.map(|setting| &setting.key).collect();
         let named = |origin: &str| match origin {
             OVERRIDE => overrides.to_owned(),

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use crate::deferred::is_protocol_key;
 use crate::files::{Setting, Settings};
-use crate::ignored::{Consequence, Ignored};
+use crate::ignored::Consequence;
 use crate::keys::{Effect, find};
 use crate::reader::Key;
 use crate::sources::Variables;
@@ -40,31 +41,27 @@ pub(crate) fn resolve(
                 ..setting.clone()
             }),
             Err(_) if is_unused() => resolved.push(setting.clone()),
-            // Only an encrypted key needs its password, and that key then stops the start.
-            Err(reason) if is_key_password(&setting.key) => {
-                let (key, origin) = (setting.key.to_string(), setting.origin.clone());
-                settings
-                    .warnings
-                    .push(format!("{origin}: `{key}`: {reason}"));
-                let why = "The password cannot be read, so the key must not be encrypted.";
-                settings.ignored.push(Ignored {
-                    key,
-                    origin,
-                    why,
-                    consequence: Consequence::NotUnderstood,
-                });
+            Err(reason) => {
+                let Setting { key, origin, .. } = setting;
+                let message = format!("`{key}`: {reason}");
+                let is_encrypted = setting.value.starts_with(ENCRYPTED);
+                if is_encrypted && is_key_password(key) {
+                    // Only an encrypted key needs its password, and that key then stops the start.
+                    settings.warnings.push(format!("{origin}: {message}"));
+                    let why = "The password cannot be read, so the key must not be encrypted.";
+                    settings.ignore(key.to_string(), origin, (why, Consequence::Encrypted));
+                } else if is_encrypted && is_protocol_key(key) {
+                    settings.defer(key, origin, message);
+                } else {
+                    settings.problem(origin, message);
+                }
             }
-            Err(reason) => settings.refuse(
-                &setting.key,
-                &setting.origin,
-                format!("`{}`: {reason}", setting.key),
-            ),
         }
     }
     resolved
 }
 
-pub(crate) fn is_key_password(key: &Key) -> bool {
+fn is_key_password(key: &Key) -> bool {
     matches!(key.words(), [.., tls, last] if tls.starts_with("ssl") && last == "password")
 }
 

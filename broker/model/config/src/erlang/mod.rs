@@ -11,12 +11,12 @@ mod log_formats;
 mod parameters;
 mod term;
 mod translate;
-mod web_amqp;
 
+use crate::deferred::{is_protocol_key, protects_log};
 use crate::draft::Draft;
 use crate::files::{Setting, Settings};
-use crate::ignored::{Fallback, Ignored};
-use crate::keys::{Effect, KeySpec, find, formation, similar};
+use crate::ignored::{Consequence, Ignored};
+use crate::keys::{Effect, KeySpec, find, formation, similar, unknown_log_name};
 use crate::reader::Key;
 use crate::values::ENCRYPTED;
 use ignored::{ABSENT, Reason, TUNES_ERLANG, is_unknown_to_rabbitmq, reason};
@@ -55,7 +55,8 @@ const ACCESS_WORDS: &str = "auth authentication credential definitions intercept
 /// Parameters that are restrictions and contain none of [`ACCESS_WORDS`].
 const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_queue_limit \
     connection_max consumer_max_per_channel default_policies exchange_types \
-    management.enable_uaa queue_types ranch_connection_max vhost_max";
+    management.enable_uaa prevent_startup_if_node_was_reset queue_types ranch_connection_max \
+    vhost_max";
 
 /// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
 const HARMLESS: &[&str] = &[
@@ -148,11 +149,7 @@ impl Settings {
                         "the value of `{application}.{name}` is not an Erlang term, so the \
                          parameters after it cannot be read. Correct or remove it"
                     );
-                    let family = match application {
-                        "syslog" => Key::dotted("log.syslog.host"),
-                        _ => Key::single(application.trim_start_matches("rabbitmq_")),
-                    };
-                    self.refuse(&family, origin, message);
+                    self.problem(origin, message);
                 }
                 let has_reason = reason(&format!("{application}.{name}"), ABSENT) != ABSENT;
                 if is_translated(application)
@@ -238,8 +235,6 @@ impl Settings {
                 Err(failure) => self.reject(&key, &failure, &parameter, origin),
             }
         }
-        self.withheld_addresses
-            .extend(accepted.extract_if(.., |set| web_amqp::is_address(&set.key)));
         // A list or a limit replaces the earlier one only if all of it is valid.
         for prefix in replaces {
             let loser = match rejected.iter().any(|key| key.starts_with(&prefix)) {
@@ -254,8 +249,6 @@ impl Settings {
         {
             self.all.retain(|set| set.key != synonym);
         }
-        let log_path = ["log.dir", "log.file"].map(Key::dotted);
-        self.has_log_parameter |= accepted.iter().any(|set| log_path.contains(&set.key));
         self.all.append(&mut accepted);
     }
 
@@ -288,6 +281,11 @@ impl Settings {
             (Some(_), _) if Key::from_shown(&key.to_string()) != *key => {
                 return Err(format!("a name in `{name}` ends with a backslash"));
             }
+            // RabbitMQ has more categories as parameters than as keys.
+            (Some(spec), _) if unknown_log_name(spec, key).is_some() => (
+                "The log has no such category or output.",
+                Consequence::NoEffect,
+            ),
             (Some(spec), value) if spec.effect == Effect::Used => {
                 let mut scratch = Draft::default();
                 return match value.filter(|value| spec.kind.set(&mut scratch, "", value).is_ok()) {
@@ -307,21 +305,12 @@ impl Settings {
         Ok(None)
     }
 
-    /// Stops the start if `key` concerns access, and warns otherwise. A key whose default would do
-    /// harm gets its fallback.
+    /// Reports a parameter that cannot be followed. It stops the start if the node would use it, and
+    /// if the default in its place could do harm. Any other one is a warning.
     fn reject(&mut self, key: &Key, failure: &str, parameter: &str, origin: &str) {
-        if let Some(Fallback::PortsClosed | Fallback::NoSyslog | Fallback::NoRotation) =
-            Fallback::of(key)
-        {
-            self.refuse(
-                key,
-                origin,
-                format!("`{parameter}` cannot be followed: {failure}"),
-            );
-        } else if formation::protects_registry(key) {
+        if is_protocol_key(key) || protects_log(key) || formation::protects_registry(key) {
             let message = format!("`{parameter}` cannot be followed: {failure}");
-            self.registry_problems
-                .push((key.clone(), origin.to_owned(), message));
+            self.defer(key, origin, message);
         } else if concerns_access(key) {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
@@ -331,38 +320,13 @@ impl Settings {
             } else if key.starts_with(&Key::single("ssl_options"))
                 && !key.to_string().contains("crl_")
             {
-                self.tls_problems.push((origin.to_owned(), message));
+                self.defer(key, origin, message);
             } else {
-                self.refuse(key, origin, message);
+                self.problem(origin, message);
             }
         } else {
             let warning = format!("{origin}: `{parameter}` has no effect: {failure}");
             self.warnings.push(warning);
-        }
-    }
-
-    /// Stops the start for the TLS options that cannot be followed, if a listener would use them.
-    pub(crate) fn check_tls_parameters(&mut self, has_tls_listener: bool) {
-        for (origin, message) in std::mem::take(&mut self.tls_problems) {
-            if has_tls_listener {
-                self.problem(&origin, message);
-            } else {
-                self.warnings.push(format!(
-                    "{origin}: {message} before you add a listener with TLS"
-                ));
-            }
-        }
-    }
-
-    /// Stops the start for the TLS options of `backend` that cannot be followed. The node would
-    /// otherwise send its credentials without TLS, or trust other CAs.
-    pub(crate) fn check_registry_parameters(&mut self, backend: &str) {
-        for (key, origin, message) in std::mem::take(&mut self.registry_problems) {
-            if formation::is_unused(&key.to_string(), backend) {
-                self.warnings.push(format!("{origin}: {message}"));
-            } else {
-                self.problem(&origin, message);
-            }
         }
     }
 

@@ -19,13 +19,6 @@ const WITHOUT_ROW: &[&str] = &[
     "log.journald.socket",
     "management.tcp",
     "prometheus.tcp",
-    // The key stops the start. The parameter only warns, because earlier releases started with it.
-    "prevent_startup_if_node_was_reset",
-    // Their parameters open no port.
-    "web_amqp.tcp.ip",
-    "web_amqp.tcp.port",
-    "web_amqp.ssl.ip",
-    "web_amqp.ssl.port",
     // Their only value is the default.
     "web_amqp.allow_origins",
     "web_mqtt.allow_origins",
@@ -77,7 +70,6 @@ fn load(lines: &[&str], add: impl FnOnce(&mut Settings)) -> Result<Config, Strin
     let text = lines.join("\n").replace("; ", "\n");
     settings.add_text(&text, Path::new("rabbitmq.conf"), 0);
     add(&mut settings);
-    settings.has_log_parameter = false;
     let config = crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())?;
     Ok(Config {
         given: Vec::new(),
@@ -158,29 +150,19 @@ fn port_parameter_neither_opens_nor_moves_the_listener_of_a_key() {
 }
 
 #[test]
-fn invalid_parameter_has_the_fallback_of_its_key() {
-    let terms = "[{syslog, [{dest_port, 0}]}, {rabbit, [{log, [{file, [{count, many}]}]}]}].";
-    let earlier = ["log.syslog = true", "log.file.rotation.size = 7000"];
-    let loaded = load(&earlier, |all| all.add_terms(terms, "file")).unwrap();
-    assert!(!loaded.log.syslog.is_on && loaded.log.rotations.is_empty());
+fn invalid_parameter_stops_the_start_if_its_default_could_expose_or_delete_the_log() {
+    let with = |earlier: &str, terms: &str| load(&[earlier], |all| all.add_terms(terms, "file"));
+    let port = "[{syslog, [{dest_port, 0}]}].";
+    let error = with("log.syslog = true", port).unwrap_err();
+    assert!(error.contains("`syslog.dest_port` cannot"), "{error}");
+    assert_eq!(with("", port).unwrap().warnings.len(), 1);
+    let error = with("", "[{rabbit, [{log, [{file, [{count, many}]}]}]}].").unwrap_err();
+    assert!(error.contains("`log.file.rotation.count` takes"), "{error}");
 }
 
 #[test]
-fn parameter_of_web_amqp_narrows_a_listener_and_opens_none() {
-    let terms = r#"[{rabbitmq_web_amqp, [{tcp_config, [{ip, "127.0.0.2"}, {port, 7001}]}]}]."#;
-    let addresses = |earlier: &str| {
-        let loaded = load(&[earlier], |all| all.add_terms(terms, "file")).unwrap();
-        let listener = loaded.listener(crate::Protocol::WebAmqp)?;
-        Some(listener.net.tcp_listeners[0].to_string())
-    };
-    let (on, everywhere) = (
-        "leveret.plugins.web_amqp = true",
-        "leveret.plugins.all_interfaces = true",
-    );
-    assert_eq!(addresses(everywhere), None);
-    assert_eq!(addresses(on).unwrap(), "127.0.0.1:15678");
-    assert_eq!(
-        addresses(&format!("{on}; {everywhere}")).unwrap(),
-        "127.0.0.2:15678"
-    );
+fn parameter_of_an_unknown_log_category_is_ignored() {
+    let terms = r#"[{rabbit, [{log, [{categories, [{prelaunch, [{file, "a.log"}]}]}]}]}]."#;
+    let loaded = load(&[], |all| all.add_terms(terms, "file")).unwrap();
+    assert!(loaded.log.category_files.is_empty());
 }

@@ -276,7 +276,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
     }
     "Replaced by the `management.oauth_*` keys." => {
-        "management." ["uaa_client_id" "uaa_location"]
+        "management." ["uaa_client_id" "uaa_client_secret" "uaa_location"]
+    }
+    "Replaced by `auth_oauth2.preferred_username_claims.$index`." => {
+        "" ["auth_oauth2.preferred_username_claims"]
     }
     "The web page sets no cookie and keeps no credentials on the server." => {
         "" ["management.credential_encryption_secret"]

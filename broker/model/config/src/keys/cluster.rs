@@ -145,8 +145,8 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "quorum_queue.initial_cluster_size",
         "",
-        Kind::Int(1, 255, "replicas", |c, n| {
-            c.cluster.placement.quorum_replicas = Some(n as u8)
+        Kind::Int(1, u64::MAX, "replicas", |c, n| {
+            c.cluster.placement.quorum_replicas = Some(u8::try_from(n).unwrap_or(u8::MAX))
         }),
         "The replica count of a quorum queue that is declared through this node and asks for none; 2 becomes 3. It comes before `cluster.default_replicas`. Existing queues do not change.",
     ),

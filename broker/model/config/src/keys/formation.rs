@@ -20,7 +20,8 @@ pub(crate) fn is_unused(key: &str, backend: &str) -> bool {
     registry.is_some_and(|name| matches!(name, "etcd" | "consul") && !backend.ends_with(name))
 }
 
-/// Whether `key` selects or configures TLS for a registry.
+/// Whether `key` selects or configures TLS for a registry. Without it, the node would send its
+/// credentials in the clear, or trust other CAs.
 pub(crate) fn protects_registry(key: &Key) -> bool {
     matches!(key.words(), [family, registry, option, ..]
         if family == "cluster_formation"

@@ -5,8 +5,10 @@ use crate::LogFormat;
 use crate::draft::Draft;
 use crate::kind::Kind;
 use crate::logging::{
-    LevelFormat, LineFormat, Rotation, SyslogServer, SyslogTransport, TimeFormat,
+    FORMATTED_OUTPUTS, LOG_CATEGORIES, LevelFormat, LineFormat, Rotation, SyslogServer,
+    SyslogTransport, TimeFormat,
 };
+use crate::reader::Key;
 
 /// The facilities of syslog, in the order of their numbers, and then three further names.
 const FACILITIES: &[&str] = &[
@@ -14,6 +16,20 @@ const FACILITIES: &[&str] = &[
     "ftp", "ntp", "logaudit", "logalert", "clock", "local0", "local1", "local2", "local3",
     "local4", "local5", "local6", "local7", "kernel", "audit", "alert",
 ];
+
+/// The error for a key of the row `spec` that names a category or an output which the log lacks.
+pub(crate) fn unknown_log_name(spec: &KeySpec, key: &Key) -> Option<String> {
+    let (kind, names) = match spec.name.strip_prefix("log.$")?.split_once('.')? {
+        ("output", _) => ("output", FORMATTED_OUTPUTS.as_slice()),
+        _ => ("category", LOG_CATEGORIES.as_slice()),
+    };
+    let name = key.words().get(1)?.as_str();
+    let is_main_file = spec.name.contains(".rotation.") && matches!(name, "file" | "default");
+    (!is_main_file && !names.contains(&name)).then(|| {
+        let names = names.join(", ");
+        format!("unknown key `{key}`: the log has no {kind} `{name}`. Expected one of {names}")
+    })
+}
 
 fn facility(name: &str) -> u8 {
     let name = match name {

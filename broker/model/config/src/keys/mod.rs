@@ -17,7 +17,6 @@ mod own;
 mod protocols;
 pub(crate) mod reasons;
 mod restrictions;
-mod unknown;
 
 use std::sync::LazyLock;
 
@@ -25,8 +24,8 @@ use crate::draft::Draft;
 use crate::ignored::Consequence;
 use crate::kind::{Kind, WrongForm};
 use crate::reader::Key;
+pub(crate) use log::unknown_log_name;
 pub(crate) use restrictions::PATTERN_VALIDATOR;
-pub(crate) use unknown::{is_tolerated, may_restrict};
 
 /// The definition of a configuration key.
 #[derive(Clone, Copy)]

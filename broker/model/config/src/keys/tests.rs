@@ -160,7 +160,10 @@ fn all_of_rabbitmqs_names_are_known() {
     assert!(names.len() > 1100);
     let unknown: Vec<_> = names
         .iter()
-        .filter(|name| find(&written(name)).is_none())
+        .filter(|name| {
+            let key = written(name);
+            find(&key).is_none_or(|(_, spec)| unknown_log_name(spec, &key).is_some())
+        })
         .collect();
     assert!(unknown.is_empty(), "{unknown:?}");
 }

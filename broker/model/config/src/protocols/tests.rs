@@ -1,4 +1,5 @@
 use super::*;
+use crate::files::Settings;
 
 fn ports(config: &Config) -> Vec<String> {
     let of = |protocol: Protocol| {
@@ -40,38 +41,34 @@ fn only_a_plugin_or_a_listener_key_opens_a_port() {
 }
 
 #[test]
-fn bad_setting_stops_the_start_if_its_protocol_is_to_listen() {
+fn bad_key_or_value_stops_the_start_although_its_protocol_is_off() {
     for bad in [
         "mqtt.allow_anonymous = no",
         "mqtt.allow_anonymus = false",
         "mqtt.default_pass = $(UNSET)",
-        "mqtt.default_pass = encrypted:AAAA",
-    ] {
-        let config = conf(&format!("stomp.listeners.tcp.1 = 7\n{bad}"));
-        assert_eq!(ports(&config), ["stomp 7"], "{bad}");
-        let mut enabled_later = config.protocols.clone();
-        enabled_later.enable(Protocol::WebMqtt);
-        assert!(
-            config
-                .listener_with(Protocol::WebMqtt, &enabled_later)
-                .is_none()
-        );
-        for request in ["leveret.plugins.web_mqtt = true", "web_mqtt.tcp.port = 7"] {
-            let error = Config::from_text(&format!("{request}\n{bad}"), "a.conf").unwrap_err();
-            assert!(error.to_string().contains("a.conf:2"), "{error}");
-        }
-    }
-    for bad in [
         "mqtt.listeners.tcp.2 = nowhere",
-        "mqtt.listener.tcp.1 = 7",
         "web_stomp.tcp.port = x",
+        "anonymous_login_pass = $(UNSET)",
+        "link_max_per_session = x",
     ] {
-        assert!(Config::from_text(bad, "a.conf").is_err(), "{bad}");
+        let error = Config::from_text(bad, "a.conf").unwrap_err().to_string();
+        assert!(error.contains(bad.split(' ').next().unwrap()), "{error}");
     }
-    assert_eq!(
-        conf("link_max_per_session = x").protocols.amqp10.link_max,
-        256
-    );
+}
+
+#[test]
+fn encrypted_value_stops_the_start_only_if_its_protocol_is_to_listen() {
+    let encrypted = "mqtt.default_pass = encrypted:AAAA";
+    let config = conf(&format!("stomp.listeners.tcp.1 = 7\n{encrypted}"));
+    assert_eq!(ports(&config), ["stomp 7"]);
+    let mut enabled_later = config.protocols.clone();
+    enabled_later.enable(Protocol::WebMqtt);
+    let listener = config.listener_with(Protocol::WebMqtt, &enabled_later);
+    assert!(listener.is_none());
+    for request in ["leveret.plugins.web_mqtt = true", "web_mqtt.tcp.port = 7"] {
+        let error = Config::from_text(&format!("{request}\n{encrypted}"), "a.conf").unwrap_err();
+        assert!(error.to_string().contains("a.conf:2"), "{error}");
+    }
 }
 
 #[test]
@@ -94,7 +91,6 @@ fn anonymous_logins_follow_their_keys() {
     for (text, expected) in [
         ("", [true; 3]),
         ("anonymous_login_user = none", [false; 3]),
-        ("anonymous_login_pass = $(UNSET)", [false; 3]),
         ("auth_mechanisms.1 = PLAIN", [false, true, true]),
         ("amqp1_0.default_user = none", [false, true, true]),
         ("mqtt.allow_anonymous = false", [true, false, true]),

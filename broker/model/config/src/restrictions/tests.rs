@@ -155,7 +155,7 @@ fn restriction_that_cannot_be_enforced_stops_the_start_by_name() {
 }
 
 #[test]
-fn unknown_key_stops_the_start_if_it_may_be_a_restriction() {
+fn unknown_key_of_any_family_stops_the_start() {
     for key in [
         "management.disable_basic_aut",
         "management.restrictions.other.disabled",
@@ -163,21 +163,16 @@ fn unknown_key_stops_the_start_if_it_may_be_a_restriction() {
         "prometheus.tcp.prot",
         "credential_validator.minlength",
         "default_limits.vhosts.1.max_queue",
-    ] {
-        let error = error(&format!("{key} = 1"));
-        assert!(error.contains(&format!("unknown key `{key}`")), "{error}");
-    }
-    for key in [
+        "auth_ldap.queries.vhost_acess",
         "mqtt.no_such_key",
         "raft.no.such.key",
         "management.color_scheme",
+        "log.conection.file",
+        "log.default.file",
+        "log.consol.formatter.single_line",
     ] {
-        let warnings = load(&format!("{key} = $(UNSET)"), "").unwrap().warnings;
-        let expected = format!("a.conf:1: ignoring the unknown key `{key}`");
-        assert!(
-            matches!(&warnings[..], [one] if one.starts_with(&expected)),
-            "{warnings:?}"
-        );
+        let error = error(&format!("{key} = 1"));
+        assert!(error.contains(&format!("unknown key `{key}`")), "{error}");
     }
 }
 

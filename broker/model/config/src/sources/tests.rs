@@ -96,8 +96,9 @@ fn encrypted_values_stop_the_start_and_are_not_shown() {
 
 #[test]
 fn values_of_keys_without_effect_never_stop_the_start() {
-    let text = "ssl_options.password = encrypted:AAAA\nmqtt.default_pass = $(UNSET)";
+    let text = "ssl_options.password = encrypted:AAAA\nraft.wal_max_entries = $(UNSET)";
     assert_eq!(conf(text, &[]).unwrap().ignored.len(), 2);
+    assert!(conf("ssl_options.password = $(UNSET)", &[]).is_err());
 }
 
 #[test]
