@@ -84,6 +84,18 @@ def test_without_acknowledgement_nothing_times_out(impatient):
 
 
 @pytest.mark.leveret_only
+@pytest.mark.parametrize(("value", "error"), [(-1, "value_negative,-1"), ("soon", "expected integer, got longstr")])
+def test_consumer_with_an_invalid_timeout_is_refused(impatient, value, error):
+    """As in RabbitMQ 4.3."""
+    channel = impatient.channel()
+    channel.declare("q")
+    for valid in 0, "600000":
+        channel.consume("q", arguments={"x-consumer-timeout": valid})
+    with pytest.raises(Refused, match=f"invalid arg 'x-consumer-timeout'.*{error}"):
+        channel.consume("q", arguments={"x-consumer-timeout": value})
+
+
+@pytest.mark.leveret_only
 def test_a_queue_has_a_time_of_its_own(impatient):
     """RabbitMQ has that from 3.12 on; MassTransit sets it for consumers that work for long."""
     patient, late = impatient.channel(), impatient.channel()

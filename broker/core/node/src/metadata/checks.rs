@@ -64,7 +64,9 @@ impl MetadataLog {
             self.base.require_version(version, "so long a selector")?;
         }
         command.check_plugin_version(version)?;
-        command.check_dispatch(&self.base.topology(), version)
+        let topology = self.base.topology();
+        command.check_deduplication(&topology)?;
+        command.check_dispatch(&topology, version)
     }
 
     /// The virtual host that a command would create.

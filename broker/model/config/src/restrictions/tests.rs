@@ -1,6 +1,5 @@
 //! Restrictions from `rabbitmq.conf` and from Erlang terms.
 
-use super::*;
 use crate::files::Settings;
 use crate::{Config, TlsLimits};
 

@@ -5,11 +5,12 @@
 use leveret_protocol::FieldValue;
 
 use super::{DedupBy, DedupRule};
-use crate::command::DeclareExchange;
-use crate::model::{ExchangeInfo, ExchangePlugin, QueueId, QueueInfo, QueueType};
+use crate::command::{Command, DeclareExchange};
+use crate::model::{ExchangeInfo, ExchangePlugin, QueueId, QueueInfo, QueueType, Resource};
 use crate::policy::Effective;
 use crate::refusal::Refusal;
 use crate::setting::{self, CACHE_PERSISTENCE, CACHE_SIZE, CACHE_TTL, Setting};
+use crate::state::Topology;
 
 /// The keys that a queue keeps for each of its own rules, without `deduplication-size`.
 const SIZE_DEFAULT: u64 = 1_000_000;
@@ -23,6 +24,44 @@ fn positive(value: &FieldValue) -> Option<u64> {
     let number = value.as_integer();
     let number = number.or_else(|| value.as_text()?.parse().ok())?;
     u64::try_from(number).ok().filter(|number| *number > 0)
+}
+
+/// An argument that is a boolean, an integer from 0, or the text of either.
+fn switch(value: &FieldValue) -> Option<bool> {
+    let text = value.as_text();
+    let number = value.as_integer().or_else(|| text?.parse().ok());
+    match number {
+        Some(number) => (number >= 0).then_some(number > 0),
+        None => value.as_bool().or_else(|| text?.parse().ok()),
+    }
+}
+
+impl Command {
+    /// Checks `x-message-deduplication` of a new queue. A log or a backup can hold any value, so
+    /// this runs before a proposal, and not for a restored queue.
+    ///
+    /// # Errors
+    /// 406 for a value that is neither on nor off.
+    pub fn check_deduplication(&self, topology: &Topology) -> Result<(), Refusal> {
+        let Command::DeclareQueue(declare) = self else {
+            return Ok(());
+        };
+        let name = setting::MESSAGE_DEDUPLICATION.argument;
+        let Some(value) = declare.arguments.get(name) else {
+            return Ok(());
+        };
+        if switch(value).is_some()
+            || declare.is_restored()
+            || topology.queue(&declare.vhost, &declare.name).is_some()
+        {
+            return Ok(());
+        }
+        let queue = Resource::queue(&declare.vhost, &declare.name);
+        Err(Refusal::precondition(format!(
+            "invalid arg '{name}' for {queue}: expected true or false, got {}",
+            value.to_term()
+        )))
+    }
 }
 
 /// Checks the arguments of a new exchange, if it has the type `x-message-deduplication`.
@@ -76,12 +115,8 @@ pub(super) struct QueueRule {
 impl QueueRule {
     /// Returns `None` for a queue that does not deduplicate.
     pub fn of(queue: &QueueInfo, policies: Effective<'_>) -> Option<QueueRule> {
-        // Earlier releases took the argument with any value, so none is refused.
-        let is_on = |value: &FieldValue| {
-            value.as_bool() == Some(true)
-                || value.as_text() == Some("true")
-                || positive(value).is_some()
-        };
+        // A stored queue can have an invalid value.
+        let is_on = |value: &FieldValue| switch(value) == Some(true);
         let row = setting::MESSAGE_DEDUPLICATION;
         let argument = queue.arguments.get(row.argument).map(is_on);
         let by_header = row.merge(argument, policies.get(row).map(|value| value == true));

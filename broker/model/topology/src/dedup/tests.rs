@@ -35,6 +35,21 @@ fn rules(topology: &Topology, exchange: &str, key: &str) -> Vec<String> {
 }
 
 #[test]
+fn invalid_argument_is_refused_for_a_new_queue_and_has_no_effect_on_a_stored_one() {
+    let mut state = State::new();
+    let declare = |value: &str| Command::from(queue("q").arg(TYPE, value));
+    for valid in ["true", "false", "0", "1"] {
+        declare(valid).check_deduplication(&state.topology).unwrap();
+    }
+    let invalid = declare("yes");
+    let refusal = invalid.check_deduplication(&state.topology).unwrap_err();
+    assert!(refusal.text.contains(TYPE), "{refusal}");
+    state.apply(declare("yes"));
+    invalid.check_deduplication(&state.topology).unwrap();
+    assert!(rules(&state.topology, "", "q").is_empty());
+}
+
+#[test]
 fn queue_follows_its_argument_and_each_change_of_its_policy() {
     let mut state = State::new();
     state.apply(queue("plain"));

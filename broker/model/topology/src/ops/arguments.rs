@@ -165,10 +165,12 @@ pub fn check_consumer_of(
         true => &[
             ("x-stream-offset", stream_offset),
             ("x-stream-filter", filter_values),
+            ("x-consumer-timeout", milliseconds),
         ],
         false => &[
             ("x-priority", |value| number(value).map(drop)),
             ("x-cancel-on-ha-failover", boolean),
+            ("x-consumer-timeout", milliseconds),
         ],
     };
     for (name, check) in checks {
@@ -219,6 +221,15 @@ fn number(value: &FieldValue) -> Result<i64, String> {
     value
         .as_integer()
         .ok_or_else(|| format!("\"expected integer, got {type_name}\""))
+}
+
+/// Accepts an integer from 0, or its digits in a string, as STOMP sends it.
+fn milliseconds(value: &FieldValue) -> Result<(), String> {
+    let text = value.as_text();
+    if text.is_some_and(|digits| digits.parse::<u64>().is_ok()) || number(value)? >= 0 {
+        return Ok(());
+    }
+    Err(format!("{{value_negative,{}}}", value.to_term()))
 }
 
 fn boolean(value: &FieldValue) -> Result<(), String> {

@@ -78,7 +78,8 @@ pub(crate) enum Subject {
     /// `dispatch` checks these keys together. Earlier releases take the arguments in any declare,
     /// so the proposer checks their values, queue types and redeclares.
     Dispatch,
-    /// The texts are those of the plugin `rabbitmq_message_deduplication`.
+    /// The texts are those of the plugin `rabbitmq_message_deduplication`. The proposer checks a
+    /// queue's argument.
     Deduplication,
 }
 

@@ -85,7 +85,8 @@ fn reference() -> String {
             Types::Streams => Some("of a classic or quorum queue refuses"),
         };
         let leniency = match row.checked {
-            _ if row.checked == Some(row.types) || row.subject == Subject::Dispatch => None,
+            _ if row.checked == Some(row.types) => None,
+            _ if matches!(row.subject, Subject::Dispatch | Subject::Deduplication) => None,
             Some(Types::NoStreams) => Some("of a stream takes any value of"),
             Some(_) => Some("of a classic or quorum queue takes any value of"),
             None => Some("takes any value of"),

@@ -76,8 +76,7 @@ impl Consumer<'_> {
             arguments.insert("x-priority", priority.number::<i64>()?);
         }
         if let Some(timeout) = self.attach.properties.get("rabbitmq:consumer-timeout") {
-            // The session ignores an invalid timeout, with a warning.
-            arguments.insert("x-consumer-timeout", timeout.number::<i64>().unwrap_or(-1));
+            arguments.insert("x-consumer-timeout", timeout.number::<i64>()?);
         }
         Ok(arguments)
     }

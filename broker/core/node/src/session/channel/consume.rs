@@ -342,7 +342,7 @@ impl SessionChannel {
             client.outbox.request_consumer_check(ConsumerCheck::All);
         }
         if !request.no_ack {
-            let own_ms = own_timeout_ms(client, &queue.name, request.arguments);
+            let own_ms = own_timeout_ms(request.arguments);
             self.watch(client, (queue.id.0, slot.key()), own_ms);
         }
         let subscription = Subscription { queue, slot };

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use leveret_bytes::ClusterFeature;
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
 use leveret_topology::TimeoutAction;
@@ -52,29 +52,14 @@ pub(in crate::session) struct Late {
     pub tags: Vec<u64>,
 }
 
-/// Reads a consumer's `x-consumer-timeout`. An invalid one is no error, because earlier releases
-/// accepted any value.
-pub(super) fn own_timeout_ms(
-    client: &ClientSession,
-    queue: &str,
-    arguments: &FieldTable,
-) -> Option<u64> {
-    let timeout_ms = match arguments.get("x-consumer-timeout")? {
-        FieldValue::LongStr(digits) => str::from_utf8(digits).ok().and_then(|it| it.parse().ok()),
-        value => value.as_integer().and_then(|it| it.try_into().ok()),
+/// Reads a consumer's checked `x-consumer-timeout`. With 0, the queue's timeout applies.
+pub(super) fn own_timeout_ms(arguments: &FieldTable) -> Option<u64> {
+    let value = arguments.get("x-consumer-timeout")?;
+    let timeout_ms = match value.as_text() {
+        Some(digits) => digits.parse().ok()?,
+        None => u64::try_from(value.as_integer()?).ok()?,
     };
-    let timeout_ms = timeout_ms.filter(|ms| *ms > 0);
-    if timeout_ms.is_none() {
-        tracing::warn!(
-            connection = client.log_name(),
-            vhost = client.principal().vhost.as_str(),
-            user = client.principal().user.as_str(),
-            queue,
-            "ignored a consumer's invalid x-consumer-timeout; the queue's timeout applies. Set a \
-             whole number of milliseconds, at least 1"
-        );
-    }
-    timeout_ms
+    (timeout_ms > 0).then_some(timeout_ms)
 }
 
 impl Deadlines {
