@@ -63,12 +63,12 @@ def test_restart_declares_the_non_durable_objects_again(launch, tmp_path):
         assert len(api.eventually("/bindings/%2F/e/brief/q/q", lambda _: True)) == 1
 
 
-def test_start_with_an_unreadable_file_forgets_none_of_its_objects(launch, tmp_path):
+def test_start_with_an_empty_file_forgets_none_of_its_objects(launch, tmp_path):
     (folder := tmp_path / "definitions").mkdir()
     server, api, _ = start(launch, load_definitions=str(Path(write(folder / "all")).parent))
     with server:
         change(api)
-        (folder / "all").write_text("{")
+        (folder / "all").write_text("")
         server.restart()
         write(folder / "all")
         assert restarted(server, api) == "first"

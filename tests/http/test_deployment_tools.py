@@ -98,10 +98,10 @@ def test_federation_parameters_are_validated(api, vhost):
     path = f"/parameters/federation-upstream/{vhost}/u"
     assert api.put(path, {"value": {}}).refusal == (400, "bad_request", 'Validation failed\n\nKey "uri" not found in u\n')
     assert api.put(path, {"value": {"uri": "amqp://"}}).status == 201
-    # An export of release 0.1.0 can hold an invalid one.
-    invalid = {"component": "federation-upstream", "name": "u", "value": {"url": "amqp://"}}
-    assert api.post(f"/definitions/{vhost}", {"parameters": [invalid]}).status == 204
-    assert api.get(path).json["value"].keys() == {"url"}
+    invalid = {"component": "federation-upstream", "name": "u", "value": {"url": "amqp://u:s3cret@h"}}
+    status, _, reason = api.post(f"/definitions/{vhost}", {"parameters": [invalid]}).refusal
+    assert status == 400 and "its value is invalid" in reason and "s3cret" not in reason
+    assert api.get(path).json["value"].keys() == {"uri"}
 
 
 def test_ram_nodes_are_listed_as_removed_and_unused(managed, api):

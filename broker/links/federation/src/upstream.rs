@@ -25,7 +25,7 @@ const INVALID_PATTERN: &str = "federation-upstream-pattern is not a valid regula
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Upstream {
     pub name: String,
-    /// Why no link can run. The parameter was imported, or stored by release 0.1.0.
+    /// Why no link can run. A stored or restored parameter can be invalid.
     pub problem: Option<&'static str>,
     pub uris: Vec<Uri>,
     /// The exchange on the upstream, if its name differs from the local one.

@@ -12,7 +12,7 @@ use leveret_topology::{
 use crate::Rules;
 use crate::base::cluster_config::founders;
 use crate::base::cluster_config::listener::load_inter_node_tls;
-use crate::tools::definitions::{ParameterValidator, files as definition_files};
+use crate::tools::definitions::{ParameterValidator, check_parameter, files as definition_files};
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
 /// inter-node certificates. Changes nothing.
@@ -39,10 +39,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
 }
 
 fn check_definitions(path: &Path) -> Result<(), String> {
-    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
-        if definition_files::is_optional(path, &file) {
-            continue;
-        }
+    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())? {
         let options = ImportOptions {
             vhost: None,
             user: None,
@@ -108,7 +105,7 @@ impl DefinitionsTrial {
                 .apply(&mut topology, index)
                 .map(drop)
         };
-        for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())?.0 {
+        for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())? {
             let (mut errors, mut warnings, mut steps) = (Vec::new(), Vec::new(), Vec::new());
             match self.plan(&rules, &bytes) {
                 Ok(plan) => (warnings, steps) = (plan.warnings, plan.steps),
@@ -116,13 +113,8 @@ impl DefinitionsTrial {
             }
             for step in steps {
                 let (command, object) = (&step.command, &step.object);
-                let is_federation = matches!(command, Command::SetParameter(set) if set.component.starts_with("federation-"));
-                match validate(command).map(|()| apply(command)) {
+                match check_parameter(validate, command).map(|()| apply(command)) {
                     Ok(Ok(())) => {}
-                    // The reason can quote a password.
-                    Err(_) if is_federation => {
-                        warnings.push(format!("{object}: its value is invalid"))
-                    }
                     Ok(Err(refusal)) if step.may_be_skipped(&refusal) => unbound.push(step),
                     Ok(Err(refusal)) if has_more => warnings.push(format!(
                         "{object} stops the start, unless it only lacks a user or virtual host \
@@ -130,9 +122,6 @@ impl DefinitionsTrial {
                     )),
                     Err(refusal) | Ok(Err(refusal)) => errors.push(format!("{object}: {refusal}")),
                 }
-            }
-            if definition_files::is_optional(path, &file) {
-                warnings.append(&mut errors);
             }
             let named = |line| format!("definitions {}: {line}", file.display());
             self.errors.extend(errors.into_iter().map(named));

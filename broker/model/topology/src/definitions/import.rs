@@ -347,7 +347,7 @@ impl Plan<'_, '_> {
                 let set = SetUserLimits { user: name, limits };
                 self.add(item, Command::SetUserLimits(set));
             }
-            Some(None) => self.warn(&item.object, "'limits' is ignored; it is not an object"),
+            Some(None) => return Err(item.error("'limits' is not an object")),
             None => {}
         }
         Ok(())
@@ -355,8 +355,10 @@ impl Plan<'_, '_> {
 
     /// Plans the permissions that a user lists itself, by virtual host.
     fn permissions_of_user(&mut self, user: &Item<'_>) -> Planned {
-        let Some(Value::Object(by_vhost)) = user.get("permissions") else {
-            return Ok(());
+        let by_vhost = match user.get("permissions") {
+            Some(Value::Object(by_vhost)) => by_vhost,
+            Some(_) => return Err(user.error("'permissions' is not an object of virtual hosts")),
+            None => return Ok(()),
         };
         // Each of the permissions gets a copy of the name.
         let name = user.short("name")?;
@@ -366,10 +368,7 @@ impl Plan<'_, '_> {
             fields.insert("vhost".to_owned(), vhost.as_str().into());
             let object = self.describe("permissions", &fields).unwrap_or_default();
             let fields = &fields;
-            // Release 0.1.0 ignores this field, so its form must not stop a start.
-            if let Err(error) = self.permission(&Item { fields, object }) {
-                self.warn(&error.object, &format!("skipped: {}", error.reason));
-            }
+            self.permission(&Item { fields, object })?;
         }
         Ok(())
     }

@@ -151,14 +151,6 @@ fn everything_that_is_left_out_has_one_warning() {
         ),
         (json!({"users": [null]}), "users[0]: skipped"),
         (
-            json!({"users": [{"name": "u", "limits": "", "administrator": 0}]}),
-            "'limits' is ignored",
-        ),
-        (
-            json!({"users": [{"name": "u", "permissions": {"read": ".*"}}]}),
-            "is missing",
-        ),
-        (
             json!({"queues": [{"vhost": "/", "name": "amq.q"}]}),
             "reserved",
         ),
@@ -194,6 +186,19 @@ fn everything_that_is_left_out_has_one_warning() {
     assert!(repeated.warnings[0].starts_with("queues: the key is repeated"));
     let scoped = plan(br#"{"users": [{"name": "u"}]}"#, Some("/")).unwrap();
     assert!(scoped.steps.is_empty() && scoped.warnings[0].starts_with("users: skipped"));
+}
+
+#[test]
+fn malformed_limits_or_permissions_of_a_user_are_refused() {
+    for (field, value, expected) in [
+        ("limits", json!(""), "'limits' is not"),
+        ("permissions", json!([".*"]), "'permissions' is not"),
+        ("permissions", json!({"read": ".*"}), "is missing"),
+    ] {
+        let file = json!({"users": [{"name": "u", field: value}]});
+        let error = plan(file.to_string().as_bytes(), None).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
 }
 
 #[test]

@@ -39,6 +39,23 @@ const WARNINGS_MAX: usize = 100;
 /// Checks a command of a definitions import before the node proposes it.
 pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
 
+/// Runs `validate`. The refusal of a federation parameter omits the reason, because that can quote a
+/// password and a start logs it.
+pub(crate) fn check_parameter(
+    validate: ParameterValidator,
+    command: &Command,
+) -> Result<(), Refusal> {
+    validate(command).map_err(|refusal| match command {
+        Command::SetParameter(set) if set.component.starts_with("federation-") => {
+            Refusal::precondition(
+                "its value is invalid. Correct or remove it; `set_parameter` with this value shows \
+                 the reason",
+            )
+        }
+        _ => refusal,
+    })
+}
+
 /// The reason why an import stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -188,20 +205,7 @@ impl Definitions {
                     }
                 }
             }
-            let mut checked = validate(&step.command);
-            // Release 0.1.0 stores and exports any federation parameter, valid or not.
-            // The warning omits the reason, which can quote a password.
-            if let Command::SetParameter(set) = &step.command
-                && set.component.starts_with("federation-")
-                && checked.is_err()
-            {
-                let object = &step.object;
-                let warning =
-                    format!("{object}: it is stored, but RabbitMQ would refuse its value");
-                import.warnings.push(warning);
-                checked = Ok(());
-            }
-            if let Err(refusal) = checked {
+            if let Err(refusal) = check_parameter(validate, &step.command) {
                 import.flush()?;
                 return Err(ImportError::Refused(step.object, refusal));
             }
@@ -360,15 +364,20 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_a_file_without_the_json_ending_does_not_stop_the_start() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("definitions.json");
-        std::fs::create_dir(&folder).unwrap();
-        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
-        write("1-draft", r#"{"queues": [{"name": "q"}]}"#);
-        write("2-stale", r#"{"queues": [{"vhost": "gone", "name": "q"}]}"#);
-        write("3.json", r#"{"users": [{"name": "ann"}]}"#);
-        assert_eq!(users(&start(dir.path(), false)), ["ann"]);
+    fn an_error_in_a_file_without_the_json_ending_stops_the_start() {
+        for text in ["{", r#"{"queues": [{"vhost": "gone", "name": "q"}]}"#] {
+            let dir = tempfile::tempdir().unwrap();
+            let folder = dir.path().join("definitions");
+            std::fs::create_dir(&folder).unwrap();
+            std::fs::write(folder.join("draft"), text).unwrap();
+            let mut config = Config::default();
+            config.node.data_dir = dir.path().join("data");
+            config.definitions.path = Some(folder);
+            let disk = Arc::new(leveret_storage::disk::RealDisk);
+            let started = crate::startup::start_test_node(config, disk);
+            let error = started.err().unwrap().to_string();
+            assert!(error.contains("draft"), "{error}");
+        }
     }
 
     fn start_with(dir: &Path, definitions: &Value) -> Node {

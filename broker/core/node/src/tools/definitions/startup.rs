@@ -10,7 +10,7 @@ use rustc_hash::FxHashSet;
 use super::batch::Import;
 use super::files::{self, failed};
 use super::record::Record;
-use super::{Definitions, ImportError, hash_of};
+use super::{Definitions, hash_of};
 use crate::StartError;
 
 /// The most queues, exchanges and bindings that have a digest each. More of them share one, which
@@ -168,24 +168,13 @@ impl Definitions {
     }
 
     fn import_path(&self, path: &Path) -> Result<(), StartError> {
-        let (files, mut is_incomplete) = files::read(path)?;
+        let files = files::read(path)?;
         let hash = hash_of(files.iter().map(|(_, text)| text));
         let mut import = Import::new(&self.base, &self.metadata);
-        let tolerate = |import: &mut Import<'_>, file: &Path, reason: ImportError| {
-            if !files::is_optional(path, file) {
-                return Err(failed(file, reason));
-            }
-            let file = file.display();
-            let warning = format!("{file}: the rest of the file is skipped: {reason}");
-            import.warnings.push(warning);
-            Ok(())
-        };
         let mut plans = Vec::new();
         for (file, text) in &files {
-            plans.push(self.plan(text, None, None).or_else(|reason| {
-                is_incomplete = true;
-                tolerate(&mut import, file, reason).map(|()| ImportPlan::default())
-            })?);
+            let plan = self.plan(text, None, None);
+            plans.push(plan.map_err(|reason| failed(file, reason))?);
         }
         bound_digests(&mut plans);
         let mut digests = FxHashSet::from_iter(steps(&plans).map(|step| step.digest));
@@ -194,26 +183,17 @@ impl Definitions {
         } else {
             Record::of(&self.base.topology()).known_to(self.name_in_record())
         };
-        if is_incomplete || digests.is_empty() {
-            // The objects of a file that is unreadable now must not count as new when it is back.
+        if digests.is_empty() {
+            // The objects of a file that is empty now must not count as new when it is back.
             digests.extend(&known);
         }
         let is_standalone = !self.queues.is_replicated();
         keep_new(&mut plans, &known, &self.base.topology(), is_standalone);
         for ((file, _), plan) in files.iter().zip(plans) {
-            let new = plan.steps.iter();
-            let new = Vec::from_iter(new.map(|step| (step.object.clone(), step.digest)));
-            let Err(reason) = self.import_plan(&mut import, plan) else {
-                tracing::info!(file = %file.display(), new = new.len(), "definitions imported");
-                continue;
-            };
-            // The next start retries the refused object and those behind it.
-            if let ImportError::Refused(refused, _) = &reason {
-                for (_, digest) in new.iter().skip_while(|(object, _)| object != refused) {
-                    digests.remove(digest);
-                }
-            }
-            tolerate(&mut import, file, reason)?;
+            let new = plan.steps.len();
+            self.import_plan(&mut import, plan)
+                .map_err(|reason| failed(file, reason))?;
+            tracing::info!(file = %file.display(), new, "definitions imported");
         }
         self.finish_import(&mut import)
             .map_err(|reason| failed(path, reason))?;
