@@ -1,7 +1,7 @@
 //! Listeners, the PROXY protocol and TLS.
 //!
-//! The server binds the [`Listeners`] that its [settings](leveret_config::ListenerSettings) name, and
-//! passes a handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS
+//! The server binds the [`Listeners`] that its [settings](leveret_config::ListenerSettings) name,
+//! and passes a handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS
 //! handshake, the handler gets an [`Accepted`], in the connection's own task.
 //!
 //! Invariants:

@@ -71,11 +71,14 @@ settings! {
         pub zone: String,
         /// The replica count of a queue that asks for none. `None` means every node.
         pub default_replicas: Option<u8>,
-        /// The replica count of a new quorum queue that asks for none. It replaces `default_replicas`.
+        /// The replica count of a new quorum queue that asks for none. It replaces
+        /// `default_replicas`.
         pub quorum_replicas: Option<u8>,
-        /// Milliseconds for which a node is down before its replicas are rebuilt. `None` means never.
+        /// Milliseconds for which a node is down before its replicas are rebuilt. `None` means
+        /// never.
         pub replace_after_ms: Option<u64>,
-        /// Milliseconds from the end of one move to the start of a move that only evens out the nodes.
+        /// Milliseconds from the end of one move to the start of a move that only evens out the
+        /// nodes.
         pub move_interval_ms: u64 = 1000,
     }
 }

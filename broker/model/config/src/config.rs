@@ -2,8 +2,8 @@
 //!
 //! A new setting is one field of a group, with its default, and one row in [`crate::keys`].
 //!
-//! Defaults are RabbitMQ 3.10's where the meaning is the same. Three are not: a node listens only on
-//! loopback, it logs to the console, and its partition handling is `pause_minority`.
+//! Defaults are RabbitMQ 3.10's where the meaning is the same. Three are not: a node listens only
+//! on loopback, it logs to the console, and its partition handling is `pause_minority`.
 
 use std::collections::BTreeMap;
 

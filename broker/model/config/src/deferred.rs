@@ -1,8 +1,8 @@
 //! Settings that RabbitMQ starts with and that Leveret cannot follow: Erlang parameters, which no
 //! schema checks, and encrypted values.
 //!
-//! Such a setting may be a restriction. It stops the start if the node would use it, and is a warning
-//! otherwise.
+//! Such a setting may be a restriction. It stops the start if the node would use it, and is a
+//! warning otherwise.
 
 use crate::files::Settings;
 use crate::keys::formation;

@@ -24,7 +24,8 @@ settings! {
     struct ResourcesConfig {
         /// Resident memory of the process at which publishers are blocked.
         pub memory_high_watermark: Limit = Limit::Relative(0.4),
-        /// The share of the watermark that message bodies may take before they are only kept on disk.
+        /// The share of the watermark that message bodies may take before they are only kept on
+        /// disk.
         pub memory_paging_ratio: f64 = 0.5,
         /// The memory budget in bytes; `None` is the watermark times the paging ratio.
         pub memory_budget_bytes: Option<u64>,

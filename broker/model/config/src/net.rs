@@ -12,8 +12,8 @@ settings! {
         pub tcp_listeners: Vec<ListenAddr> = vec![ListenAddr::loopback(5672)],
         /// TLS listeners.
         pub tls_listeners: Vec<ListenAddr>,
-        /// From the accepted (and, with TLS, encrypted) socket to `connection.open-ok`, in milliseconds;
-        /// `None` is unlimited.
+        /// From the accepted (and, with TLS, encrypted) socket to `connection.open-ok`, in
+        /// milliseconds; `None` is unlimited.
         pub handshake_timeout_ms: Option<u64> = Some(10_000),
         /// The whole of the TLS handshake, in milliseconds. A PROXY header has the same time.
         pub tls_handshake_timeout_ms: u64 = 5_000,
@@ -21,7 +21,8 @@ settings! {
         pub connection_max: Option<u64>,
         /// Every connection begins with a PROXY protocol header (version 1 or 2).
         pub proxy_protocol: bool,
-        /// Networks that may send PROXY headers; others are disconnected. Empty trusts all networks.
+        /// Networks that may send PROXY headers; others are disconnected. Empty trusts all
+        /// networks.
         pub proxy_trusted: Vec<Network>,
         /// Options of the listening and accepted sockets.
         pub tcp: TcpOptions,

@@ -49,7 +49,8 @@ settings! {
     /// How often and how fast a node verifies its stored data.
     #[derive(Copy, Eq)]
     struct ScrubSettings {
-        /// Milliseconds from the end of one scrub to the start of the next. 0 turns periodic scrubs off.
+        /// Milliseconds from the end of one scrub to the start of the next. 0 turns periodic scrubs
+        /// off.
         pub interval_ms: u64 = 24 * 60 * 60 * 1000,
         /// The limit on the bytes that a scrub reads per second.
         pub bytes_per_second: u64 = 32 << 20,

@@ -7,8 +7,8 @@ settings! {
     struct QueuesConfig {
         /// Where a new queue's leader goes.
         pub leader_locator: LeaderLocator,
-        /// How long a delivery may stay unacknowledged before its channel is closed, in milliseconds;
-        /// `None` is for ever.
+        /// How long a delivery may stay unacknowledged before its channel is closed, in
+        /// milliseconds; `None` is for ever.
         pub consumer_timeout_ms: Option<u64> = Some(1_800_000),
         /// The prefetch of a client that sets none.
         pub default_prefetch: DefaultPrefetch,
@@ -31,7 +31,8 @@ settings! {
         pub is_global: bool,
     }
 
-    /// How many dead letters and due messages a node moves at once. Further ones wait in their queues.
+    /// How many dead letters and due messages a node moves at once. Further ones wait in their
+    /// queues.
     #[derive(Copy, Eq)]
     struct DeadLetterSettings {
         /// The messages that one queue has in flight.

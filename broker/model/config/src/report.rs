@@ -18,7 +18,8 @@ const HIDDEN: &str = "********";
 impl Config {
     /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
     /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
-    /// settings that the caller passed as overrides. The node listens for its peers on `inter_node`.
+    /// settings that the caller passed as overrides. The node listens for its peers on
+    /// `inter_node`.
     pub fn report(&self, overrides: &str, inter_node: Option<ListenAddr>) -> String {
         let inactive = self.inactive();
         let all_ignored = || self.ignored.iter().chain(&inactive);

@@ -305,8 +305,8 @@ impl Settings {
         Ok(None)
     }
 
-    /// Reports a parameter that cannot be followed. It stops the start if the node would use it, and
-    /// if the default in its place could do harm. Any other one is a warning.
+    /// Reports a parameter that cannot be followed. It stops the start if the node would use it,
+    /// and if the default in its place could do harm. Any other one is a warning.
     fn reject(&mut self, key: &Key, failure: &str, parameter: &str, origin: &str) {
         if is_protocol_key(key) || protects_log(key) || formation::protects_registry(key) {
             let message = format!("`{parameter}` cannot be followed: {failure}");

@@ -39,8 +39,8 @@ const WARNINGS_MAX: usize = 100;
 /// Checks a command of a definitions import before the node proposes it.
 pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
 
-/// Runs `validate`. The refusal of a federation parameter omits the reason, because that can quote a
-/// password and a start logs it.
+/// Runs `validate`. The refusal of a federation parameter omits the reason, because that can quote
+/// a password and a start logs it.
 pub(crate) fn check_parameter(
     validate: ParameterValidator,
     command: &Command,
