@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use leveret_bytes::decode_text;
 
+use crate::deferred::Deferred;
 use crate::error::{Problem, escape};
 use crate::ignored::Ignored;
 use crate::reader::{Item, Key, read};
@@ -54,20 +55,12 @@ pub(crate) struct Settings {
     pub(crate) problems: Vec<Problem>,
     /// Problems that count only if an external backend is enabled, as (origin, message).
     pub(crate) backend_problems: Vec<(String, String)>,
-    /// Problems that count only if their protocol is to listen, as (key, origin, message).
-    pub(crate) protocol_problems: Vec<(Key, String, String)>,
-    /// Problems that count only if a listener has TLS, as (origin, message).
-    pub(crate) tls_problems: Vec<(String, String)>,
-    /// Problems that count only if their registry is the backend, as (key, origin, message).
-    pub(crate) registry_problems: Vec<(Key, String, String)>,
-    /// Addresses from Erlang parameters that must not open a port.
-    pub(crate) withheld_addresses: Vec<Setting>,
+    /// Problems that count only if the node uses their keys.
+    pub(crate) deferred: Vec<Deferred>,
     /// Erlang parameters and flags without effect.
     pub(crate) ignored: Vec<Ignored>,
     /// Lines for the log at level WARN.
     pub(crate) warnings: Vec<String>,
-    /// An Erlang parameter has set the log's file or its directory.
-    pub(crate) has_log_parameter: bool,
     text_only: bool,
     files: usize,
 }
@@ -79,17 +72,6 @@ impl Settings {
             text_only: true,
             ..Self::default()
         }
-    }
-
-    /// Reads `path`, and then every `conf.d/*.conf` beside it in the order of their names. Of a
-    /// directory, every `*.conf` in it.
-    pub(crate) fn add_files(&mut self, path: &Path) {
-        if path.is_dir() {
-            self.add_matching(path, "*.conf", 0);
-            return;
-        }
-        self.add_file(path, 0);
-        self.add_matching(&directory_of(path).join("conf.d"), "*.conf", 0);
     }
 
     /// Adds `--set key=value` settings; they are literal, without comments and quotes.

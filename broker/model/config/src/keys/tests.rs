@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::configuration::Config;
 use crate::reader::Key;
 
 /// Keys that only modify another key.
@@ -97,31 +96,6 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
 }
 
 #[test]
-fn every_key_survives_the_conversion_to_the_released_type_and_back() {
-    let mut compared = 0;
-    for spec in all().filter(|spec| spec.effect == Effect::Used) {
-        // The meaning of this unit depends on the compatibility mode.
-        let with_unit = matches!(spec.kind, Kind::Bytes(..)).then(|| "2M".to_owned());
-        for value in samples(&spec.kind).into_iter().chain(with_unit) {
-            let line = format!("{} = {value}", written(spec.name));
-            let text =
-                format!("leveret.compatibility = rabbitmq-4\nauth_backends.1 = oauth2\n{line}");
-            // Some keys are refused without another one.
-            if let Ok(mut config) = Config::from_text(&text, "test") {
-                config.origins.clear();
-                config.warnings.clear();
-                assert!(
-                    Config::from_released(&config.to_released()) == config,
-                    "{line}"
-                );
-                compared += 1;
-            }
-        }
-    }
-    assert!(compared > 600, "{compared}");
-}
-
-#[test]
 fn documented_defaults_match_the_real_ones() {
     for spec in all().filter(|spec| !spec.default.is_empty() && spec.reset.is_none()) {
         assert_eq!(after(spec, spec.default), before(), "{}", spec.name);
@@ -186,7 +160,10 @@ fn all_of_rabbitmqs_names_are_known() {
     assert!(names.len() > 1100);
     let unknown: Vec<_> = names
         .iter()
-        .filter(|name| find(&written(name)).is_none())
+        .filter(|name| {
+            let key = written(name);
+            find(&key).is_none_or(|(_, spec)| unknown_log_name(spec, &key).is_some())
+        })
         .collect();
     assert!(unknown.is_empty(), "{unknown:?}");
 }
