@@ -126,6 +126,7 @@ pub fn on_park(busy_polls: bool) {
     }
 }
 
+/// Returns the time in polls that ended with an input, since the last call on this thread.
 #[inline]
 pub fn take_polled() -> Duration {
     Duration::from_nanos(update(|load| std::mem::take(&mut load.polled_ns)).into())

@@ -188,7 +188,7 @@ fn malformed_limits_or_permissions_of_a_user_are_refused() {
         ("permissions", json!({"read": ".*"}), "is missing"),
     ] {
         let file = json!({"users": [{"name": "u", field: value}]});
-        let error = plan(file.to_string().as_bytes(), None).err().unwrap();
+        let error = plan(&file.to_string(), None).err().unwrap();
         assert!(error.contains(expected), "{error}");
     }
 }
