@@ -58,6 +58,16 @@ fn random_broker(kind: Kind, rng: &mut Rng) -> Broker {
         }),
     };
     rules.rate = rate(rng);
+    // For 10 s a new leader spares the messages that wait for their keys or a rate, so TTLs and
+    // length limits would show the handover.
+    let keys = rules.keys.as_ref();
+    let may_wait = rules.rate.is_some()
+        || keys.is_some_and(|keys| keys.concurrency.is_some() || keys.rate.is_some());
+    if may_wait && matches!(kind, Kind::NewLeader | Kind::Move) {
+        settings.message_ttl_ms = None;
+        settings.max_length = None;
+        settings.max_length_bytes = None;
+    }
     let broker = Broker::new(kind, settings, rules);
     if rng.once_in(4) {
         broker.store.retry.get_or_init(|| RETRY);
