@@ -2,6 +2,7 @@
 
 use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::Facts;
+use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;
 use leveret_stats::ShovelReport;
@@ -11,7 +12,7 @@ use crate::status::queries;
 
 pub(super) fn gather(node: &Node, facts: &mut Facts) {
     let is_finalized = ClusterFeature::KeptByShovels.is_on(node.base());
-    for shovel in queries::shovels(node) {
+    for shovel in queries::shovels(node, Reach::Everywhere) {
         if !is_finalized
             && definition(node, &shovel).is_some_and(|found| found.drops_until_finalize())
         {

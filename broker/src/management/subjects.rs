@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_calls::{Metrics, Summary};
-use leveret_config::Restrictions;
+use leveret_config::Config;
 use leveret_ctl::salt;
 use leveret_management::{
     Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
-    LogQuery, Messages, Metadata, Peek, QueueRow, Queues, Reach, Security, Settings, Streams,
-    TraceRequest, Traffic,
+    LogQuery, Messages, Metadata, Peek, QueueRow, Queues, Reach, Streams, TraceRequest, Traffic,
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
@@ -110,73 +108,8 @@ impl Metadata for NodeSubjects {
         self.node.base().cluster_name()
     }
 
-    fn cluster_id(&self) -> Option<String> {
-        Some(self.node.admin().overview().cluster_id())
-    }
-}
-
-impl Settings for NodeSubjects {
-    fn rabbitmq_version(&self) -> &'static str {
-        self.node.base().rabbitmq_version()
-    }
-
-    fn defaults_to_quorum(&self) -> bool {
-        self.node.configuration().queues.defaults_to_quorum
-    }
-
-    fn consumer_timeout_ms(&self) -> u64 {
-        let queues = &self.node.configuration().queues;
-        queues.consumer_timeout_ms.unwrap_or_default()
-    }
-
-    fn restrictions(&self) -> &Restrictions {
-        self.node.rules().restrictions()
-    }
-
-    fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
-        crate::admin::fixed_flags(&self.node)
-    }
-
-    fn trace_folder(&self) -> PathBuf {
-        self.node.configuration().node.data_dir.join("traces")
-    }
-
-    fn target_cluster_size(&self) -> Option<usize> {
-        crate::status::target_cluster_size(&self.node)
-    }
-
-    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {
-        certificates::certificate_ends(&self.node)
-    }
-}
-
-impl Security for NodeSubjects {
-    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
-        self.node.rules().auth()
-    }
-
-    fn loopback_users(&self) -> &[String] {
-        &self.node.configuration().access.loopback_users
-    }
-
-    fn logins(&self) -> &Logins {
-        self.node.logins()
-    }
-
-    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>> {
-        queries::logins_of(&self.node, node, by_source)
-    }
-
-    fn forget_logins(&self, node: &str) -> bool {
-        queries::forget_logins(&self.node, node)
-    }
-
-    fn audit(&self) -> Option<&leveret_audit::Trail> {
-        Some(self.node.audit())
-    }
-
-    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
-        self.node.admin().audit().list(query)
+    fn cluster_id(&self) -> String {
+        self.node.admin().overview().cluster_id()
     }
 }
 
@@ -202,6 +135,34 @@ impl Commands for NodeSubjects {
 impl LocalNode for NodeSubjects {
     fn name(&self) -> &str {
         self.node.name()
+    }
+
+    fn config(&self) -> &Config {
+        self.node.configuration()
+    }
+
+    fn rabbitmq_version(&self) -> &'static str {
+        self.node.base().rabbitmq_version()
+    }
+
+    fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
+        crate::admin::fixed_flags(&self.node)
+    }
+
+    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {
+        certificates::certificate_ends(&self.node)
+    }
+
+    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
+        self.node.rules().auth()
+    }
+
+    fn logins(&self) -> &Logins {
+        self.node.logins()
+    }
+
+    fn audit(&self) -> &leveret_audit::Trail {
+        self.node.audit()
     }
 
     fn now_ms(&self) -> u64 {
@@ -306,6 +267,18 @@ impl Cluster for NodeSubjects {
         finalized.map(drop).map_err(|e| e.to_string())
     }
 
+    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>> {
+        queries::logins_of(&self.node, node, by_source)
+    }
+
+    fn forget_logins(&self, node: &str) -> bool {
+        queries::forget_logins(&self.node, node)
+    }
+
+    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
+        self.node.admin().audit().list(query)
+    }
+
     fn traces_of(
         &self,
         node: &str,
@@ -378,8 +351,8 @@ impl Queues for NodeSubjects {
         selected::rows(&self.node, ids)
     }
 
-    fn activity(&self, id: u64) -> Option<QueueActivity> {
-        Some(activity::of_queue(&self.node, id))
+    fn activity(&self, id: u64) -> QueueActivity {
+        activity::of_queue(&self.node, id)
     }
 }
 
@@ -526,8 +499,8 @@ impl Traffic for NodeSubjects {
         self.node.counters().by_queue_type()
     }
 
-    fn totals(&self) -> Option<NodeTotals> {
-        Some(activity::own(&self.node).totals())
+    fn totals(&self) -> NodeTotals {
+        activity::own(&self.node).totals()
     }
 
     fn own_waits(&self) -> Vec<(u64, WaitReport)> {
@@ -540,12 +513,8 @@ impl Traffic for NodeSubjects {
 }
 
 impl Links for NodeSubjects {
-    fn shovels(&self) -> Vec<ShovelReport> {
-        queries::shovels(&self.node)
-    }
-
-    fn own_shovels(&self) -> Vec<ShovelReport> {
-        crate::shovels::reports(&self.node)
+    fn shovels(&self, reach: Reach) -> Vec<ShovelReport> {
+        queries::shovels(&self.node, reach)
     }
 
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool {
@@ -569,12 +538,8 @@ impl Links for NodeSubjects {
 }
 
 impl Calls for NodeSubjects {
-    fn has_view(&self) -> bool {
-        true
-    }
-
-    fn summary(&self, vhost: &str, id: Option<&str>) -> Option<Summary> {
-        Some(self.node.calls().summary(vhost, id))
+    fn summary(&self, vhost: &str, id: Option<&str>) -> Summary {
+        self.node.calls().summary(vhost, id)
     }
 
     fn metrics(&self) -> Vec<(Name, Metrics)> {
@@ -599,12 +564,8 @@ impl Streams for NodeSubjects {
         streams::lags(&self.node, stream, offsets)
     }
 
-    fn errors(&self, code: u16) -> Option<u64> {
-        Some(streams::own(&self.node).errors(code))
-    }
-
-    fn partitions_max(&self) -> Option<usize> {
-        Some(streams::partitions_max(&self.node))
+    fn errors(&self, code: u16) -> u64 {
+        streams::own(&self.node).errors(code)
     }
 
     fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue) {

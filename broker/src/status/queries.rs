@@ -310,14 +310,10 @@ pub fn forget_samples(node: &Node, name: Option<&str>) {
     }
 }
 
-/// The shovels of all nodes.
-pub fn shovels(node: &Node) -> Vec<leveret_stats::ShovelReport> {
-    gather(
-        node,
-        Reach::Everywhere,
-        &StatusQuery::Shovels,
-        crate::shovels::reports(node),
-    )
+/// The shovels of the nodes within `reach`.
+pub fn shovels(node: &Node, reach: Reach) -> Vec<leveret_stats::ShovelReport> {
+    let own = crate::shovels::reports(node);
+    gather(node, reach, &StatusQuery::Shovels, own)
 }
 
 #[cfg(test)]

@@ -108,11 +108,6 @@ pub(crate) fn with_lag(
     consumers
 }
 
-/// The value of `stream.max_super_stream_partitions`.
-pub(crate) fn partitions_max(node: &Node) -> usize {
-    node.configuration().protocols.stream.partitions_max
-}
-
 /// A stream's stored offsets and publisher sequences, or `None` if it has no leader.
 pub(crate) fn tracking(node: &Node, stream: &QueueInfo) -> Option<StreamTrackingReport> {
     let tracking = StreamAdmin::new(node.queues(), stream).tracking().ok()?;

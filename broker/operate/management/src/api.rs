@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_config::Config;
 use leveret_net::WorkTracker;
 use leveret_stats::INTERVAL_MS;
 use parking_lot::{Mutex, MutexGuard};
@@ -13,8 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
 use crate::subjects::{
-    Calls, Cluster, Commands, Connections, Links, LocalNode, Messages, Metadata, Queues, Security,
-    Settings, Streams, Traffic,
+    Calls, Cluster, Commands, Connections, Links, LocalNode, Messages, Metadata, Queues, Streams,
+    Traffic,
 };
 use crate::trace_request::TraceRequest;
 use crate::traces::Traces;
@@ -35,8 +36,6 @@ const GAP_MIN_MS: u64 = 1_000;
 /// The state that all HTTP requests of a node share.
 pub struct Api {
     pub(crate) metadata: Arc<dyn Metadata>,
-    pub(crate) settings: Arc<dyn Settings>,
-    pub(crate) security: Arc<dyn Security>,
     pub(crate) commands: Arc<dyn Commands>,
     pub(crate) node: Arc<dyn LocalNode>,
     pub(crate) cluster: Arc<dyn Cluster>,
@@ -74,13 +73,11 @@ impl Api {
     /// Creates the state for a node that implements all subjects.
     pub fn serving<N>(node: Arc<N>) -> Arc<Api>
     where
-        N: Metadata + Settings + Security + Commands + LocalNode + Cluster + 'static,
+        N: Metadata + Commands + LocalNode + Cluster + 'static,
         N: Queues + Messages + Connections + Traffic + Links + Calls + Streams,
     {
         Arc::new(Api {
             metadata: node.clone(),
-            settings: node.clone(),
-            security: node.clone(),
             commands: node.clone(),
             node: node.clone(),
             cluster: node.clone(),
@@ -103,6 +100,11 @@ impl Api {
             terms: Mutex::default(),
             started_s: Default::default(),
         })
+    }
+
+    /// The node's configuration.
+    pub(crate) fn config(&self) -> &Config {
+        self.node.config()
     }
 
     /// Ends the traces, and gives the requests in flight up to `grace` to finish. After this, the

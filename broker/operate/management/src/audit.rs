@@ -39,7 +39,8 @@ pub(crate) fn rejected(
     (method, route, params): (&str, &str, &[(String, String)]),
     failure: &Failure,
 ) {
-    if let Some(trail) = api.security.audit().filter(|_| is_audited(method, route)) {
+    if is_audited(method, route) {
+        let trail = api.node.audit();
         let (verdict, reason) = verdict(failure);
         trail.record(origin, Action::http(method, route, params), verdict, reason);
     }
@@ -63,11 +64,11 @@ pub(crate) fn run(
     route: &str,
     handler: impl FnOnce() -> Option<Result>,
 ) -> Option<Result> {
-    let trail = call.api.security.audit();
+    let trail = call.api.node.audit();
     let is_dry_run = has_dry_run(route) && call.guard("dry_run").unwrap_or(false);
-    let Some(trail) = trail.filter(|_| is_audited(call.method, route) && !is_dry_run) else {
+    if is_dry_run || !is_audited(call.method, route) {
         return handler();
-    };
+    }
     let origin = Origin::new(Via::Http, &call.caller.name, call.caller.peer);
     let action = Action::http(call.method, route, &call.params);
     if route == "/ctl" {
@@ -119,5 +120,5 @@ pub fn audit_json(entry: &Entry) -> Value {
 /// `GET /events`.
 pub(crate) fn list(call: &Call) -> Result {
     let query = Query::parse(|name| call.query(name)).map_err(Failure::bad_request)?;
-    call.list_rows(call.api.security.audit_entries(&query), &[], audit_json)
+    call.list_rows(call.api.cluster.audit_entries(&query), &[], audit_json)
 }

@@ -23,7 +23,7 @@ impl Host for Api {
     }
 
     fn logins(&self) -> &Logins {
-        self.security.logins()
+        self.node.logins()
     }
 
     fn now_ms(&self) -> u64 {
@@ -126,7 +126,7 @@ pub(crate) async fn log_in(
 /// # Errors
 /// 503 if the backend fails.
 pub(crate) async fn resolve(api: &Api, caller: &Caller) -> Result<()> {
-    let (Some(auth), Some(identity)) = (api.security.auth(), caller.identity.clone()) else {
+    let (Some(auth), Some(identity)) = (api.node.auth(), caller.identity.clone()) else {
         return Err(unavailable());
     };
     let resolved = on_backends(auth, async move { identity.resolve().await }).await;
@@ -135,7 +135,7 @@ pub(crate) async fn resolve(api: &Api, caller: &Caller) -> Result<()> {
 
 /// The ways to log in that the page offers.
 pub(crate) fn settings(api: &Api) -> Value {
-    let sso = api.security.auth().and_then(|auth| auth.single_sign_on());
+    let sso = api.node.auth().and_then(|auth| auth.single_sign_on());
     sso.map_or_else(|| json!({"oauth_enabled": false}), |sso| sso.settings())
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn settings(api: &Api) -> Value {
 /// 404 without single sign-on, 400 for a refusal, and 503 if the provider fails.
 pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8]) -> Result<Value> {
     let auth = api
-        .security
+        .node
         .auth()
         .filter(|auth| auth.single_sign_on().is_some());
     let auth = auth.ok_or_else(Failure::missing)?;
@@ -170,7 +170,7 @@ pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8])
 
 /// The external backends of the node that answers.
 pub(crate) fn backends(call: &Call) -> Result {
-    let auth = call.api.security.auth();
+    let auth = call.api.node.auth();
     let all = auth.map(|auth| auth.status()).unwrap_or_default();
     let rows = all.into_iter().map(|status| {
         json!({

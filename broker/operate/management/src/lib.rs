@@ -1,9 +1,8 @@
 //! The HTTP API of a node and its metrics, in the form of RabbitMQ's management and Prometheus plugins (3.13), so that rabbitmqadmin,
 //! Kolla, Juju, Prometheus and Grafana's dashboards work unchanged.
 //!
-//! The API reaches the broker through one internal interface for each subject, such as queues,
-//! connections or the cluster (the module `subjects`). A program that serves the API from its own
-//! broker implements [`Broker`], which `compat` adapts to these.
+//! The API reaches the node through one interface for each subject, such as [`Queues`],
+//! [`Connections`] or [`Cluster`].
 //!
 //! The server calls [`Http::serve`] once per connection. The module `operations`, which the CLI
 //! shares, changes users, virtual hosts, policies and parameters. Queues, exchanges, bindings and
@@ -77,7 +76,7 @@ pub use server::Http;
 pub use shares::CONNECTIONS_MAX;
 pub use subjects::{
     Calls, Cluster, Commands, Connections, Links, LocalNode, MessageRequest, Messages, Metadata,
-    Queues, Reach, Security, Settings, Streams, Traffic,
+    Queues, Reach, Streams, Traffic,
 };
 pub use text::plain_time;
 pub use trace_request::TraceRequest;

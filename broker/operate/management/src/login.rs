@@ -162,7 +162,7 @@ pub fn log_in(api: &Api, credentials: Option<Credentials>, peer: SocketAddr) -> 
         user.map(|user: &User| user.tags.iter().map(|tag| tag.to_string()).collect())
     };
     let (guesses, tried) = (
-        &api.security.logins().guesses,
+        &api.node.logins().guesses,
         (from, &*name, password.as_bytes()),
     );
     let verified = guesses.verify(tried, api.node.now_ms(), verify);
@@ -205,13 +205,13 @@ pub fn admit(
         }
         Ok(caller) => Ok(caller),
     };
-    let logins = api.security.logins();
+    let logins = api.node.logins();
     logins.tried("http", from, &name, caller.is_ok());
     caller
 }
 
 fn is_shut_out(api: &Api, user: &str, from: IpAddr) -> bool {
-    let users = api.security.loopback_users();
+    let users = &api.config().access.loopback_users;
     users.iter().any(|only| only == user) && !from.is_loopback()
 }
 

@@ -72,7 +72,7 @@ impl Http {
             };
             router = router.route(&format!("/api{}", route.path), any(handler));
         }
-        let rules = Arc::new(api.settings.restrictions().api.clone());
+        let rules = Arc::new(api.config().restrictions.api.clone());
         let guard = rules.reference_needs_login.then(|| Arc::clone(api));
         let description = {
             let guard = guard.clone();
@@ -359,7 +359,7 @@ async fn answer(
     let query = text::query(request.uri().query().unwrap_or_default());
     let statistics = statistics_of(&request);
     // Authenticate before reading any body other than a short login form.
-    let rules = &api.settings.restrictions().api;
+    let rules = &api.config().restrictions.api;
     let (request, credentials) = match op.access {
         Access::Form => match body_of(request, FORM_BYTES_MAX).await {
             Ok(body) => (
@@ -398,7 +398,7 @@ async fn answer(
             return answer.await.unwrap_or_else(Failure::into_response);
         }
     };
-    let limit = api.settings.restrictions().api.connections_max;
+    let limit = api.config().restrictions.api.connections_max;
     let limit = limit.map_or(CONNECTIONS_MAX, |configured| {
         configured.min(CONNECTIONS_MAX)
     });
@@ -412,7 +412,7 @@ async fn answer(
         response.headers_mut().insert(header::CONNECTION, close);
         return response;
     }
-    let bytes_max = restrictions::body_bytes_max(&api.settings.restrictions().api);
+    let bytes_max = restrictions::body_bytes_max(&api.config().restrictions.api);
     let body = match body_of(request, bytes_max).await {
         Ok(body) => body,
         Err(failure) => return reject(&user, failure),
@@ -475,7 +475,7 @@ fn credentials(
     headers: &HeaderMap,
     basic_allowed: Result<(), Failure>,
 ) -> Result<Option<Credentials>, Failure> {
-    match api.security.auth().and_then(|_| external::bearer(headers)) {
+    match api.node.auth().and_then(|_| external::bearer(headers)) {
         Some(token) => Ok(Some(token)),
         None => basic_allowed.and_then(|()| login::basic(headers)),
     }
@@ -494,7 +494,7 @@ async fn enter(
     if let Some((name, _)) = &credentials {
         leveret_auth::printable_name(name).clone_into(user);
     }
-    let Some(auth) = api.security.auth() else {
+    let Some(auth) = api.node.auth() else {
         let api = Arc::clone(api);
         let work = move || {
             let caller = log_in(&api, credentials, peer)?;
@@ -566,7 +566,7 @@ async fn reference(
     let Some(api) = guard else {
         return serve(&request.headers);
     };
-    let basic_allowed = restrictions::check_basic_auth(&api.settings.restrictions().api);
+    let basic_allowed = restrictions::check_basic_auth(&api.config().restrictions.api);
     if let Err(failure) = admit(&api, &request, Access::Any, basic_allowed).await {
         return failure.into_response();
     }

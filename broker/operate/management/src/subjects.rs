@@ -1,15 +1,15 @@
-//! The interfaces through which the API reaches the broker, one for each subject.
+//! The interfaces through which the API reaches the node, one for each subject.
 //!
-//! The binary's crate implements them for a node. A method
-//! may block unless it says otherwise, so the API calls it on a blocking thread.
+//! The binary's crate implements them, so this crate does not depend on the node and compiles
+//! beside it. A method may block unless it says otherwise, so the API calls it on a blocking
+//! thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_calls::{Metrics, Summary};
-use leveret_config::Restrictions;
+use leveret_config::Config;
 use leveret_stats::{
     AccountReport, ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DamageReport,
     DedupReport, DedupTotals, DetailedChannel, ExchangeReport, Exchanges, GroupCondition,
@@ -80,46 +80,7 @@ pub trait Metadata: Send + Sync {
     /// The cluster's name.
     fn cluster_name(&self) -> String;
     /// The id that tells this cluster from all others.
-    fn cluster_id(&self) -> Option<String>;
-}
-
-/// The configuration of this node.
-pub trait Settings: Send + Sync {
-    /// The RabbitMQ version that tools see.
-    fn rabbitmq_version(&self) -> &'static str;
-    /// Whether `default_queue_type` is `quorum`.
-    fn defaults_to_quorum(&self) -> bool;
-    /// The consumer ack timeout in milliseconds; 0 disables it.
-    fn consumer_timeout_ms(&self) -> u64;
-    /// The configured restrictions. Does not block.
-    fn restrictions(&self) -> &Restrictions;
-    /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
-    fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
-    /// The directory of trace files.
-    fn trace_folder(&self) -> PathBuf;
-    /// The configured `cluster_formation.target_cluster_size_hint`.
-    fn target_cluster_size(&self) -> Option<usize>;
-    /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
-    /// unreadable).
-    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
-}
-
-/// Logins and the audit trail.
-pub trait Security: Send + Sync {
-    /// The authentication backends, or `None` if only stored users log in. Does not block.
-    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
-    /// Users that may only come from a loopback address.
-    fn loopback_users(&self) -> &[String];
-    /// This node's login attempts.
-    fn logins(&self) -> &Logins;
-    /// A node's login counters, in total or by address and user; `None` if it does not respond.
-    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>>;
-    /// Resets a node's login counters. Returns false if it does not respond.
-    fn forget_logins(&self, node: &str) -> bool;
-    /// This node's audit trail, if it keeps one. Does not block.
-    fn audit(&self) -> Option<&leveret_audit::Trail>;
-    /// The matching entries of the cluster's audit trail, oldest first.
-    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry>;
+    fn cluster_id(&self) -> String;
 }
 
 /// The commands of the CLI.
@@ -135,10 +96,25 @@ pub trait Commands: Send + Sync {
     fn stream(&self, request: &[u8]) -> Option<Box<dyn Iterator<Item = String> + Send>>;
 }
 
-/// The identity, clock and resources of this node.
+/// The identity, configuration, clock and resources of this node.
 pub trait LocalNode: Send + Sync {
     /// This node's name.
     fn name(&self) -> &str;
+    /// The configuration. Does not block.
+    fn config(&self) -> &Config;
+    /// The RabbitMQ version that tools see.
+    fn rabbitmq_version(&self) -> &'static str;
+    /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
+    fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
+    /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
+    /// unreadable).
+    fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
+    /// The authentication backends, or `None` if only stored users log in. Does not block.
+    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>>;
+    /// This node's login attempts.
+    fn logins(&self) -> &Logins;
+    /// This node's audit trail. Does not block.
+    fn audit(&self) -> &leveret_audit::Trail;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
     /// Like [`Self::now_ms`], but it follows steps of the host's clock.
@@ -186,6 +162,12 @@ pub trait Cluster: Send + Sync {
     /// Raises the cluster version to the newest that all nodes support. The error names the nodes
     /// that are down or run an older build.
     fn finalize_upgrade(&self) -> Result<(), String>;
+    /// A node's login counters, in total or by address and user; `None` if it does not respond.
+    fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>>;
+    /// Resets a node's login counters. Returns false if it does not respond.
+    fn forget_logins(&self, node: &str) -> bool;
+    /// The matching entries of the cluster's audit trail, oldest first.
+    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry>;
     /// Sends a trace request to another node; `None` if it does not respond.
     fn traces_of(&self, node: &str, question: TraceRequest) -> Option<Result<Value, String>>;
     /// The matching lines of a node's recent log, oldest first; `None` if it does not respond.
@@ -220,8 +202,8 @@ pub trait Queues: Send + Sync {
     fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>>;
     /// The rows of those of these queues whose leaders respond. `None` as for [`Self::changes`].
     fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>>;
-    /// A queue's waits and publishers on all nodes; `None` if the broker does not measure them.
-    fn activity(&self, id: u64) -> Option<QueueActivity>;
+    /// A queue's waits and publishers on all nodes.
+    fn activity(&self, id: u64) -> QueueActivity;
 }
 
 /// The messages in queues, and what became of the others.
@@ -249,9 +231,7 @@ pub trait Messages: Send + Sync {
     /// The body bytes in the queues of a virtual host that has the limit `max-bytes`.
     fn vhost_bytes(&self, vhost: &str) -> Option<u64>;
     /// The stored size of the same messages, to which the limit applies.
-    fn vhost_stored_bytes(&self, _vhost: &str) -> Option<u64> {
-        None
-    }
+    fn vhost_stored_bytes(&self, vhost: &str) -> Option<u64>;
     /// Why the limit `max-bytes` blocks the publishers of a virtual host, if it does.
     fn vhost_blocked_reason(&self, vhost: &str) -> Option<String>;
 }
@@ -293,13 +273,12 @@ pub trait Traffic: Send + Sync {
     /// The message counters of each virtual host in the order of [`MessageStats::NAMES`], once for
     /// each node on which it has had a connection.
     fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)>;
-    /// This node's message counters and publishers, by the label of their protocol. Without any,
-    /// all count for AMQP 0-9-1.
+    /// This node's message counters and publishers, by the label of their protocol.
     fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)>;
     /// This node's deliveries and acknowledgements, with their protocol's label and queue type.
     fn deliveries_by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)>;
-    /// This node's counters since its start; `None` if the broker does not keep them.
-    fn totals(&self) -> Option<NodeTotals>;
+    /// This node's counters since its start.
+    fn totals(&self) -> NodeTotals;
     /// The waits of the queues that this node leads and that have delivered a message.
     fn own_waits(&self) -> Vec<(u64, WaitReport)>;
     /// The queue, the name and the messages of each queue's busiest users on this node.
@@ -308,10 +287,8 @@ pub trait Traffic: Send + Sync {
 
 /// Shovels and federation links.
 pub trait Links: Send + Sync {
-    /// The shovels of the cluster.
-    fn shovels(&self) -> Vec<ShovelReport>;
-    /// The shovels that run on this node.
-    fn own_shovels(&self) -> Vec<ShovelReport>;
+    /// The shovels.
+    fn shovels(&self, reach: Reach) -> Vec<ShovelReport>;
     /// Restarts a shovel. Returns false if no responding node runs it.
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
     /// The federation links.
@@ -324,11 +301,8 @@ pub trait Links: Send + Sync {
 
 /// The view of RPC calls.
 pub trait Calls: Send + Sync {
-    /// Whether the broker has a view that can be switched on.
-    fn has_view(&self) -> bool;
-    /// The calls of a virtual host on all nodes, or `None` if the broker has no view. `id` is a
-    /// message id or a request id.
-    fn summary(&self, vhost: &str, id: Option<&str>) -> Option<Summary>;
+    /// The calls of a virtual host on all nodes. `id` is a message id or a request id.
+    fn summary(&self, vhost: &str, id: Option<&str>) -> Summary;
     /// This node's metrics, by virtual host.
     fn metrics(&self) -> Vec<(Name, Metrics)>;
 }
@@ -344,11 +318,8 @@ pub trait Streams: Send + Sync {
     /// The number of a stream's messages from each of these offsets on, where it is known, or `None`
     /// if the stream has no leader.
     fn lags(&self, stream: &QueueInfo, offsets: &[u64]) -> Option<Vec<Option<u64>>>;
-    /// The number of errors with this response code that this node has sent; `None` if the broker
-    /// lacks the stream protocol.
-    fn errors(&self, code: u16) -> Option<u64>;
-    /// The value of `stream.max_super_stream_partitions`; `None` if the broker lacks super streams.
-    fn partitions_max(&self) -> Option<usize>;
+    /// The number of errors with this response code that this node has sent.
+    fn errors(&self, code: u16) -> u64;
     /// Chooses the queue group of a new partition.
     fn place_partition(&self, super_stream: &str, order: usize, declare: &mut DeclareQueue);
 }

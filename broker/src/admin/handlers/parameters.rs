@@ -70,7 +70,7 @@ pub fn clear_global(node: &Node, request: &Request) -> Result {
 
 pub fn list_global(node: &Node, request: &Request) -> Result {
     let id = node.admin().overview().cluster_id();
-    let all = operations(node).global_parameters(Some(id)).into_iter();
+    let all = operations(node).global_parameters(id).into_iter();
     let all = all.map(|(name, value)| vec![json!(name), json!(shown(request, value))]);
     rows(&["name", "value"], all.collect())
 }

@@ -1,7 +1,7 @@
 //! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::OperationError;
+use leveret_management::{OperationError, Reach};
 use leveret_node::Node;
 use serde_json::json;
 
@@ -24,7 +24,7 @@ const COLUMNS: &[&str] = &[
 
 /// `shovel_status`: lists the shovels of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node) -> Result {
-    let mut all = queries::shovels(node);
+    let mut all = queries::shovels(node, Reach::Everywhere);
     all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     let row = |shovel: leveret_stats::ShovelReport| {
         vec![

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::operations::find_vhost;
 use super::{Result, arg, rows};
-use crate::status::streams::partitions_max;
 
 fn worded(error: StreamError) -> Failure {
     match error {
@@ -101,7 +100,8 @@ pub fn add_super_stream(node: &Node, request: &Request) -> Result {
     let partitioning = options
         .binding_keys
         .map_or(Partitioning::Count(options.partitions), Partitioning::Keys);
-    let keys = partitioning.keys(partitions_max(node)).map_err(failed)?;
+    let limit = node.configuration().protocols.stream.partitions_max;
+    let keys = partitioning.keys(limit).map_err(failed)?;
     let vhost = find_vhost(node, request.vhost())?;
     let place = |order, declare: &mut _| node.queues().place_partition(name, order, declare);
     vhost

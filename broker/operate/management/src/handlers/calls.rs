@@ -29,15 +29,11 @@ fn read(call: &Call) -> std::result::Result<Summary, Failure> {
         ));
     }
     call.parent_vhost()?;
-    let summary = call.api.calls.summary(call.vhost(), call.query("id"));
-    summary.ok_or_else(Failure::missing)
+    Ok(call.api.calls.summary(call.vhost(), call.query("id")))
 }
 
 /// `PUT` switches the view on, and `DELETE` switches it off.
 pub(crate) fn switch(call: &Call) -> Result {
-    if !call.api.calls.has_view() {
-        return Err(Failure::missing());
-    }
     call.parent_vhost()?.set_call_view(call.method == "PUT")?;
     Ok(Reply::Done)
 }

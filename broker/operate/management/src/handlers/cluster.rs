@@ -79,7 +79,7 @@ pub fn overview(call: &Call) -> Result {
     let has_stats = !call.omits_stats();
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
-    set("management_version", json!(api.settings.rabbitmq_version()));
+    set("management_version", json!(api.node.rabbitmq_version()));
     set("rates_mode", json!("detailed"));
     let ages = RETENTION_S.map(|(age_s, _)| age_s);
     let policies = json!({"global": ages, "basic": ages, "detailed": ages});
@@ -87,13 +87,13 @@ pub fn overview(call: &Call) -> Result {
     set("exchange_types", exchange_types());
     set("product_name", json!("Leveret"));
     set("product_version", json!(env!("CARGO_PKG_VERSION")));
-    set("rabbitmq_version", json!(api.settings.rabbitmq_version()));
+    set("rabbitmq_version", json!(api.node.rabbitmq_version()));
     set("cluster_name", json!(api.metadata.cluster_name()));
     set("erlang_version", json!(""));
     set("erlang_full_version", json!(""));
     set("release_series_support_status", json!("supported"));
     set("disable_stats", json!(!has_stats));
-    let is_locked = api.settings.restrictions().api.operator_policies_locked;
+    let is_locked = api.config().restrictions.api.operator_policies_locked;
     set("is_op_policy_updating_enabled", json!(!is_locked));
     set("enable_queue_totals", json!(call.has_queue_totals()));
     let tags = call.topology().global_parameter("cluster_tags").cloned();
@@ -104,7 +104,7 @@ pub fn overview(call: &Call) -> Result {
         tags.unwrap_or_else(|| json!(configured.cluster_tags)),
     );
     set("node_tags", json!(configured.tags));
-    let kind = match api.settings.defaults_to_quorum() {
+    let kind = match api.config().queues.defaults_to_quorum {
         true => "quorum",
         false => "classic",
     };
@@ -231,10 +231,6 @@ fn partitions(call: &Call, nodes: &[NodeReport], node: &str, details: &NodeDetai
 /// The release that `node` runs. It differs between the nodes during an upgrade.
 fn release(call: &Call, node: &NodeReport) -> String {
     let members = call.api.cluster.versions().nodes;
-    // A program's own broker need not report any builds.
-    if members.is_empty() {
-        return env!("CARGO_PKG_VERSION").to_owned();
-    }
     let member = members.into_iter().find(|member| member.name == node.name);
     let build = member.and_then(|member| member.build);
     let release = build.as_deref().and_then(|build| build.split('+').next());
@@ -304,7 +300,7 @@ fn node_value(
         "name": "leveret", "description": "Leveret", "version": release(call, node),
     });
     set("applications", json!([application]));
-    let version = call.api.settings.rabbitmq_version();
+    let version = call.api.node.rabbitmq_version();
     set("rabbitmq_version", json!(version));
     set("exchange_types", exchange_types());
     set("contexts", contexts(std::slice::from_ref(node), details));
@@ -440,7 +436,7 @@ pub fn extensions(_: &Call) -> Result {
 }
 
 pub fn version(call: &Call) -> Result {
-    Ok(Reply::Json(json!(call.api.settings.rabbitmq_version())))
+    Ok(Reply::Json(json!(call.api.node.rabbitmq_version())))
 }
 
 pub fn whoami(call: &Call) -> Result {
@@ -451,7 +447,7 @@ pub fn whoami(call: &Call) -> Result {
         .is_none_or(|identity| identity.is_internal());
     let mut user =
         json!({"name": caller.name, "tags": caller.tags, "is_internal_user": is_internal});
-    let minutes = call.api.settings.restrictions().api.session_minutes;
+    let minutes = call.api.config().restrictions.api.session_minutes;
     if let (Some(fields), Some(minutes)) = (user.as_object_mut(), minutes) {
         fields.insert("login_session_timeout".to_owned(), json!(minutes));
     }
@@ -493,7 +489,7 @@ fn logins(call: &Call, by_source: bool) -> Result {
         }
         out
     };
-    let all = call.api.security.logins_of(member(call)?, by_source);
+    let all = call.api.cluster.logins_of(member(call)?, by_source);
     call.one(match all {
         Some(all) => all.iter().map(one).collect(),
         // RabbitMQ's reply for a node that is down.
@@ -510,7 +506,7 @@ pub fn attempts_by_source(call: &Call) -> Result {
 }
 
 pub fn reset_attempts(call: &Call) -> Result {
-    match call.api.security.forget_logins(member(call)?) {
+    match call.api.cluster.forget_logins(member(call)?) {
         true => Ok(Reply::Done),
         false => Err(Failure::new(
             503,

@@ -368,7 +368,7 @@ fn consumer_value(
     let own_ms = own_ms.filter(|ms| {
         *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(api.cluster.versions().cluster_version)
     });
-    let mode = Compatibility::of_version(api.settings.rabbitmq_version());
+    let mode = Compatibility::of_version(api.node.rabbitmq_version());
     let timeout_ms = match &queue {
         // As for a node without a timeout.
         Some(queue) if mode.timeout_action(&topology(), queue).is_none() => Some(0),
@@ -381,7 +381,7 @@ fn consumer_value(
         "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
         "exclusive": c.exclusive, "active": c.active,
         "activity_status": leveret_stats::activity_status(c.active, is_single),
-        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| api.settings.consumer_timeout_ms()),
+        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| api.config().queues.consumer_timeout_ms.unwrap_or(0)),
         "queue": {"name": c.queue, "vhost": channel.vhost},
         "channel_details": details,
     })

@@ -51,7 +51,7 @@ pub fn run(call: &Call) -> Result {
             return Err(Failure::not_authorised(reason));
         }
     }
-    crate::restrictions::check_verb(&call.api.settings.restrictions().api, verb)?;
+    crate::restrictions::check_verb(&call.api.config().restrictions.api, verb)?;
     let changes_user = matches!(
         verb,
         "delete_user" | "change_password" | "clear_password" | "set_user_tags"

@@ -19,7 +19,7 @@ pub fn export(call: &Call) -> Result {
     let found = found
         .ok_or_else(Failure::missing)?
         .with_cluster_name(&call.api.metadata.cluster_name())
-        .with_rabbitmq_version(call.api.settings.rabbitmq_version());
+        .with_rabbitmq_version(call.api.node.rabbitmq_version());
     let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {
         Some(name) => Ok(Reply::Download(found, name.to_owned())),
@@ -93,7 +93,7 @@ pub fn import(call: &Call) -> Result {
     if let Some(vhost) = vhost.filter(|_| !call.is_set("force")) {
         check_one_vhost(&text, vhost)?;
     }
-    crate::restrictions::check_import(&call.api.settings.restrictions().api, &text, vhost)?;
+    crate::restrictions::check_import(&call.api.config().restrictions.api, &text, vhost)?;
     call.api
         .metadata
         .import(body, vhost, &call.caller.name)

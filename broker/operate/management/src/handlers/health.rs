@@ -112,7 +112,7 @@ pub fn protocol(call: &Call) -> Result {
         let body = json!({"status": "ok", "protocol": wanted.join(","), "protocols": protocols});
         return Ok(Reply::Json(body));
     }
-    let mode = Compatibility::of_version(call.api.settings.rabbitmq_version());
+    let mode = Compatibility::of_version(call.api.node.rabbitmq_version());
     let missing = match &wanted[..] {
         [only] if !mode.lists_missing_protocols => json!(only),
         _ => json!(missing),
@@ -134,7 +134,7 @@ pub fn certificates(call: &Call) -> Result {
     })?;
     let until_ms = call.api.node.wall_ms().saturating_add(period_ms);
     let listeners = this(call).listeners;
-    let expiring: Vec<Value> = checks::ending(call.api.settings.certificate_ends(), until_ms)
+    let expiring: Vec<Value> = checks::ending(call.api.node.certificate_ends(), until_ms)
         .into_iter()
         .map(|(port, file, ends_ms)| {
             let on: Vec<String> = ends_ms.map(crate::text::timestamp).into_iter().collect();
@@ -280,11 +280,9 @@ fn has_target_size(api: &Api, names_nodes: bool) -> Result {
     // As in RabbitMQ, members count while they are down. This is a startup probe, and a pod must
     // be able to restart while another one is missing.
     let members = api.cluster.member_names().len();
-    if api
-        .settings
-        .target_cluster_size()
-        .is_some_and(|target| members >= target)
-    {
+    let hint = api.config().discovery.target_size;
+    let hint = hint.and_then(|size| usize::try_from(size).ok());
+    if hint.is_some_and(|target| members >= target) {
         return ok();
     }
     let nodes = api.cluster.nodes();
@@ -294,7 +292,7 @@ fn has_target_size(api: &Api, names_nodes: bool) -> Result {
         .map(|node| node.name.as_str())
         .collect();
     let online = nodes.len() - down.len();
-    let target = api.settings.target_cluster_size().unwrap_or(nodes.len());
+    let target = hint.unwrap_or(nodes.len());
     if online >= target {
         return ok();
     }

@@ -86,7 +86,7 @@ pub fn put(call: &Call) -> Result {
 
 /// Keeps a part of `runtime_parameters.limits.*` for other virtual hosts and for administrators.
 fn check_share(call: &Call, set: &SetParameter) -> Result<()> {
-    let limits = &call.api.settings.restrictions().counts.parameters;
+    let limits = &call.api.config().restrictions.counts.parameters;
     let Some(&limit) = limits.get(set.component.as_str()) else {
         return Ok(());
     };

@@ -76,7 +76,7 @@ fn basic(queue: &QueueInfo, place: &Place, version: &str) -> Map<String, Value> 
 fn put_settings(out: &mut Map<String, Value>, api: &Api, queue: &QueueInfo, place: &Place) {
     let definition = definition(&api.metadata.topology(), queue);
     set(out, "effective_policy_definition", definition);
-    put_delivery_limit(out, queue, api.settings.rabbitmq_version());
+    put_delivery_limit(out, queue, api.node.rabbitmq_version());
     set(
         out,
         "internal",
@@ -394,7 +394,7 @@ impl Items {
     fn of(&mut self, queue: &QueueInfo, ranges: Option<Ranges>) -> Value {
         let api = &self.api;
         let place = self.places.of(api, queue);
-        let mut item = basic(queue, place, api.settings.rabbitmq_version());
+        let mut item = basic(queue, place, api.node.rabbitmq_version());
         if self.shows_settings {
             put_settings(&mut item, api, queue, place);
         }
@@ -425,7 +425,7 @@ pub fn get(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let queue = find(call).ok_or_else(Failure::missing)?;
     let place = call.api.queues.place(&queue);
-    let mut item = basic(&queue, &place, call.api.settings.rabbitmq_version());
+    let mut item = basic(&queue, &place, call.api.node.rabbitmq_version());
     put_settings(&mut item, &call.api, &queue, &place);
     if !call.omits_stats() || call.has_queue_totals() {
         let report = call.api.queues.report(&queue);
@@ -484,7 +484,7 @@ pub fn get(call: &Call) -> Result {
 
 /// A queue's waits and publishers. As in the list of connections, only a monitor sees other users.
 pub fn activity(call: &Call) -> Result {
-    let activity = find(call).and_then(|queue| call.api.queues.activity(queue.id.0));
+    let activity = find(call).map(|queue| call.api.queues.activity(queue.id.0));
     let mut activity = activity.ok_or_else(Failure::missing)?;
     let is_visible = |user: &str| call.caller.is_monitor() || call.caller.name == user;
     activity

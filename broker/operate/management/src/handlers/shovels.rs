@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::subjects::Reach;
 use crate::text::plain_time;
 
 const COMPONENT: &str = "shovel";
@@ -68,7 +69,7 @@ fn item(report: &ShovelReport) -> Value {
 
 /// Lists the shovels of the virtual hosts that the user can access.
 pub fn list(call: &Call) -> Result {
-    let mut reports = call.api.links.shovels();
+    let mut reports = call.api.links.shovels(Reach::Everywhere);
     let topology = call.topology();
     match call.optional("vhost") {
         Some(name) if topology.vhost(name).is_none() => return Err(Failure::missing()),
@@ -117,7 +118,7 @@ fn is_missing(call: &Call) -> bool {
 }
 
 pub fn delete(call: &Call) -> Result {
-    let mode = Compatibility::of_version(call.api.settings.rabbitmq_version());
+    let mode = Compatibility::of_version(call.api.node.rabbitmq_version());
     if mode.deletes_missing_shovels && is_missing(call) {
         return Ok(Reply::Done);
     }

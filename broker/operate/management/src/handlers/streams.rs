@@ -162,7 +162,7 @@ pub(crate) fn put_super_stream(call: &Call) -> Result {
         .check_permission(&call.caller.actor(), exchange, Permission::Configure)?;
     let body = call.json()?;
     let streams = &call.api.streams;
-    let limit = streams.partitions_max().ok_or_else(Failure::missing)?;
+    let limit = call.api.config().protocols.stream.partitions_max;
     let keys = partitioning(&body)?.keys(limit)?;
     let as_text = |value: &Value| {
         value

@@ -18,7 +18,7 @@ pub fn feature_flags(call: &Call) -> Result {
         })
     };
     let versions = call.api.cluster.versions();
-    let fixed = call.api.settings.feature_flags().iter();
+    let fixed = call.api.node.feature_flags().iter();
     let fixed = fixed.map(|(name, description)| flag(name, "enabled", description));
     let versioned = versions
         .flags()
@@ -31,7 +31,7 @@ pub fn enable_feature_flag(call: &Call) -> Result {
     let name = call.param("name");
     let cluster = &call.api.cluster;
     let versions = cluster.versions();
-    let fixed = call.api.settings.feature_flags();
+    let fixed = call.api.node.feature_flags();
     let is_all = name == "all";
     if (is_all && versions.finalize_due) || versions.flags().any(|(flag, _)| flag == name) {
         cluster.finalize_upgrade().map_err(Failure::bad_request)?;

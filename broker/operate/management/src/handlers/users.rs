@@ -65,7 +65,7 @@ fn user_tags(body: &Map<String, Value>) -> Result<Vec<&str>> {
 
 /// The hash function of a password hash that names none.
 fn configured_hashing(call: &Call) -> HashingAlgorithm {
-    let name = call.api.settings.restrictions().passwords.hashing;
+    let name = call.api.config().restrictions.passwords.hashing;
     name.and_then(HashingAlgorithm::from_name)
         .unwrap_or_default()
 }

@@ -47,8 +47,8 @@ fn basic(call: &Call, vhost: &VHost, states: &Map<String, Value>) -> Map<String,
     let api = &call.api;
     let kind = json!(shown_queue_type(
         vhost,
-        api.settings.rabbitmq_version(),
-        api.settings.defaults_to_quorum()
+        api.node.rabbitmq_version(),
+        api.config().queues.defaults_to_quorum
     ));
     let mut metadata = Map::new();
     metadata.insert("description".to_owned(), json!(vhost.description()));

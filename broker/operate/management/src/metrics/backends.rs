@@ -4,7 +4,7 @@ use super::text::{Text, labels};
 use crate::api::Api;
 
 pub(super) fn write(text: &mut Text, api: &Api) {
-    let Some(auth) = api.security.auth() else {
+    let Some(auth) = api.node.auth() else {
         return;
     };
     let all = auth.status();

@@ -89,11 +89,8 @@ fn queue_type(kind: &str) -> String {
 }
 
 /// Writes RabbitMQ's global counters.
-pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &ChannelTotals) {
-    let mut protocols = api.traffic.protocol_reports();
-    if protocols.is_empty() {
-        protocols.push(("amqp091", node.clone()));
-    }
+pub(super) fn write(text: &mut Text, api: &Api, channels: &ChannelTotals) {
+    let protocols = api.traffic.protocol_reports();
     let label = |protocol: &str| labels(&[("protocol", protocol)]);
     for (name, help, of) in OF_PUBLISHERS {
         let name = format!("global_messages_{name}_total");

@@ -33,7 +33,6 @@ use std::collections::BTreeSet;
 
 use leveret_stats::{ChannelTotals, NodeReport};
 use leveret_topology::VHost;
-use serde_json::Value;
 
 use crate::api::Api;
 use crate::login::Caller;
@@ -143,7 +142,7 @@ fn of_node(
     totals: &ChannelTotals,
 ) {
     node::whole(text, api, node, queues);
-    global::write(text, api, node, totals);
+    global::write(text, api, totals);
     node::shovels(text, api);
     logs::raft(text, api, node);
     logs::journal(text, node);
@@ -192,8 +191,8 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         "RabbitMQ & Erlang/OTP version info",
     );
     let build = labels(&[
-        ("rabbitmq_version", api.settings.rabbitmq_version()),
-        ("prometheus_plugin_version", api.settings.rabbitmq_version()),
+        ("rabbitmq_version", api.node.rabbitmq_version()),
+        ("prometheus_plugin_version", api.node.rabbitmq_version()),
         ("prometheus_client_version", ""),
         ("erlang_version", ""),
         ("product_name", "Leveret"),
@@ -210,8 +209,8 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         .topology()
         .global_parameter("internal_cluster_id")
         .cloned();
-    let name = name.or_else(|| api.metadata.cluster_id().map(Value::from));
-    let id = name.as_ref().and_then(Value::as_str).unwrap_or(&cluster);
+    let name = name.unwrap_or_else(|| api.metadata.cluster_id().into());
+    let id = name.as_str().unwrap_or(&cluster);
     let identity = labels(&[
         ("rabbitmq_node", api.node.name()),
         ("rabbitmq_cluster", &cluster),

@@ -240,7 +240,7 @@ pub(super) fn limits(text: &mut Text, api: &Api, node: &NodeReport) {
 
 /// Writes RabbitMQ's family `auth_attempt_metrics`.
 pub(super) fn logins(text: &mut Text, api: &Api) {
-    let logins = api.security.logins().report(false);
+    let logins = api.node.logins().report(false);
     for (name, help, value) in [
         (
             "auth_attempts_total",
@@ -267,7 +267,7 @@ pub(super) fn logins(text: &mut Text, api: &Api) {
 
 /// Writes RabbitMQ's family `auth_attempt_detailed_metrics`.
 pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
-    let logins = api.security.logins().report(true);
+    let logins = api.node.logins().report(true);
     let heads = [
         ("auth_attempts_detailed_total", "Login attempts by source"),
         ("auth_attempts_detailed_succeeded_total", "Logins by source"),
@@ -302,7 +302,7 @@ pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
 
 /// Writes the number of this node's shovels in each state.
 pub(super) fn shovels(text: &mut Text, api: &Api) {
-    let all = api.links.own_shovels();
+    let all = api.links.shovels(Reach::Here);
     for (name, is_static) in [("shovel_dynamic", false), ("shovel_static", true)] {
         text.head(name, "gauge", "Number of shovels by status");
         // A static shovel has no virtual host.

@@ -38,9 +38,7 @@ const ERRORS: [&str; 17] = [
 /// Writes the counters of error responses.
 pub(super) fn errors(text: &mut Text, api: &Api) {
     for (code, error) in (2..).zip(ERRORS) {
-        let Some(count) = api.streams.errors(code) else {
-            return;
-        };
+        let count = api.streams.errors(code);
         let name = format!("global_stream_error_{error}_total");
         let help = format!("Responses of the stream protocol with the code {code}");
         text.head(&name, "counter", &help);

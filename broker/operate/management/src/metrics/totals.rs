@@ -28,12 +28,12 @@ fn counter(totals: &NodeTotals, family: &str) -> Option<u64> {
     })
 }
 
-fn sums<T>(text: &mut Text, totals: Option<&NodeTotals>, families: &[Family<T>], all: &[T]) {
+fn sums<T>(text: &mut Text, totals: &NodeTotals, families: &[Family<T>], all: &[T]) {
     for family @ (name, kind, help, _) in families {
-        match totals.and_then(|totals| counter(totals, name)) {
+        match counter(totals, name) {
             Some(value) => text.counter(name, help, value),
             None => {
-                debug_assert!(totals.is_none() || *kind != "counter", "{name} would fall");
+                debug_assert!(*kind != "counter", "{name} would fall");
                 objects::summed(text, std::slice::from_ref(family), all);
             }
         }
@@ -52,13 +52,11 @@ pub(super) fn write(
     // Without a majority the totals are unknown, and 0 would look like data loss.
     if !node.alarms.minority {
         for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
-            sums(text, totals.as_ref(), families, own_queues);
+            sums(text, &totals, families, own_queues);
         }
         queues::summed_capacity(text, own_queues);
     }
-    if let Some(totals) = &totals {
-        activity::all_waits(text, &totals.waits);
-    }
+    activity::all_waits(text, &totals.waits);
     let gauges = [
         channels.consumers.values().sum(),
         channels.unacknowledged,
@@ -84,6 +82,6 @@ pub(super) fn write(
     objects::summed(text, rates::ROUTED, &[node.routed]);
     let connections = objects::own_connections(api, &[]);
     for families in [BYTES, PACKETS] {
-        sums(text, totals.as_ref(), families, &connections);
+        sums(text, &totals, families, &connections);
     }
 }

@@ -33,9 +33,9 @@ impl<B: Backend> Operations<B> {
     }
 
     /// The global parameters. The cluster's id is listed with them unless one of its name is stored.
-    pub fn global_parameters(&self, cluster_id: Option<String>) -> BTreeMap<String, Value> {
-        let id = cluster_id.map(|id| ("internal_cluster_id".to_owned(), Value::from(id)));
-        let (mut all, topology) = (BTreeMap::from_iter(id), self.0.topology());
+    pub fn global_parameters(&self, cluster_id: String) -> BTreeMap<String, Value> {
+        let id = ("internal_cluster_id".to_owned(), Value::from(cluster_id));
+        let (mut all, topology) = (BTreeMap::from([id]), self.0.topology());
         let stored = topology.global_parameters();
         all.extend(stored.map(|(name, value)| (name.to_owned(), value.clone())));
         all

@@ -42,7 +42,7 @@ fn accepts_gzip(request: &Parts) -> bool {
 /// Starts again if the user's backend must first be asked about a virtual host.
 async fn render_metrics(api: &Arc<Api>, scope: Scope, request: &Parts) -> Result<Body, Failure> {
     let mut caller = None;
-    if api.settings.restrictions().metrics_need_login {
+    if api.config().restrictions.metrics_need_login {
         caller = Some(admit(api, request, Access::Monitor, Ok(())).await?);
     }
     loop {

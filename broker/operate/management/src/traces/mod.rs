@@ -81,7 +81,7 @@ impl Trace {
 /// The path of a trace file; `None` if the name is hidden or not a plain file name.
 fn path(api: &Api, file: &str) -> Option<PathBuf> {
     let is_plain = !file.starts_with('.') && !file.contains(|c: char| c == '/' || c.is_control());
-    is_plain.then(|| api.settings.trace_folder().join(file))
+    is_plain.then(|| trace_folder(api).join(file))
 }
 
 /// Opens the file of the trace with this name for appending.
@@ -91,7 +91,7 @@ fn open(api: &Api, name: &str) -> io::Result<File> {
     // The files contain message bodies, so other users may not read them.
     let mut folder = DirBuilder::new();
     folder.recursive(true).mode(0o750);
-    folder.create(api.settings.trace_folder())?;
+    folder.create(trace_folder(api))?;
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o640).open(path)
 }
@@ -212,6 +212,11 @@ async fn write(
         "trace stopped because its file reached the size limit; later messages are not traced. \
          Delete the file, then create the trace again"
     );
+}
+
+/// The directory of trace files.
+fn trace_folder(api: &Api) -> PathBuf {
+    api.config().node.data_dir.join("traces")
 }
 
 /// Turns the firehose of a virtual host on, or turns it off unless something besides `queue` is
@@ -343,7 +348,7 @@ impl Traces {
 
 /// The names and sizes of the trace files.
 fn files(api: &Api) -> Vec<(String, u64)> {
-    let entries = std::fs::read_dir(api.settings.trace_folder());
+    let entries = std::fs::read_dir(trace_folder(api));
     let one = |entry: io::Result<std::fs::DirEntry>| {
         let entry = entry.ok()?;
         let metadata = entry
