@@ -40,6 +40,8 @@ pub const V5: Version = 5;
 pub const V6: Version = 6;
 /// The version of release 0.4.0. `storage/FORMAT.md` lists what it adds.
 pub const V7: Version = 7;
+/// The oldest version at which a node serves: that of release 0.6.0.
+pub const OLDEST_SERVED: Version = 9;
 /// The newest version that this build supports.
 pub const NEWEST: Version = 10;
 

@@ -1,7 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
 use leveret_cluster::DataFeature;
-use leveret_cluster::version::V7;
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 
@@ -27,10 +26,6 @@ pub(crate) struct Faults {
     pub(super) member_since_ms: u64,
     /// When the last node raised its data version to 10 or more. `None` if the run began with it.
     pub(super) keeps_messages_since_ms: Option<u64>,
-    /// Cluster version 7 has applied from the start.
-    pub(super) starts_with_version_7: bool,
-    /// Leaders have handed their notes over from the start.
-    pub(super) starts_with_notes: bool,
     /// Lost deliveries have kept their prefetch slots from the start.
     pub(super) counts_lost_deliveries: bool,
     /// The times at which a shovel or link moved to another node.
@@ -48,8 +43,6 @@ impl Faults {
             standalone_until_ms: world.standalone_until_ms(),
             keeps_messages_since_ms: crate::logs::keeps_messages_since_ms(world.plan()),
             member_since_ms: crate::logs::first_member_ms(),
-            starts_with_version_7: world.plan().starts_with(V7),
-            starts_with_notes: world.plan().starts_with(V7 + 1),
             counts_lost_deliveries: (world.plan()).starts_with(DataFeature::LostDeliveries.since()),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }

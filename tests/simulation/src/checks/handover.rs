@@ -164,7 +164,7 @@ impl Checker<'_> {
                 ends_if_unroutable: cause,
             };
             // A message that is passed on is also kept as its previous source kept it.
-            if copy.is_passed_on && self.faults.starts_with_version_7 && !before.is_empty() {
+            if copy.is_passed_on && !before.is_empty() {
                 let is_own = |from: &Handover| from.is_publish || from.ends_if_refused.is_some();
                 let needs_no_route = |from: &Handover| is_own(from) || from.is_due || from.is_move;
                 handover.ends_if_refused = cause.filter(|_| before.iter().any(is_own));
@@ -182,9 +182,9 @@ impl Checker<'_> {
         let mut refusals =
             removals.filter(|it| it.step == Step::Refused && it.reason == Reason::MaxLen);
         refusals.find_map(|refusal| {
-            // From version 7, a source keeps what `reject-publish-dlx` cannot pass on at the moment.
+            // A source keeps what `reject-publish-dlx` cannot pass on at the moment.
             let rules = self.rules_of(stage, refusal.at_ms, refusal.at_ms);
-            if self.faults.starts_with_version_7 && rules.iter().all(Rules::dead_letters_refusals) {
+            if rules.iter().all(Rules::dead_letters_refusals) {
                 return None;
             }
             let handovers = self.handovers(id, stage).into_iter();

@@ -59,8 +59,7 @@ impl Checker<'_> {
                     // Each refused attempt of a shovel or a resend becomes a dead letter.
                     let mut stored = self.ledger.copies_of(id, Stage::Queue(at - 1));
                     let is_passed_on = stored.any(|copy| copy.is_passed_on)
-                        && (level >= Duplicates::AfterDisturbance
-                            || !self.faults.starts_with_version_7);
+                        && level >= Duplicates::AfterDisturbance;
                     level = level.max(if is_passed_on {
                         Duplicates::Always
                     } else {
@@ -185,8 +184,7 @@ impl Checker<'_> {
         // `first-acquirer` is false for every dead letter.
         let shows_flag = deliveries[0].deaths.is_empty()
             || !self.history.connections[deliveries[0].connection].is_amqp10;
-        if self.faults.starts_with_notes
-            && shows_flag
+        if shows_flag
             && level <= Duplicates::Flagged
             && !was_letter
             && stored().map(|copy| copy.deliveries.len()).sum::<usize>() == 1

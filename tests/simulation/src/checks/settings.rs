@@ -15,16 +15,14 @@ impl Checker<'_> {
         let changes = Vec::from_iter(all.filter(|it| it.queue == queue));
         let queue = &self.topology.queues[queue];
         if changes.is_empty() {
-            return queue.rules(0).collect();
+            return vec![queue.rules(0)];
         }
         let is_possible = |(at, old): &(usize, &&PolicyChange)| {
             let mut later = changes[at + 1..].iter();
             old.requested_ms <= until_ms && !later.any(|new| self.replaces(new, old, from_ms))
         };
         let possible = changes.iter().enumerate().filter(is_possible);
-        possible
-            .flat_map(|(_, it)| queue.rules(it.policy))
-            .collect()
+        possible.map(|(_, it)| queue.rules(it.policy)).collect()
     }
 
     /// The setting that `read` selects, if `queue` had the same one throughout this period.

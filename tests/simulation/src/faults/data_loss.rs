@@ -1,7 +1,5 @@
 //! Faults that destroy synced data, and what the manual tells an operator to do about them.
 
-use leveret_cluster::version::V6;
-
 use super::{Fault, Kind, targets};
 use crate::checks::{ledger, raft};
 use crate::network;
@@ -35,10 +33,7 @@ impl Fault {
             _ => 3,
         };
         let members = world.with_roles(&[Role::Member]);
-        // Repairs need a finalized cluster.
-        let is_promised = world.plan().starts_with(V6) || self.kind == Kind::LostDisk;
-        if is_promised
-            && members.contains(&node)
+        if members.contains(&node)
             && members.len() >= needed
             && members == targets(&world)
             && world.admissions(node) == admissions

@@ -1,6 +1,5 @@
 //! Faults of the network.
 
-use leveret_cluster::DataFeature;
 use serde_json::Value;
 
 use super::Fault;
@@ -128,8 +127,7 @@ impl Fault {
         self.world.note(format_args!("fault: rejects {links:?}"));
         change(&links, |link| link.rejects += 1);
         network::with(|network| network.reset_links(&links));
-        let version = DataFeature::ReverseConnections.since();
-        if matches!(shape, Shape::Inbound) && self.world.plan().starts_with(version) {
+        if matches!(shape, Shape::Inbound) {
             self.await_reverse_connections().await;
         }
         self.last().await;

@@ -9,7 +9,6 @@ use std::cell::{Cell, RefCell};
 use leveret_client::StreamClient;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, Event, short};
-use leveret_cluster::ClusterFeature;
 use leveret_protocol::Method;
 use leveret_protocol::method::{
     BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
@@ -195,8 +194,7 @@ impl Procedure {
             confirmed(&mut client, 2 * published).await?;
             self.world.note(format_args!("operator: archived {number}"));
             archive.confirmed.borrow_mut().push(number);
-            let plan = self.world.plan();
-            if plan.starts_with(ClusterFeature::StreamChunks.since()) && self.one_in(3) {
+            if self.one_in(3) {
                 self.add_chunk().await?;
             }
         }

@@ -1,7 +1,6 @@
 //! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
 //! restore`.
 
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;
 use tokio::sync::{mpsc, oneshot};
@@ -95,14 +94,10 @@ impl Procedure {
     }
 
     pub(super) async fn restore(&self) {
-        match self
-            .world
-            .plan()
-            .starts_with(ClusterFeature::RestoredState.since())
-            && self.one_in(2)
-        {
-            true => Box::pin(self.restore_one_queue()).await,
-            false => self.restore_archive().await,
+        if self.one_in(2) {
+            Box::pin(self.restore_one_queue()).await;
+        } else {
+            self.restore_archive().await;
         }
     }
 

@@ -100,11 +100,6 @@ pub(crate) async fn check_mirrors(
         Err(error) if error.contains("Replicas are missing") && has_reached(CANCELLED_MOVE) => {
             Ok(error)
         }
-        // The queue's policy has changed before the upgrade was finalized.
-        Err(error) if error.contains("apply_replica_policies") => {
-            let _ = ctl(world, node, &["apply_replica_policies", "--timeout", "1"]).await;
-            Err(error)
-        }
         result => result,
     }
 }

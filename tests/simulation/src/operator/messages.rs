@@ -8,8 +8,6 @@ use std::cell::Cell;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
-use leveret_cluster::ClusterFeature;
-use leveret_cluster::version::V6;
 use leveret_protocol::method::QueueDeclare;
 use serde_json::{Value, json};
 
@@ -152,13 +150,10 @@ impl Round<'_> {
             self.procedure.member(),
             self.queue("source"),
         );
-        let resumes = world
-            .plan()
-            .starts_with(ClusterFeature::ResumedJobs.since());
         self.untracked.set(self.untracked.get() + 1);
         let mut job = message_tool(world, node, (VHOST, &queue), "start", order.clone()).await?;
         while job["ended_at"].is_null() {
-            if resumes && job["state"] != "checking" {
+            if job["state"] != "checking" {
                 self.untracked.set(self.untracked.get() - 1);
                 job = self
                     .follow(&job["id"])
@@ -197,8 +192,7 @@ impl Round<'_> {
         Some(ended)
     }
 
-    /// Like [`Procedure::insist`], but gives up once a fault may have destroyed the queues, or if
-    /// the step needs a finalize, which may never come.
+    /// Like [`Procedure::insist`], but gives up once a fault may have destroyed the queues.
     async fn insist<T>(
         &self,
         name: &str,
@@ -206,11 +200,7 @@ impl Round<'_> {
     ) -> Option<T> {
         let attempt = async || {
             let result = step().await;
-            let needs_finalize = !self.procedure.world.plan().starts_with(V6)
-                && result
-                    .as_ref()
-                    .is_err_and(|it| it.contains("needs cluster version"));
-            if needs_finalize || self.may_have_lost() {
+            if self.may_have_lost() {
                 Ok(None)
             } else {
                 result.map(Some)

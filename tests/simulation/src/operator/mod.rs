@@ -104,11 +104,8 @@ impl Operator {
         // The last machine is the target of the final restore.
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
-            // The versions of the releases since 0.2.0.
-            let initial = random.between(version::V5.into(), (version::NEWEST - 1).into());
-            let initial = initial as version::Version;
-            plan.version = initial;
-            version::set_initial(initial);
+            plan.version = version::OLDEST_SERVED;
+            version::set_initial(plan.version);
         }
         let migrates = random.one_in(6);
         if migrates {

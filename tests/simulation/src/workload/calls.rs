@@ -18,7 +18,7 @@ pub(super) async fn run(cx: Context) {
     // Each call has a queue of its own, and therefore a row.
     let (mut answered, mut is_on) = (Vec::new(), false);
     while !cx.world.has_faults_ended() {
-        // The command fails during a fault, and until the upgrade is finalized.
+        // The command fails during a fault.
         is_on = is_on || ctl(&cx.world, cx.any_node(), &["calls_on"]).await.is_ok();
         if is_on && let Ok(Some(queue)) = call(&cx).await {
             answered.push(queue);

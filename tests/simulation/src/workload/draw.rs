@@ -67,14 +67,13 @@ pub(super) fn make_upstreams_durable(topology: &mut Topology) {
     }
 }
 
-/// Gives each quorum queue priorities, as `rabbitmq-4.3` does. Unless the cluster `is_finalized`
-/// from the start, the time of a declare decides on the rules, so the queue declares its own.
-pub(super) fn follow_rabbitmq_43(topology: &mut Topology, is_finalized: bool) {
+/// Gives each quorum queue priorities, as `rabbitmq-4.3` does.
+pub(super) fn follow_rabbitmq_43(topology: &mut Topology) {
     for queue in &mut topology.queues {
         if queue.kind == Kind::Quorum {
-            queue.has_built_in_priorities = is_finalized && !queue.has_priorities;
+            queue.has_built_in_priorities = !queue.has_priorities;
             (queue.has_priorities, queue.may_spare_nacks) = (true, true);
-            queue.follows_delivery_times = is_finalized;
+            queue.follows_delivery_times = true;
         }
     }
 }

@@ -1,8 +1,6 @@
 //! The features that a seed can use. Each seed enables its own subset, because a feature that is
 //! always on hides the faults that need its absence.
 
-use leveret_cluster::version::Version;
-
 use crate::random::Random;
 
 macro_rules! features {
@@ -113,45 +111,24 @@ features! {
     Workers = "transactional workers",
 }
 
-impl Feature {
-    /// The lowest cluster version in which the feature has the guarantees that are checked.
-    fn version(self) -> Version {
-        use Feature::*;
-        match self {
-            ExchangeShovels | FederatedExchanges | FederatedQueues | Shovels => 6,
-            DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
-            MessageDeletes | MessageMoves | MessageSearches => 6,
-            DelayedRetry | Delays => 5,
-            RecentHistory | StreamProtocol => 8,
-            Bcc => 9,
-            SmallDisks => 9,
-            Amqp10 | Mqtt | MqttDevices | MqttSettings => 6,
-            ConsumerTimeouts | DeliveryRates | ExponentialBackoff | HungWorkers => 7,
-            KeyConcurrency | KeyOrder | KeyRates | MessageKeys => 7,
-            _ => 1,
-        }
-    }
-}
-
 /// The enabled features of a seed, each with a factor on its frequency. Two rare features would
 /// hardly ever meet in one queue without that factor.
 #[derive(Debug)]
 pub(crate) struct Features(Vec<(Feature, u64)>);
 
 impl Features {
-    pub(crate) fn draw(random: &mut Random, version: Version) -> Features {
+    pub(crate) fn draw(random: &mut Random) -> Features {
         let permille = random.between(200, 900);
         let all = Feature::ALL.iter().copied();
-        let enabled = all.filter(|it| random.permille(permille) && it.version() <= version);
+        let enabled = all.filter(|_| random.permille(permille));
         let enabled = Vec::from_iter(enabled).into_iter();
         Features(enabled.map(|it| (it, random.choose([1, 1, 3]))).collect())
     }
 
-    /// Enables those of `favoured` that `version` has, with the highest factor.
-    pub(crate) fn favour(&mut self, favoured: &[Feature], version: Version) {
+    /// Enables `favoured` with the highest factor.
+    pub(crate) fn favour(&mut self, favoured: &[Feature]) {
         self.0.retain(|(it, _)| !favoured.contains(it));
-        let possible = favoured.iter().filter(|it| it.version() <= version);
-        self.0.extend(possible.map(|it| (*it, 3)));
+        self.0.extend(favoured.iter().map(|it| (*it, 3)));
     }
 
     /// Whether to use `feature` now: at least once in `of` times if it is enabled.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::{join, join_all};
-use leveret_cluster::version::V6;
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
 use leveret_protocol::{Method, ReplyCode};
 
@@ -16,7 +15,7 @@ use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short, unbind};
 use super::topology::{Address, VHOST};
-use crate::checks::{Check, Faults};
+use crate::checks::Check;
 use crate::world::{NodeId, Stored};
 
 /// The longest pause between operations that follow each other closely.
@@ -320,12 +319,7 @@ impl Metadata {
         let mut connection = self.connection(cx, node).await?;
         let (mut seen, since_ms) = (pair.state, cx.now());
         let compare = |seen: State| {
-            // Nodes report each other's lease polls only once the upgrade is finalized.
-            let may_be_stale = || {
-                !cx.world.plan().starts_with(V6)
-                    && !Faults::of(&cx.world).is_calm(since_ms, cx.now())
-            };
-            if self.is_state_known(cx, pair) && !may_be_stale() {
+            if self.is_state_known(cx, pair) {
                 Check::MetadataVisible.enforce(seen == pair.state, || {
                     format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}")
                 });

@@ -89,14 +89,13 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn draw(random: &mut Random, plan: &mut Plan, favoured: &[Feature]) -> Rc<Workload> {
-        let mut features = Features::draw(random, plan.version);
-        features.favour(favoured, plan.version);
+        let mut features = Features::draw(random);
+        features.favour(favoured);
         crate::trace::note(format_args!("{features:?}"));
         let (mut topology, mut topology_features) =
             draw::topology(random, &features, rules::Precedence::of(plan));
         if plan.get("leveret.compatibility") == Some("rabbitmq-4.3") {
-            let since = leveret_cluster::ClusterFeature::RabbitMq43Queues.since();
-            draw::follow_rabbitmq_43(&mut topology, plan.starts_with(since));
+            draw::follow_rabbitmq_43(&mut topology);
         }
         let has_mqtt_settings = features.uses(Feature::MqttSettings, random, 3);
         topology_features.extend(has_mqtt_settings.then_some(Feature::MqttSettings));

@@ -1,7 +1,6 @@
 //! The settings by which a queue delivers, removes or refuses messages, as
 //! `docs/reference/arguments.md` and `docs/clients/keys.md` describe them.
 
-use leveret_cluster::version::V7;
 use serde_json::{Value, json};
 
 use super::topology::{Address, Kind, LONG_MS};
@@ -101,27 +100,15 @@ pub(crate) enum Precedence {
     /// The argument applies.
     #[default]
     Arguments,
-    /// The policy applies: the queue is declared with `rabbitmq-4` at cluster version 7.
+    /// The policy applies: the queue is declared with `rabbitmq-4`.
     Policy,
-    /// The run finalizes that version, so the time of each declare decides.
-    Either,
 }
 
 impl Precedence {
     pub(super) fn of(plan: &Plan) -> Precedence {
         match plan.get("leveret.compatibility") {
-            Some("rabbitmq-4" | "rabbitmq-4.3") if plan.starts_with(V7) => Precedence::Policy,
-            Some("rabbitmq-4" | "rabbitmq-4.3") => Precedence::Either,
+            Some("rabbitmq-4" | "rabbitmq-4.3") => Precedence::Policy,
             _ => Precedence::Arguments,
-        }
-    }
-
-    /// The possible answers to whether the policy overrides the argument.
-    pub(super) fn overrides(self) -> &'static [bool] {
-        match self {
-            Precedence::Arguments => &[false],
-            Precedence::Policy => &[true],
-            Precedence::Either => &[false, true],
         }
     }
 }
@@ -153,8 +140,8 @@ impl std::fmt::Debug for Rules {
 }
 
 impl Rules {
-    /// The rules of a queue that has these arguments and `policy`. [`Precedence`] explains `overrides`.
-    pub(crate) fn with_policy(&self, policy: &Rules, kind: Kind, overrides: bool) -> Rules {
+    /// The rules of a queue that has these arguments and `policy`.
+    pub(crate) fn with_policy(&self, policy: &Rules, kind: Kind, precedence: Precedence) -> Rules {
         let by_key = self.by_key.into_iter().chain(policy.by_key);
         let timeouts = self.timeout.into_iter().chain(policy.timeout);
         Rules {
@@ -168,7 +155,9 @@ impl Rules {
                 _ => smaller(self.max_bytes, policy.max_bytes),
             },
             overflow: match kind {
-                Kind::Quorum if overrides => policy.overflow.or(self.overflow),
+                Kind::Quorum if precedence == Precedence::Policy => {
+                    policy.overflow.or(self.overflow)
+                }
                 _ => self.overflow.or(policy.overflow),
             },
             has_dead_letters: self.has_dead_letters || policy.has_dead_letters,

@@ -128,16 +128,16 @@ impl Queue {
         self.kind == Kind::Stream
     }
 
-    /// The possible rules under the policy with this index.
-    pub(crate) fn rules(&self, policy: usize) -> impl Iterator<Item = Rules> {
+    /// The rules under the policy with this index.
+    pub(crate) fn rules(&self, policy: usize) -> Rules {
         let policy = self.policies.get(policy).copied().unwrap_or_default();
-        let overrides = self.precedence.overrides().iter();
-        overrides.map(move |&it| self.arguments.with_policy(&policy, self.kind, it))
+        self.arguments
+            .with_policy(&policy, self.kind, self.precedence)
     }
 
     /// The rules under each policy.
     pub(crate) fn all_rules(&self) -> impl Iterator<Item = Rules> {
-        (0..self.policies.len().max(1)).flat_map(|policy| self.rules(policy))
+        (0..self.policies.len().max(1)).map(|policy| self.rules(policy))
     }
 
     /// Whether the rules meet `condition` under any policy.

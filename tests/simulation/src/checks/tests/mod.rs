@@ -69,8 +69,6 @@ impl Run {
                 standalone_until_ms: 0,
                 keeps_messages_since_ms: None,
                 member_since_ms: 0,
-                starts_with_version_7: true,
-                starts_with_notes: false,
                 counts_lost_deliveries: true,
                 mover_moves_ms: Vec::new(),
             },
