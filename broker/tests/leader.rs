@@ -16,7 +16,7 @@ use leveret_queue::{
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
 use leveret_replication::leader::{
-    ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
+    ACKS_HELD_MS, DeleteStep, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
     SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
@@ -44,10 +44,6 @@ const TTL_MS: u64 = 500;
 /// An auto-delete queue with a single active consumer.
 const SHORT_SINGLE: QueueId = 11;
 const STREAM: QueueId = 12;
-/// A queue with a delivery limit.
-const LIMITED: QueueId = 13;
-/// Queues with a delivery limit that drop waiting messages: by count, by bytes and by age.
-const DROPPING: [QueueId; 3] = [14, 15, 16];
 const NOW_MS: u64 = 1_000_000;
 /// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
@@ -223,10 +219,6 @@ impl Group {
             dead_letter: true,
             ..durable
         };
-        let limited = Settings {
-            delivery_limit: Some(2),
-            ..durable
-        };
         let stream = Settings {
             stream: true,
             ..durable
@@ -243,28 +235,6 @@ impl Group {
                 (DELAY, delay),
                 (SHORT_SINGLE, short_single),
                 (STREAM, stream),
-                (LIMITED, limited),
-                (
-                    DROPPING[0],
-                    Settings {
-                        max_length: Some(1),
-                        ..limited
-                    },
-                ),
-                (
-                    DROPPING[1],
-                    Settings {
-                        max_length_bytes: Some(1),
-                        ..limited
-                    },
-                ),
-                (
-                    DROPPING[2],
-                    Settings {
-                        message_ttl_ms: Some(TTL_MS),
-                        ..limited
-                    },
-                ),
             ],
             metadata: 100,
             formed: 0,
@@ -2066,85 +2036,4 @@ fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
     group.commit();
     assert_eq!(group.delivered(), [(from, COUNT)]);
     assert_eq!((group.last_number(from), group.messages()), (3, 1));
-}
-
-#[test]
-fn handover_commits_delivery_counts_and_pauses_only_queues_with_a_limit() {
-    let (group, from) = claimed();
-    let requeue = |number, delivery| ToLeader::Batch {
-        number,
-        settles: vec![SettleSeqs {
-            queue: LIMITED,
-            consumer: Some(7),
-            how: Settle::Requeue,
-            items: vec![(delivery, 1, 1)],
-        }],
-        entry: Bytes::new(),
-    };
-    group.consumes(from, 7, LIMITED);
-    group.consumes(from, 8, QUEUE);
-    group.publishes_to(LIMITED, from, 1);
-    group.commit();
-    group.hears(from, requeue(2, 1));
-    assert_eq!(group.delivered(), [(from, 1), (from, 1)]);
-
-    let pause = DeliveryPause::begin(&group.group).expect("a leader");
-    assert!(!pause.is_drained());
-    group.hears(from, requeue(3, 2));
-    group.commit();
-    assert!(pause.is_drained());
-    assert_eq!(group.delivered(), []);
-    group.publishes(from, 4);
-    group.commit();
-    assert_eq!(group.delivered(), [(from, 1)]);
-
-    // The transfer has failed.
-    drop(pause);
-    group.group.tick(NOW_MS + 100);
-    assert_eq!(group.delivered(), [(from, 1)]);
-}
-
-#[test]
-fn handover_pauses_queues_with_a_ttl_or_a_length_limit_and_drops_nothing() {
-    for queue in DROPPING {
-        let (group, from) = claimed();
-        group.consumes(from, 7, queue);
-        let pause = DeliveryPause::begin(&group.group).expect("a leader");
-        for number in 1..=2 {
-            group.publishes_to(queue, from, number);
-            group.commit();
-        }
-        group.group.tick(NOW_MS + TTL_MS + 1);
-        assert_eq!(group.delivered(), [], "queue {queue}");
-
-        // The transfer has failed.
-        drop(pause);
-        group.group.tick(NOW_MS + TTL_MS + 200);
-        group.commit();
-        assert_eq!(group.delivered(), [(from, 1), (from, 2)], "queue {queue}");
-    }
-}
-
-#[test]
-fn handover_defers_a_get_from_a_queue_with_a_limit() {
-    let (group, from) = claimed();
-    group.publishes_to(LIMITED, from, 1);
-    group.commit();
-    group.world.told.lock().clear();
-    let pause = DeliveryPause::begin(&group.group);
-    let get = ToLeader::Get {
-        request: 1,
-        queue: LIMITED,
-        holder: None,
-    };
-    group.hears(from, get);
-    group.commit();
-    assert!(group.world.told.lock().is_empty());
-    drop(pause);
-    group.commit();
-    let told = group.world.told.lock();
-    assert!(matches!(
-        told[..],
-        [(_, FromLeader::Got { got: Some(_), .. })]
-    ));
 }

@@ -36,6 +36,8 @@ struct Node {
     id: u64,
     peers: Peers,
     groups: Vec<(Group, Remember)>,
+    /// Lets idle groups go quiet.
+    sends_offers: Arc<std::sync::atomic::AtomicBool>,
     disk: SimDisk,
     _store: Arc<LogStore>,
 }
@@ -62,7 +64,12 @@ impl Node {
         peers.listen(listener);
         peers.set_peers((1..).zip(ports).map(|(id, port)| peer(id, *port)));
         let network = Network::new(peers.clone(), network);
-        tokio::spawn(quiet::send_offers(peers.clone(), network.clone()));
+        let sends_offers = Arc::default();
+        tokio::spawn(quiet::send_offers(
+            peers.clone(),
+            network.clone(),
+            Arc::clone(&sends_offers),
+        ));
         let disk = SimDisk::new();
         let (store, mut recovered) = open(&sim(&disk), &PathBuf::from("data"), false);
         let mut groups = Vec::new();
@@ -92,6 +99,7 @@ impl Node {
             id,
             peers,
             groups,
+            sends_offers,
             disk,
             _store: store,
         }

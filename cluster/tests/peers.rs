@@ -475,7 +475,6 @@ async fn node_whose_only_worker_is_blocked_is_reported_as_busy() {
         nodes::node(nodes::config(2), Handlers::default()).await,
     ];
     for (peers, _) in &pair {
-        peers.set_data_version(leveret_cluster::version::V3);
         let started = peers.start_heartbeat_thread(std::sync::Weak::new());
         started.expect("a thread");
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_cluster::DataFeature;
 use leveret_cluster::peers::{
     Handlers, Inbound, PeerState, Peers, PeersConfig, RequestError, Timing,
 };
@@ -161,10 +160,6 @@ async fn reverse_connections_carry_requests(tls: Option<&Certificates>) {
     first.set_peers([peer(3, closed_port)]);
     third.set_peers([peer(1, first_port), peer(3, third_port)]);
     all_up(&third).await;
-    assert!(!first.needs_reverse_connection(3), "before the finalize");
-    for peers in [&first, &third] {
-        peers.set_data_version(DataFeature::ReverseConnections.since());
-    }
     until("a refusal is seen", || first.needs_reverse_connection(3)).await;
     first.reach_through(3, 3);
     asks(&first).await;

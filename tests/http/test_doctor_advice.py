@@ -454,13 +454,6 @@ def test_dead_letters_are_kept_from_the_finalize_on(node):
     assert client.bodies("dead") == [b"kept"]
 
 
-def test_limit_before_the_finalize(node):
-    connect(node).declare("meters", durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1000})
-    node.stop()
-    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
-    cure(node, "limit_tightens", by_hand=lambda: ctl(node, "finalize_upgrade"), client=connect(node.start()))
-
-
 def test_wrong_cookie(make, tmp_path):
     cluster = make().start()
     first, _, odd = cluster.nodes

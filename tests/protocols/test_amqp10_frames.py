@@ -6,7 +6,6 @@ import struct
 import subprocess
 import uuid
 
-import pika
 import pytest
 from harness import amqp10 as a
 from harness.amqp10 import Client, Raw, attach, described, encode, frame
@@ -165,23 +164,6 @@ def test_mutated_conversations_leave_the_broker_serving(node):
             raw.input.read()
     with Client(node) as client:
         client.fill(queue, "alive")
-
-
-def test_connections_and_imported_originals_are_refused_until_the_upgrade_is_finalized(node):
-    node.stop()
-    # Without this file the directory counts as that of release 0.1.0.
-    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
-    with Raw(node.start()) as raw:
-        assert "finalize_upgrade" in raw.next(a.CLOSE)[1][0].value[1]
-    with pika.BlockingConnection(pika.ConnectionParameters(node.host, node.port)) as connection:
-        connection.channel().queue_declare("imported", durable=True)
-    command = [node.binary, "messages", "import", "imported", "-", "--data-dir", node.data_dir]
-    line = b'{"payload": "", "original": "AUCgAKAA"}\n'
-    assert b"finalize_upgrade" in subprocess.run(command, input=line, capture_output=True, check=False).stderr
-    ctl(node, "finalize_upgrade")
-    subprocess.run(command, input=line, check=True)
-    with Raw(node) as raw:
-        raw.next(a.BEGIN)
 
 
 def test_bytes_survive_a_delay(shared, client, name):

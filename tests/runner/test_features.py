@@ -31,4 +31,5 @@ def test_no_version_is_compared_with_a_number(sources):
 
 def test_every_feature_is_used(sources):
     features = set(re.findall(r"^ +(\w+) = \d+,$", TABLE.read_text(), re.MULTILINE))
-    assert features == set(re.findall(r"\b(?:Cluster|Data)Feature::([A-Z]\w+)", "".join(sources.values())))
+    paths = re.findall(r"\b(?:Cluster|Data)Feature::([A-Z]\w+|\{[^}]*\})", "".join(sources.values()))
+    assert features == set(re.findall(r"\w+", " ".join(paths)))

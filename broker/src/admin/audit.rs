@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn trail_hides_the_password_of_every_command_that_takes_one() {
         let dir = tempfile::tempdir().expect("a folder");
-        let trail = leveret_audit::Trail::open("node", dir.path(), || false);
+        let trail = leveret_audit::Trail::open("node", dir.path());
         for verb in leveret_ctl::verbs::all().filter(|verb| verb.is_secret()) {
             let mut args = vec!["ann".to_owned(); verb.args_max - 1];
             args.push("s3cret".to_owned());

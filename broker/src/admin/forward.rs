@@ -4,7 +4,6 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_audit::Origin;
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::parts::{self, Cursor};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
@@ -16,7 +15,7 @@ use super::long_lists::PART_TIMEOUT;
 
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
-/// The option in which a forwarded command names its sender, from cluster version 6.
+/// The option in which a forwarded command names its sender.
 const ORIGIN: &str = "origin";
 /// The start of the JSON of an [`Answer::Ok`].
 pub(super) const OK_START: &[u8] = br#"{"ok":"#;
@@ -31,7 +30,7 @@ pub(super) struct ForwardedCommand {
 }
 
 impl ForwardedCommand {
-    fn encode(mut self, takes_parts: bool) -> Vec<u8> {
+    fn encode(mut self) -> Vec<u8> {
         let options = &mut self.request.options;
         options.remove("node");
         // A client must not name the sender itself.
@@ -40,10 +39,7 @@ impl ForwardedCommand {
             let json = serde_json::to_string(origin).unwrap_or_default();
             options.insert(ORIGIN.to_owned(), json);
         }
-        match takes_parts {
-            true => parts::offer(&self.request),
-            false => serde_json::to_vec(&self.request).unwrap_or_default(),
-        }
+        parts::offer(&self.request)
     }
 
     pub(super) fn decode(json: &[u8]) -> Option<Self> {
@@ -82,14 +78,13 @@ pub fn forward_if_remote(
         let text = format!("'{}' must be run on the host of node {name}", request.verb);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
-    let origin =
-        leveret_audit::current_origin().filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
+    let origin = leveret_audit::current_origin();
     let names_origin = origin.is_some();
     let body = ForwardedCommand {
         request: request.clone(),
         origin,
     }
-    .encode(ClusterFeature::QueueActivity.is_on(node.base()));
+    .encode();
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let timeout = seconds
         .filter(|s| *s > 0)
@@ -192,6 +187,9 @@ mod tests {
             Some(Origin::new(leveret_audit::Via::Http, "ops", "::1"))
         );
         assert!(command.request.options.is_empty());
-        assert_eq!(command.encode(false), released.as_bytes());
+        let mut expected: serde_json::Value = serde_json::from_str(released).unwrap();
+        expected["takes_parts"] = true.into();
+        let encoded: serde_json::Value = serde_json::from_slice(&command.encode()).unwrap();
+        assert_eq!(encoded, expected);
     }
 }

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
 use leveret_management::{ApiSlot, Reach, Traces};
@@ -76,10 +75,7 @@ fn run_forwarded(node: &Node, request: &[u8]) -> Option<LongReply> {
     if describe(&request.verb).is(Property::SocketOnly) || request.flag("node") {
         return None;
     }
-    let origin = || {
-        let named = origin.filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
-        named.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"))
-    };
+    let origin = || origin.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"));
     let run = || dispatch::run_here(node, &request);
     match audit::run(node, &request, origin, run) {
         Ok(handled) => LongReply::new(handled, |handled| {

@@ -1,7 +1,4 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
-//!
-//! Only `message_keys`, `probe`, `service`, `symptoms` and the view of calls use requests that
-//! release 0.1.0 lacks.
 
 mod absence;
 mod arguments;
@@ -13,7 +10,6 @@ pub(crate) mod service;
 mod settings;
 mod shovels;
 mod startup;
-mod stored_sizes;
 pub(crate) mod symptoms;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -99,7 +95,6 @@ pub(crate) fn diagnose(
     arguments::gather(node, scope, more.later_mut());
     startup::gather(node, more.later_mut());
     moves::gather(&node.topology(), more.later_mut());
-    stored_sizes::gather(node, &facts, more.later_mut());
     symptoms::gather(node, &facts, more.later_mut());
     if scope.nodes && facts.not_started.is_none() {
         more.later_mut().troubled_services = node.calls().troubles(window_s);

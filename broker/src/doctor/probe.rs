@@ -1,6 +1,4 @@
 //! The facts that only a node itself knows: its disk's latency, its certificates and its listeners.
-//!
-//! A node of release 0.1.0 does not answer the query, which the diagnosis states.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +15,12 @@ use crate::status::report::listeners;
 /// The samples of the longest window, and one before it.
 const SAMPLES_MAX: usize = 123;
 
-/// The answer to a probe. Release 0.2.0 sends and reads only the fields of [`Probe`].
+/// The answer to a probe.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Answer {
     #[serde(flatten)]
     pub probe: Probe,
     /// What is wrong with the node's certificate and cookie files.
-    #[serde(default)]
     pub file_problems: Vec<String>,
     /// The size of a segment, while the journal lacks the space for one or is on its reserve.
     pub starved_of_bytes: Option<u64>,

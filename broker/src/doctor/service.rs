@@ -1,4 +1,4 @@
-//! The clients that a node refuses or holds. A node of release 0.2.0 does not answer the query.
+//! The clients that a node refuses or holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

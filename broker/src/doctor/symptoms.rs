@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::{Facts, Queue};
 use leveret_doctor::{Discards, LaterFacts, Symptoms, TopPublisher};
 use leveret_node::Node;
@@ -41,16 +40,10 @@ pub(super) fn gather(node: &Node, facts: &Facts, later: &mut LaterFacts) {
     }
     let window_s = facts.window_s;
     later.symptoms.extend(own(node, window_s));
-    if ClusterFeature::QueueActivity.is_on(node.base()) {
-        let answers = queries::ask_all::<Vec<(u64, Symptoms)>>(
-            node,
-            &StatusQuery::QueueSymptoms { window_s },
-        );
-        for (_, symptoms) in answers {
-            later.symptoms.extend(symptoms);
-        }
-    } else {
-        later.lacks_peer_symptoms = facts.nodes.len() > 1;
+    let answers =
+        queries::ask_all::<Vec<(u64, Symptoms)>>(node, &StatusQuery::QueueSymptoms { window_s });
+    for (_, symptoms) in answers {
+        later.symptoms.extend(symptoms);
     }
     read_metadata(&node.topology(), later);
     find_publishers(node, facts, later);

@@ -372,11 +372,11 @@ impl Queues for NodeSubjects {
         FxHashMap::from_iter(self.node.queue_reports().key_totals())
     }
 
-    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
+    fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
         selected::changes(&self.node, cursors)
     }
 
-    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>> {
+    fn rows(&self, ids: &[u64]) -> Vec<QueueRow> {
         selected::rows(&self.node, ids)
     }
 
@@ -400,7 +400,7 @@ impl Messages for NodeSubjects {
             .run(&caller, request.queue, request.operation, request.body)
     }
 
-    fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
+    fn account(&self, queue: Option<&QueueInfo>) -> leveret_stats::AccountReport {
         match queue {
             Some(queue) => self.node.admin().accounts().cluster_queue(queue),
             None => self.node.admin().accounts().cluster_total(),

@@ -2,7 +2,6 @@
 
 use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
-use leveret_shovel::validate::speaks_amqp10;
 use leveret_topology::{Command, Refusal};
 
 /// Validates a command that sets a shovel parameter; other commands pass. `user` is the user who
@@ -27,14 +26,10 @@ pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), R
     if set.component.as_str() != super::COMPONENT {
         return Ok(());
     }
-    let base = node.base();
-    if speaks_amqp10(&set.value, "src") || speaks_amqp10(&set.value, "dest") {
-        let since = ClusterFeature::Amqp10Shovels.since();
-        base.require_version(since, "a shovel with AMQP 1.0")?;
-    }
     if set.value.get("dest-unroutable").is_some() {
         let since = ClusterFeature::KeptByShovels.since();
-        base.require_version(since, "a shovel with dest-unroutable")?;
+        node.base()
+            .require_version(since, "a shovel with dest-unroutable")?;
     }
     Ok(())
 }

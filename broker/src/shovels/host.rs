@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
-use leveret_queue::Store;
 use leveret_shovel::shovel::Host;
 use leveret_topology::{Command, QueueId, QueueType, ShovelId};
 use serde_json::Value;
@@ -37,13 +36,8 @@ impl InProcess {
 
 impl Host for InProcess {
     fn position(&self, vhost: &str, name: &str) -> Option<Value> {
-        let stored = self
-            .node
-            .topology()
-            .shovel_position(&self.shovel_id(vhost, name))
-            .cloned();
-        (ClusterFeature::ShovelPositions.is_on(self.node.base()))
-            .then(|| stored.unwrap_or_default())
+        let id = self.shovel_id(vhost, name);
+        self.node.topology().shovel_position(&id).cloned()
     }
 
     fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
@@ -72,16 +66,8 @@ impl Host for InProcess {
         leveret_node::link_tls::verifies_bare_uris(self.node.base())
     }
 
-    fn stores_originals(&self) -> bool {
-        ClusterFeature::Originals.is_on(self.node.base())
-    }
-
     fn keeps_unroutable(&self) -> bool {
         ClusterFeature::KeptByShovels.is_on(self.node.base())
-    }
-
-    fn stores_annotations(&self) -> bool {
-        self.node.bodies().keeps_amendments()
     }
 
     fn cluster_name(&self) -> String {

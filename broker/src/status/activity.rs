@@ -1,8 +1,5 @@
 //! Collects the waits and the publishers of queues, here and from the peers.
 
-use std::collections::BTreeMap;
-
-use leveret_cluster::ClusterFeature;
 use leveret_node::{ActivityReports, Node};
 use leveret_stats::QueueActivity;
 
@@ -17,10 +14,7 @@ pub(crate) fn own(node: &Node) -> ActivityReports<'_> {
 /// The activity of each of these queues on all nodes that answer.
 pub(crate) fn of_queues(node: &Node, ids: &[u64]) -> Vec<QueueActivity> {
     let own = own(node).of_queues(ids);
-    let parts = match ClusterFeature::QueueActivity.is_on(node.base()) {
-        true => by_node(node, &StatusQuery::QueueActivity(ids.to_vec()), own),
-        false => BTreeMap::from([(node.name().to_owned(), own)]),
-    };
+    let parts = by_node(node, &StatusQuery::QueueActivity(ids.to_vec()), own);
     let members = node
         .admin()
         .overview()

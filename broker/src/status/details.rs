@@ -1,6 +1,4 @@
 //! Collects the details of queues, channels and virtual hosts, here and from the peers.
-//!
-//! A node of an earlier release cannot decode these queries, and gives no answer.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::ClusterFeature;
 use leveret_management::{
     Channels, Exchanges, LogLine, LogQuery, LoginReport, NodeReport, Peek, Reach, Samples, Shown,
     TraceQuestion, Window,
@@ -15,10 +14,7 @@ use leveret_node::Node;
 use leveret_node::outbox::Event;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
-use leveret_stats::{
-    ConnectionProfile, ConnectionReport, DetailedChannel, ExchangeReport, ProtocolName,
-    QueueReport, VhostReport,
-};
+use leveret_stats::{ConnectionReport, DetailedChannel, ExchangeReport, QueueReport, VhostReport};
 use leveret_topology::{OwnerId, QueueInfo};
 use litemap::LiteMap;
 use rustc_hash::FxHashMap;
@@ -85,29 +81,7 @@ pub(crate) fn connections(
     samples: Option<Samples>,
 ) -> Vec<ConnectionReport> {
     let own = own_connections(node, samples.as_ref()).collect();
-    let mut all = gather(node, reach, &StatusQuery::Connections(samples), own);
-    if reach == Reach::Everywhere && !ClusterFeature::ConnectionDetails.is_on(node.base()) {
-        for member in node.upgrade().version_report().nodes {
-            for connection in all
-                .iter_mut()
-                .filter(|connection| connection.node == member.name)
-            {
-                drop_unreported(&mut connection.profile, member.newest_version.unwrap_or(0));
-            }
-        }
-    }
-    all
-}
-
-/// Resets the fields that a build with this newest version does not report. Such a build passes on
-/// all properties, so a value in these fields comes from the client.
-fn drop_unreported(profile: &mut ConnectionProfile, newest_version: u16) {
-    if !ClusterFeature::ConnectionProtocols.is_in(newest_version) {
-        profile.protocol = ProtocolName::AMQP_0_9_1.0.into();
-    }
-    if !ClusterFeature::ConnectionDetails.is_in(newest_version) {
-        profile.details = Default::default();
-    }
+    gather(node, reach, &StatusQuery::Connections(samples), own)
 }
 
 /// The channels that match `which`, with their consumers and details.
@@ -147,10 +121,6 @@ pub(crate) fn vhosts(
 /// A report for each node, sorted by name. A node that does not answer has no statistics.
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
     let mut others = ask_all::<NodeReport>(node, &StatusQuery::Node);
-    // A node of release 0.1.0 reports an unknown lag as the length of the log.
-    for group in others.iter_mut().flat_map(|(_, other)| &mut other.groups) {
-        group.drop_unknown_lags();
-    }
     let own = report::own(node);
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let rest = view
@@ -360,24 +330,6 @@ mod tests {
         );
         assert_eq!(read.stats, report.stats);
         assert_eq!(read.groups[0].lags, report.groups[0].lags);
-    }
-
-    #[test]
-    fn client_of_an_older_node_cannot_set_the_protocol_or_details() {
-        let sent =
-            json!({"x-leveret-protocol": "MQTT 5-0", "x-leveret-details": {"pending_bytes": 9}});
-        for (newest_version, expected) in [
-            (5, ("AMQP 0-9-1", 0)),
-            (6, ("MQTT 5-0", 0)),
-            (7, ("MQTT 5-0", 9)),
-        ] {
-            let mut profile = serde_json::from_value(sent.clone()).unwrap();
-            drop_unreported(&mut profile, newest_version);
-            assert_eq!(
-                (&*profile.protocol, profile.details.pending_bytes),
-                expected
-            );
-        }
     }
 
     #[test]

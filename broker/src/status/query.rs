@@ -37,11 +37,11 @@ pub(crate) enum StatusQuery {
     QueueChanges(leveret_management::Cursors),
     /// Returns a `QueueRow` for each of these queues that the node leads.
     QueueRows(Vec<u64>),
-    /// Returns a list of `StreamPublisherReport`. From cluster version 8.
+    /// Returns a list of `StreamPublisherReport`.
     StreamPublishers,
-    /// Returns a list of `StreamConsumerReport`, without lags. From cluster version 8.
+    /// Returns a list of `StreamConsumerReport`, without lags.
     StreamConsumers,
-    /// Returns a list of `LogLine`. From cluster version 9.
+    /// Returns a list of `LogLine`.
     RecentLog(LogQuery),
     /// Returns a list of `ShovelReport`.
     Shovels,
@@ -63,9 +63,9 @@ pub(crate) enum StatusQuery {
     Peek(u32, u64, Peek),
     /// Returns the ids and details of the queues that the node leads, or of one of them.
     QueueDetails(Option<u64>),
-    /// Returns the node's `QueueActivity` of each of these queues. From cluster version 8.
+    /// Returns the node's `QueueActivity` of each of these queues.
     QueueActivity(Vec<u64>),
-    /// Returns the ids and `Symptoms` of the queues that the node leads. From cluster version 8.
+    /// Returns the ids and `Symptoms` of the queues that the node leads.
     QueueSymptoms { window_s: u64 },
     /// Returns the node's exclusive or single active consumers of these queues, with the queues' ids.
     SoleConsumers(BTreeSet<u64>),
@@ -154,12 +154,10 @@ mod tests {
                 StatusQuery::CloseConnection(..) => {
                     r#"{"Close":["fffffffffffffffffffffffffffffffa","why"]}"#
                 }
-                // These four are sent from cluster version 8 on.
                 StatusQuery::QueueChanges(..) => r#"{"QueueChanges":{"1":[2,3]}}"#,
                 StatusQuery::QueueRows(..) => r#"{"QueueRows":[7]}"#,
                 StatusQuery::StreamPublishers => r#""StreamPublishers""#,
                 StatusQuery::StreamConsumers => r#""StreamConsumers""#,
-                // This one is sent from cluster version 9 on.
                 StatusQuery::RecentLog(..) => {
                     r#"{"RecentLog":{"search":"disk","level":"warning","limit":5}}"#
                 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::ClusterFeature;
 use leveret_management::{Cursors, GroupChanges, QueueRow, Reach, SampledFigures};
 use leveret_node::{ChangedViews, Node};
 use leveret_queue::Cursor;
@@ -11,26 +10,18 @@ use super::queries::{ask_all, gather};
 use super::query::StatusQuery;
 use super::report;
 
-/// Whether all peers understand the queries.
-fn peers_understand(node: &Node) -> bool {
-    !node.queues().is_replicated() || ClusterFeature::QueueActivity.is_on(node.base())
-}
-
 /// The changes of each group whose leader answers.
-pub(crate) fn changes(node: &Node, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>> {
-    peers_understand(node).then(|| {
-        let mut groups = own_changes(node, &cursors);
-        let answers =
-            ask_all::<BTreeMap<u32, GroupChanges>>(node, &StatusQuery::QueueChanges(cursors));
-        groups.extend(answers.into_iter().flat_map(|(_, groups)| groups));
-        groups
-    })
+pub(crate) fn changes(node: &Node, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
+    let mut groups = own_changes(node, &cursors);
+    let answers = ask_all::<BTreeMap<u32, GroupChanges>>(node, &StatusQuery::QueueChanges(cursors));
+    groups.extend(answers.into_iter().flat_map(|(_, groups)| groups));
+    groups
 }
 
 /// The rows of those of these queues whose leaders answer.
-pub(crate) fn rows(node: &Node, ids: &[u64]) -> Option<Vec<QueueRow>> {
+pub(crate) fn rows(node: &Node, ids: &[u64]) -> Vec<QueueRow> {
     let query = StatusQuery::QueueRows(ids.to_vec());
-    peers_understand(node).then(|| gather(node, Reach::Everywhere, &query, own_rows(node, ids)))
+    gather(node, Reach::Everywhere, &query, own_rows(node, ids))
 }
 
 /// The changes of the groups that this node serves.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
 use leveret_config::StreamSettings;
 use leveret_management::Reach;
 use leveret_node::streams::StreamAdmin;
@@ -26,19 +25,11 @@ pub(crate) fn own(node: &Node) -> StreamClients<'_> {
     }
 }
 
-/// Peers have no stream clients before the finalize, and may not know the queries.
-fn useful(node: &Node, reach: Reach) -> Reach {
-    match ClusterFeature::StreamProtocol.is_on(node.base()) {
-        true => reach,
-        false => Reach::Here,
-    }
-}
-
 /// The publishers, in the same order on every node.
 pub(crate) fn publishers(node: &Node, reach: Reach) -> Vec<StreamPublisherReport> {
     let mut all = gather(
         node,
-        useful(node, reach),
+        reach,
         &StatusQuery::StreamPublishers,
         own(node).publishers(),
     );
@@ -50,7 +41,7 @@ pub(crate) fn publishers(node: &Node, reach: Reach) -> Vec<StreamPublisherReport
 pub(crate) fn consumers(node: &Node, reach: Reach) -> Vec<StreamConsumerReport> {
     let mut all = gather(
         node,
-        useful(node, reach),
+        reach,
         &StatusQuery::StreamConsumers,
         own(node).consumers(),
     );

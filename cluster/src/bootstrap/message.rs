@@ -41,9 +41,9 @@ pub mod kind {
     pub const ADMITS: u8 = 7;
     /// Asks a standalone node to become the first member of a cluster.
     pub const CONVERT: u8 = 8;
-    /// A [`crate::repair::message::Fetch`], from version 3 on.
+    /// A [`crate::repair::message::Fetch`].
     pub const FETCH: u8 = 9;
-    /// The members that the sender knows, from version 6 on. The node defines the bytes.
+    /// The members that the sender knows. The node defines the bytes.
     pub const ROSTER: u8 = 10;
 }
 

@@ -84,11 +84,11 @@ pub(crate) mod kind {
     pub const GOODBYE: u8 = 241;
     /// The port where the sender listens, u16, on `raft` connections.
     pub const LISTENS: u8 = 242;
-    /// The sender's version range and build, on `raft` connections. Release 0.1.0 ignores it.
+    /// The sender's version range and build, on `raft` connections.
     pub const RELEASE: u8 = 243;
-    /// Asks the dialler of a `raft` connection for a reverse connection, from data version 9.
+    /// Asks the dialler of a `raft` connection for a reverse connection.
     pub const REVERSE: u8 = 244;
-    /// The sender's measurements, on `stream` connections, from data version 3.
+    /// The sender's measurements, on `stream` connections.
     pub const PULSE: u8 = 248;
     /// The reply to a pulse.
     pub const ECHO: u8 = 249;

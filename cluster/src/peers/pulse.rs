@@ -7,8 +7,8 @@
 //! sent_us u64 | sync_us u32 | majority_round_trip_us u32 | is_busy u8        little-endian
 //! ```
 //!
-//! The receiver echoes `sent_us`. Below data version 3 a routine pulse is an empty heartbeat. The
-//! thread sends nothing once the workers have been stuck for [`STUCK_TIMEOUT`].
+//! The receiver echoes `sent_us`. The thread sends nothing once the workers have been stuck for
+//! [`STUCK_TIMEOUT`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
 use leveret_host::{StallMeter, Workers};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -192,7 +191,6 @@ fn encode_pulse(now: Duration, own: &NodeTiming, is_loaded: bool) -> Vec<u8> {
         body.extend(micros.to_le_bytes());
     }
     body.push(u8::from(own.is_busy));
-    // Nodes of earlier releases ignore this byte.
     body.extend(is_loaded.then_some(1));
     body
 }
@@ -284,22 +282,8 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
         }
         let own = inner.timings().1;
         let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
-        // An initial member may raise its data version only after the first commit, for which the
-        // leader must know of slow disks. A peer that was rolled back to 0.1.0 ignores pulses.
-        let is_raised = |node| {
-            peers
-                .release(node)
-                .is_some_and(|release| DataFeature::Pulses.is_in(release.versions.min))
-        };
-        let sends_pulse = DataFeature::Pulses.is_in(inner.versions.own().min)
-            || own.sync >= PROMPT && peers.nodes().into_iter().any(is_raised);
         let is_loaded = inner.own.is_loaded.load(Relaxed);
-        let (kind, body) = if sends_pulse {
-            let pulse = encode_pulse(inner.start.elapsed(), &own, is_loaded);
-            (kind::PULSE, pulse)
-        } else {
-            (kind::HEARTBEAT, Vec::new())
-        };
+        let pulse = encode_pulse(inner.start.elapsed(), &own, is_loaded);
         let is_routine = std::mem::replace(&mut was_prompt, is_prompt) && is_prompt;
         let nodes = peers.nodes().into_iter().filter(|node| {
             let entries = inner.entries.read();
@@ -309,7 +293,7 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
         });
         for link in nodes.filter_map(|node| peers.link(node, Purpose::Stream)) {
             // A full lane carries other data, which counts as a sign of life too.
-            let _ = link.push(Lane::Urgent, kind, 0, body.clone());
+            let _ = link.push(Lane::Urgent, kind::PULSE, 0, pulse.clone());
         }
         if has_risen(&mut slow_disk, own.sync, NOTABLE_SYNC) {
             let sync_ms = own.sync.as_millis() as u64;

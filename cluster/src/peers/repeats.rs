@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Inner, Peers, RequestError};
@@ -27,8 +26,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 pub type RepeatFinder = fn(&[u8], &mut dyn FnMut(Range<usize>));
 
 impl Peers {
-    /// Makes all connections leave out the repeats that `finder` reports, once the data version
-    /// allows it.
+    /// Makes all connections leave out the repeats that `finder` reports.
     pub fn find_repeats_with(&self, finder: RepeatFinder) {
         self.0.repeat_finder.get_or_init(|| finder);
     }
@@ -104,9 +102,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 fn ranges_of(peers: &Inner, body: &Body) -> Vec<(usize, Range<usize>)> {
     let mut ranges = Vec::new();
-    if let Some(find) = peers.repeat_finder.get()
-        && DataFeature::DistantLinks.is_in(peers.versions.own().min)
-    {
+    if let Some(find) = peers.repeat_finder.get() {
         let parts = body.parts().iter().enumerate();
         for (index, part) in parts.filter(|(_, part)| part.len() >= RANGE_BYTES_MIN) {
             find(part, &mut |range| {

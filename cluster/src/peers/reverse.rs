@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
@@ -86,10 +85,9 @@ impl Peers {
     /// Whether `node` can connect to this node, but not the other way round.
     /// [`Peers::reach_through`] then takes `node` as its own relay.
     pub fn needs_reverse_connection(&self, node: NodeId) -> bool {
-        DataFeature::ReverseConnections.is_in(self.data_version())
-            && self.0.entry(node).is_some_and(|entry| {
-                entry.reverse.is_needed.load(Ordering::Relaxed) && is_connected(&self.0, &entry)
-            })
+        self.0.entry(node).is_some_and(|entry| {
+            entry.reverse.is_needed.load(Ordering::Relaxed) && is_connected(&self.0, &entry)
+        })
     }
 }
 

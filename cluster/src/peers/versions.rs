@@ -138,11 +138,6 @@ impl Peers {
         }
     }
 
-    /// This node's data version, which every connected member supports.
-    pub(crate) fn data_version(&self) -> Version {
-        self.0.versions.own().min
-    }
-
     /// The release that a member announced last, even if it has stopped or was refused since.
     pub fn release(&self, node: NodeId) -> Option<Release> {
         self.0.entry(node)?.release.lock().clone()

@@ -46,7 +46,7 @@ pub mod kind {
     pub const PRE_VOTE: u8 = 4;
     /// A leadership transfer.
     pub const TRANSFER: u8 = 5;
-    /// The status of [`crate::repair::Standing`], from version 3 on.
+    /// The status of [`crate::repair::Standing`].
     pub const STATUS: u8 = 6;
     /// A snapshot offer, on a `stream` connection.
     pub const SNAPSHOT: u8 = 16;

@@ -1,10 +1,10 @@
-//! The requests with which members repair each other, from cluster version 3 on.
+//! The requests with which members repair each other.
 //!
 //! ```text
 //! mark       0 u8, or 1 u8 | disk id u64 | boot number u64 | durable location u64
 //! report     group u64 | generation u64 | vote | optional log id | membership
 //! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports |
-//!            from version 6: position (see `lineage`)
+//!            optional: position (see `lineage`)
 //! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64 |
 //!            any number of: node id u64, the last mark that the sender has of that node
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
@@ -12,11 +12,10 @@
 //!            optional: member id u64, membership; empty if the sender is not in the group
 //! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64 |
 //!            any number of: the log id of a committed entry
-//! log        3 u8 | group u64; from version 4, and answered with a report
+//! log        3 u8 | group u64; answered with a report
 //! ```
 //!
 //! A status is answered with a status. `leveret-replication` defines the answer with messages.
-//! Release 0.3.0 and earlier neither write nor read the optional parts at the end.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

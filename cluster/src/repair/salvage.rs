@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use leveret_bytes::DataFeature;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
@@ -41,7 +40,6 @@ use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
 use crate::wire::hello::NodeId;
 use crate::{
     GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
-    version,
 };
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
@@ -509,14 +507,10 @@ impl Salvage {
         let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
-        if version::read(disk, &self.config.dir)
-            .is_ok_and(|version| DataFeature::UnknownTails.is_in(version))
-        {
-            let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
-            progress
-                .unknown_tails
-                .extend(unknown.map(|(group, _)| *group));
-        }
+        let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
+        progress
+            .unknown_tails
+            .extend(unknown.map(|(group, _)| *group));
         progress.write(disk, &cluster_dir)?;
 
         let from = survey.resume(self.config.segment_size_bytes)?;

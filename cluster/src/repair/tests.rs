@@ -1,7 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leveret_storage::disk::Disk;
@@ -323,14 +322,12 @@ fn copy_from_before_the_first_progress_file_is_recognised() {
     };
     assert!(progress.contradicts(&mark, Location::new(2, 0)));
 
-    let standing = Standing::open(Arc::new(disk), dir, (1, 7, 30), Location::ZERO, true);
-    let finalized = Arc::new(AtomicU64::new(2));
-    let up_to = Arc::clone(&finalized);
-    standing.await_finalized(move |peer| peer <= up_to.load(Ordering::Relaxed));
-    let admits = |peer| standing.admits((256, member_id(1, 0)), member_id(peer, 0), None);
-    assert!(!admits(2) && admits(3));
-    finalized.store(3, Ordering::Relaxed);
-    assert!(admits(3), "a finalize interrupts no group");
+    let disk = Arc::new(disk);
+    for has_run in [false, true] {
+        let standing = Standing::open(disk.clone(), dir, (1, 7, 30), Location::ZERO, has_run, true);
+        let admits = standing.admits((256, member_id(1, 0)), member_id(2, 0), None);
+        assert_eq!(admits, !has_run);
+    }
 }
 
 #[test]

@@ -88,15 +88,6 @@ async fn stall_with_unflushed_entry(cluster: &Cluster) -> std::sync::mpsc::Sende
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commit_of_a_later_term_on_an_old_stream_commits_nothing() {
-    let cluster = follower().await;
-    send(&cluster, append(Some(1), 2..3, Some(log_id(3, 13)))).await;
-    assert_eq!(committed(&cluster).await, None);
-    send(&cluster, append(Some(2), 3..4, Some(log_id(1, 2)))).await;
-    assert_eq!(committed(&cluster).await, Some(log_id(1, 2)));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_invariant_stops_the_group_before_its_log_changes() {
     let mut cluster = follower().await;
     // Imitates a bug: the log has a vote that openraft does not know of.

@@ -1,10 +1,12 @@
 //! Idle groups, whose leases the nodes extend. The tests drive the clock.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use leveret_cluster::peers::{Handler, Inbound};
 use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
 use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::LEADER_LEASE;
-use leveret_cluster::version::{V5, V6, Version};
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
 use openraft::raft::VoteRequest;
@@ -12,11 +14,15 @@ use openraft::rt::WatchReceiver;
 
 use super::*;
 
-/// Carries the lease offers, as a node's beat does.
-pub async fn send_offers(peers: Peers, network: Network) {
+/// Carries the lease offers, as a node's beat does, while `is_on`.
+pub async fn send_offers(peers: Peers, network: Network, is_on: Arc<AtomicBool>) {
     loop {
         tokio::time::sleep_until(next_beat()).await;
-        for (node, offers) in network.beat() {
+        let offers = network.beat();
+        if !is_on.load(Relaxed) {
+            continue;
+        }
+        for (node, offers) in offers {
             let link = peers.link(node, Purpose::Session);
             let body = offers.body().to_vec();
             let reply = async { link?.begin(Lane::Urgent, 1, 0, body).ok()?.await.ok() };
@@ -64,7 +70,7 @@ async fn pass(ms: u64) {
 
 impl Idle {
     /// Returns once openraft's own leases would have expired in a quiet group.
-    async fn at(version: Version) -> Idle {
+    async fn start() -> Idle {
         let clock = Clock::start();
         let (cluster, _) = Cluster::of(3).await;
         let (leader, term) = cluster.led(1).await;
@@ -75,7 +81,7 @@ impl Idle {
         .await;
         clock.hold();
         for node in &cluster.nodes {
-            node.peers.set_data_version(version);
+            node.sends_offers.store(true, Relaxed);
         }
         pass(4000).await;
         Idle {
@@ -135,7 +141,7 @@ impl Idle {
 
 #[tokio::test]
 async fn quiet_group_keeps_its_lease_without_heartbeats_and_commits_in_order() {
-    let mut idle = Idle::at(V6).await;
+    let mut idle = Idle::start().await;
     assert!(!idle.sends_heartbeats().await);
     assert!(idle.leader.quorum_age().unwrap() < LEADER_LEASE);
     for member in idle.members() {
@@ -154,15 +160,8 @@ async fn quiet_group_keeps_its_lease_without_heartbeats_and_commits_in_order() {
 }
 
 #[tokio::test]
-async fn no_group_is_quiet_before_the_upgrade_is_finalized() {
-    let idle = Idle::at(V5).await;
-    assert!(idle.sends_heartbeats().await);
-    assert!(!idle.members().any(|member| member.is_quiet()));
-}
-
-#[tokio::test]
 async fn leader_lease_ends_before_a_quiet_follower_votes() {
-    let mut idle = Idle::at(V6).await;
+    let mut idle = Idle::start().await;
     idle.disconnect(&idle.leader).await;
     pass(500).await;
     assert!(idle.leader.quorum_age().unwrap() >= LEADER_LEASE);
@@ -180,7 +179,7 @@ async fn leader_lease_ends_before_a_quiet_follower_votes() {
 
 #[tokio::test]
 async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
-    let idle = Idle::at(V6).await;
+    let idle = Idle::start().await;
     let mut longer = idle.offer();
     longer.last.index += 1;
     assert!(!idle.follower().extend_lease(longer));
@@ -193,7 +192,7 @@ async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
 
 #[tokio::test]
 async fn membership_change_wakes_a_quiet_leader() {
-    let mut idle = Idle::at(V6).await;
+    let mut idle = Idle::start().await;
     idle.clock.resume();
     soon(idle.leader.add_learner(member_id(4, 0)))
         .await
@@ -202,14 +201,14 @@ async fn membership_change_wakes_a_quiet_leader() {
 
 #[tokio::test]
 async fn lost_member_wakes_a_quiet_leader() {
-    let idle = Idle::at(V6).await;
+    let idle = Idle::start().await;
     idle.disconnect(idle.follower()).await;
     assert!(idle.sends_heartbeats().await);
 }
 
 #[tokio::test]
 async fn leader_with_a_valid_lease_is_confirmed_only_by_a_majority() {
-    let idle = Idle::at(V6).await;
+    let idle = Idle::start().await;
     let confirm = async |term| {
         let confirmed = idle.leader.confirm_leadership(term);
         tokio::join!(confirmed, pass(1000)).0

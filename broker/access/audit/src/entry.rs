@@ -25,9 +25,9 @@ pub enum Via {
     Amqp,
     /// A definitions file that the node imports at its start.
     File,
-    /// A connection of the stream protocol, which needs cluster version 8.
+    /// A connection of the stream protocol.
     Stream,
-    /// A STOMP connection. Before cluster version 8 it counts as [`Via::Amqp`].
+    /// A STOMP connection.
     Stomp,
 }
 

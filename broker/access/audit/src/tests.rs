@@ -6,7 +6,7 @@ use crate::trail::{FILE, LINES_MAX};
 use crate::*;
 
 fn open(dir: &Path) -> Trail {
-    Trail::open("n", dir, || true)
+    Trail::open("n", dir)
 }
 
 fn origin() -> Origin {
@@ -65,7 +65,7 @@ fn damaged_lines_cost_no_other_entry() {
 #[test]
 fn interrupted_request_is_recorded_and_nested_request_only_once() {
     let dir = tempfile::tempdir().unwrap();
-    let trail = Trail::open("n", dir.path(), || false);
+    let trail = open(dir.path());
     let begin = |name| Pending::new(&trail, origin(), Action::named(name));
     let mut outer = begin("outer");
     outer.run(|| begin("inner").run(|| note("half")));
@@ -73,7 +73,7 @@ fn interrupted_request_is_recorded_and_nested_request_only_once() {
     assert_eq!(actions(&trail), ["inner"]);
     let entry = &trail.list(&Query::default())[0];
     assert_eq!((entry.result, &*entry.details), (Verdict::Unknown, "half"));
-    assert!(current_origin().is_none() && !dir.path().join(FILE).exists());
+    assert!(current_origin().is_none());
 }
 
 #[test]

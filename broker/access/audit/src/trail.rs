@@ -31,7 +31,6 @@ pub struct Trail(Arc<Shared>);
 struct Shared {
     node: String,
     path: PathBuf,
-    may_write: Box<dyn Fn() -> bool + Send + Sync>,
     state: Mutex<State>,
     /// Signalled when `added` or `written` rises.
     changed: Condvar,
@@ -79,13 +78,8 @@ impl std::fmt::Debug for Trail {
 }
 
 impl Trail {
-    /// Reads the trail of `node` from its data directory. New entries stay in memory while
-    /// `may_write` returns false.
-    pub fn open(
-        node: &str,
-        dir: &Path,
-        may_write: impl Fn() -> bool + Send + Sync + 'static,
-    ) -> Trail {
+    /// Reads the trail of `node` from its data directory.
+    pub fn open(node: &str, dir: &Path) -> Trail {
         let (path, mut state) = (dir.join(FILE), State::default());
         match file::read(&path, |entry| state.add(entry.bounded())) {
             Ok(lines) => state.lines = Some(lines),
@@ -100,7 +94,6 @@ impl Trail {
         Trail(Arc::new(Shared {
             node: node.to_owned(),
             path,
-            may_write: Box::new(may_write),
             state: Mutex::new(state),
             changed: Condvar::default(),
             recorded: Notify::new(),
@@ -173,9 +166,6 @@ impl Trail {
     }
 
     fn wake_writer(&self) {
-        if !(self.0.may_write)() {
-            return;
-        }
         let mut state = self.0.state.lock();
         if !state.has_writer && state.written < state.added {
             let shared = Arc::clone(&self.0);

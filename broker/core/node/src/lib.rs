@@ -141,7 +141,7 @@ pub mod streams {
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;
     pub use crate::session::channel::streams::member::GroupMember;
-    pub use crate::session::channel::streams::publisher::{StreamPublisher, StreamRecord};
+    pub use crate::session::channel::streams::publisher::StreamPublisher;
     pub use crate::session::channel::streams::reader::{StreamMessage, StreamReader};
     pub use crate::session::channel::streams::suspended::SuspendedRequest;
     pub use crate::session::stream_addresses::{StreamAddress, StreamLocator, StreamNodes};

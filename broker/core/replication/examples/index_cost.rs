@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use leveret_cluster::{GroupId, LogStore, LogStoreConfig, version};
-use leveret_queue::checkpoint::{decode_with, encode_as};
+use leveret_cluster::{GroupId, LogStore, LogStoreConfig};
+use leveret_queue::checkpoint::{decode_with, encode_with};
 use leveret_queue::{Location, QueueId, QueueState, RunSet};
 use leveret_replication::index::{self, IndexStore};
 use leveret_storage::disk::RealDisk;
@@ -62,7 +62,7 @@ fn round(store: &LogStore, index: &IndexStore, groups: &[Queues]) -> Result<u64,
         // The copy stands for the snapshot that a group takes under its lock.
         let queues = queues.clone();
         let states = queues.iter().map(|(_, state)| state);
-        let state = index.encode(group, states, |format| encode_as(&queues, format));
+        let state = index.encode(group, states, |locate| encode_with(&queues, locate));
         store.write_checkpoint(group, store.journal().end(), 1, &state)?;
         index.written(group, &state);
     }
@@ -71,7 +71,6 @@ fn round(store: &LogStore, index: &IndexStore, groups: &[Queues]) -> Result<u64,
 
 fn fill(config: &LogStoreConfig, messages: u64, queues: u64) -> Result<(), Box<dyn Error>> {
     let ((store, _), index) = (open(config)?, IndexStore::default());
-    store.raise_data_version(version::V3)?;
     index.attach(&store);
     let mut groups = vec![Queues::new(); GROUPS as usize];
     for id in 0..queues {

@@ -15,7 +15,6 @@ use leveret_bytes::DataFeature;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_host::Age;
-use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::amendment::Amendment;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::memory::Area;
@@ -24,7 +23,6 @@ use leveret_queue::{
     Store, StoreError, Stored, UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
-use leveret_topology::DELAY_HEADER;
 use parking_lot::Mutex;
 
 use crate::Pins;
@@ -66,8 +64,6 @@ pub struct BodyStore {
     delivery_times: OnceLock<DeliveryTimes>,
     pub(crate) reader: Reader,
     index: IndexStore,
-    /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
-    counts_ahead: AtomicBool,
     /// How often a queue has dropped the annotations of a consumer.
     annotations_dropped: AtomicU64,
     retries: Retries,
@@ -139,7 +135,6 @@ impl BodyStore {
             budget,
             gauge,
             failed: AtomicBool::new(false),
-            counts_ahead: AtomicBool::new(false),
             annotations_dropped: AtomicU64::new(0),
             retries: Retries::default(),
             dispatch: DispatchRules::default(),
@@ -178,7 +173,7 @@ impl BodyStore {
     #[inline]
     pub fn allow_overhead(&self, effects: &mut leveret_queue::Effects) {
         effects.allow_overhead(|| self.counts_overhead());
-        self.follow_stream_references(effects);
+        self.report_refused_references(effects);
     }
 
     /// Whether new messages count with their overhead.
@@ -213,7 +208,7 @@ impl BodyStore {
         if let Some(more) = effects.take_discards() {
             self.discards.lock().add(&more);
         }
-        self.follow_stream_references(effects);
+        self.report_refused_references(effects);
     }
 
     /// See [`leveret_queue::Discards::count_at_most_once`].
@@ -444,28 +439,8 @@ impl BodyStore {
 }
 
 impl Store for BodyStore {
-    fn counts_deliveries_ahead(&self) -> bool {
-        if self.counts_ahead.load(Ordering::Relaxed) {
-            return true;
-        }
-        let Some(store) = self.index.store() else {
-            return true;
-        };
-        // A member at data version 3 has no peer of release 0.1.0.
-        let counts = !store.mode().clustered || DataFeature::DeliveriesCountedAhead.is_on(&store);
-        self.counts_ahead.fetch_or(counts, Ordering::Relaxed);
-        counts
-    }
-
-    fn was_delayed(&self, properties: &[u8]) -> bool {
-        let headers = PropertiesRef::new(properties).headers();
-        let delay = headers.and_then(|headers| headers.get(DELAY_HEADER.as_bytes())?.value().ok());
-        matches!(delay, Some(FieldValue::Long(..0)))
-    }
-
     fn keeps_amendments(&self) -> bool {
-        let store = self.index.store();
-        store.is_none_or(|store| DataFeature::Amendments.is_on(&store))
+        true
     }
 
     fn annotations_dropped(&self, queue: QueueId) {
@@ -483,12 +458,7 @@ impl Store for BodyStore {
     }
 
     fn retry(&self, queue: QueueId) -> Option<Retry> {
-        let retry = self.retries.get(queue)?;
-        // A member at data version 5 has no peer that would misread a retry time.
-        let store = self.index.store();
-        store
-            .is_none_or(|store| DataFeature::RetryTimes.is_on(&store))
-            .then_some(retry)
+        self.retries.get(queue)
     }
 
     fn delivery_time_ms(&self, amendment: Amendment<'_>) -> Option<u64> {

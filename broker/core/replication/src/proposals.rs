@@ -9,9 +9,8 @@
 //! A partitioned node may find its next leader hours later. Commands that their callers have
 //! abandoned by then are replaced by no-ops ([`Proposals::propose_while`]).
 //!
-//! From cluster version 3, commands share entries. While `ENTRIES_IN_FLIGHT_MAX` entries of this
-//! node await their commit, further commands wait and then go as one batch. A lone command never
-//! waits.
+//! Commands share entries. While `ENTRIES_IN_FLIGHT_MAX` entries of this node await their commit,
+//! further commands wait and then go as one batch. A lone command never waits.
 
 pub(crate) mod entry;
 mod submit;
@@ -69,8 +68,6 @@ struct Inner {
     last: u64,
     /// The commands that are not answered yet. Their numbers are consecutive, up to `last`.
     in_flight: VecDeque<InFlight>,
-    /// The cluster version allows batches.
-    is_batching: bool,
     /// The number of the last command that is applied here or was sent to `leader`.
     sent: u64,
     /// The last number in each entry that was sent to `leader` and is not applied here.
@@ -102,18 +99,14 @@ impl Inner {
     fn next_entry(&self) -> Vec<EncodedCommand<'_>> {
         let first = self.position(self.sent + 1);
         let unsent = self.in_flight.iter().skip(first.unwrap_or(usize::MAX));
-        let commands_max = if self.is_batching {
-            BATCH_COMMANDS_MAX
-        } else {
-            1
-        };
         let (mut commands, mut bytes, mut chain_start) = (Vec::new(), 0, 0);
         for command in unsent {
             if !command.is_chained {
                 chain_start = commands.len();
             }
             bytes += command.json.len();
-            if chain_start > 0 && (commands.len() >= commands_max || bytes > BATCH_BYTES_MAX) {
+            if chain_start > 0 && (commands.len() >= BATCH_COMMANDS_MAX || bytes > BATCH_BYTES_MAX)
+            {
                 commands.truncate(chain_start);
                 break;
             }
@@ -160,10 +153,8 @@ impl Proposals {
         commands: impl Iterator<Item = Vec<u8>>,
         mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
     ) -> usize {
-        let is_batching = self.inner.lock().is_batching;
-        let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
         let (mut chain, mut bytes) = (Vec::new(), 0);
-        for json in commands.take(commands_max) {
+        for json in commands.take(BATCH_COMMANDS_MAX) {
             bytes += json.len();
             if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
                 break;
@@ -201,12 +192,11 @@ impl Proposals {
         self.send(&mut inner, ENTRIES_IN_FLIGHT_MAX);
     }
 
-    /// Sends unsent commands until `window` entries are in flight. Without batches, waiting saves
-    /// nothing and all are sent. This runs under the lock, because commands are applied only in the
-    /// order of their numbers.
+    /// Sends unsent commands until `window` entries are in flight. This runs under the lock, because
+    /// commands are applied only in the order of their numbers.
     fn send(&self, inner: &mut Inner, window: usize) {
         let Some(leader) = inner.leader else { return };
-        while !inner.is_batching || inner.entries.len() < window {
+        while inner.entries.len() < window {
             let commands = inner.next_entry();
             let Some(last) = commands.last().map(|command| command.number) else {
                 return;
@@ -214,9 +204,7 @@ impl Proposals {
             self.carrier
                 .carry(leader, entry::encode(self.session, &commands));
             inner.sent = last;
-            if inner.is_batching {
-                inner.entries.push_back(last);
-            }
+            inner.entries.push_back(last);
         }
     }
 
@@ -229,11 +217,6 @@ impl Proposals {
     /// Whether further commands may be waiting for [`Proposals::flush`].
     pub fn has_entries_in_flight(&self) -> bool {
         !self.inner.lock().entries.is_empty()
-    }
-
-    /// Lets commands share entries from now on. The cluster version must be at least 3.
-    pub fn allow_batches(&self) {
-        self.inner.lock().is_batching = true;
     }
 
     /// The current metadata leader, if one is known.
@@ -541,8 +524,9 @@ mod tests {
         proposals.set_leader(None);
         proposals.set_leader(Some(leader(3, 5)));
         let to = |l: Leader, numbers: &[u64]| numbers.iter().map(|n| (l, *n)).collect::<Vec<_>>();
-        let mut want = to(leader(2, 4), &[1, 2, 3]);
-        want.extend(to(leader(3, 5), &[2, 3]));
+        // Each leader gets one batch, which has the number of its first command.
+        let mut want = to(leader(2, 4), &[1]);
+        want.extend(to(leader(3, 5), &[2]));
         assert_eq!(*carried.0.lock(), want);
         assert_eq!(*completed.lock(), [1]);
     }

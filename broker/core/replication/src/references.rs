@@ -1,8 +1,7 @@
-//! Sets the bound on the streams' stored offsets and publisher sequences, and warns beyond it.
+//! Warns when a stream reaches its bound on stored offsets or publisher sequences.
 
 use std::time::{Duration, Instant};
 
-use leveret_bytes::DataFeature;
 use leveret_host::Age;
 use leveret_queue::{Effects, RefusedReference};
 use parking_lot::Mutex;
@@ -19,8 +18,7 @@ pub(crate) struct ReferenceWarnings(Mutex<(Option<Instant>, u64)>);
 
 impl BodyStore {
     #[inline]
-    pub(crate) fn follow_stream_references(&self, effects: &mut Effects) {
-        effects.allow_many_references(|| self.has_feature(DataFeature::ManyStreamReferences));
+    pub(crate) fn report_refused_references(&self, effects: &mut Effects) {
         if let Some((first, count)) = effects.take_refused_references() {
             self.warn_of_refused(&first, count);
         }

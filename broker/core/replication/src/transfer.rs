@@ -5,7 +5,7 @@
 //! appends these to its journal as they arrive, and finally replaces the sender's journal locations
 //! in the replica with its own. Messages that the receiver already has are not sent (see
 //! `staging`). A message that several queues hold is sent once, and stays shared at the receiver.
-//! From data version 6, chunks of kind `3` come last and list the messages without a good copy.
+//! Chunks of kind `3` come last and list the messages without a good copy.
 
 mod lost;
 mod messages;
@@ -48,10 +48,9 @@ pub fn source(group: &Arc<ReplicatedGroup>) -> Arc<dyn SnapshotSource> {
 impl SnapshotSource for Source {
     fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
         let have = staging::decode(have)?;
-        let format = self.group.store().index().transfer_format();
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
-            state: Bytes::from(self.replica.encode_as(format)),
+            state: Bytes::from(self.replica.encode()),
             messages: Outgoing::new(self.group.id(), &self.replica, &have, &self.group.lost()),
             _pinned: Arc::clone(&self.replica),
         }))

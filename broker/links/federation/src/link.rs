@@ -146,13 +146,10 @@ impl Link {
         }
     }
 
-    /// Opens the connection that publishes here. It keeps the messages' AMQP 1.0 parts if every node
-    /// can store them.
-    pub async fn connect_downstream(&self, node: &Node) -> Result<Client, Closed> {
+    /// Opens the connection that publishes here. It keeps the messages' AMQP 1.0 parts.
+    pub async fn connect_downstream(&self) -> Result<Client, Closed> {
         let mut local = self.connector().local().await?;
-        if node.base().stores_all_originals() {
-            local.carry_originals();
-        }
+        local.carry_originals();
         Ok(local)
     }
 

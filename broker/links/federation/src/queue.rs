@@ -44,7 +44,7 @@ pub(crate) async fn run(
     let (upstream, name) = (&link.spec.upstream, &link.spec.key.upstream_name);
     let declared = ensure_queue(&mut source, name, queue).await;
     let polls = declared.map_err(Failure::Source)?;
-    let local = link.connect_downstream(node).await;
+    let local = link.connect_downstream().await;
     let mut local = local.map_err(Failure::Destination)?;
     let mut arguments = FieldTable::new();
     arguments.insert("x-priority", -1_i64);

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
-use leveret_stats::{LinkReport, LinkState};
+use leveret_stats::LinkReport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::plan;
 use crate::supervisor::Links;
 
 /// A request to a peer, in JSON. The variant names are part of the wire format.
@@ -17,7 +15,7 @@ use crate::supervisor::Links;
 enum Request {
     /// Returns a list of [`LinkReport`].
     FederationLinks,
-    /// Returns the number of dropped messages by link id. Needs [`ClusterFeature::FederationDrops`].
+    /// Returns the number of dropped messages by link id.
     FederationDrops,
     /// Restarts the link with this id, if it is in this virtual host. Returns whether the node runs
     /// it.
@@ -37,9 +35,6 @@ pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
-    if !ClusterFeature::Federation.is_on(node.base()) {
-        return Vec::new();
-    }
     let answers = node.admin().peers().query_all(request);
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
@@ -53,23 +48,11 @@ pub fn local_links(node: &Node) -> Vec<LinkReport> {
         .collect()
 }
 
-/// The links of all nodes that answer, sorted. Before an upgrade is finalized, the links that would
-/// run are listed as failed. Blocks.
+/// The links of all nodes that answer, sorted. Blocks.
 pub fn all_links(node: &Node) -> Vec<LinkReport> {
     let mut links = local_links(node);
     let others: Vec<Vec<LinkReport>> = ask_peers(node, &Request::FederationLinks);
     links.extend(others.into_iter().flatten());
-    if let Err(refusal) = node
-        .base()
-        .require_version(ClusterFeature::Federation.since(), "federation")
-    {
-        let planned = plan(&node.topology());
-        links.extend(planned.values().map(|spec| LinkReport {
-            state: LinkState::Error,
-            error: Some(refusal.text.clone()),
-            ..spec.report(node.name(), node.now_ms())
-        }));
-    }
     links.sort_by(|a, b| (&a.vhost, &a.name, &a.upstream).cmp(&(&b.vhost, &b.name, &b.upstream)));
     links
 }
@@ -90,10 +73,8 @@ fn local_drops(node: &Node) -> BTreeMap<String, u64> {
 /// The number of unroutable messages that each link has dropped, by its id. Blocks.
 pub fn all_drops(node: &Node) -> BTreeMap<String, u64> {
     let mut drops = local_drops(node);
-    if ClusterFeature::FederationDrops.is_on(node.base()) {
-        let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
-        drops.extend(others.into_iter().flatten());
-    }
+    let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
+    drops.extend(others.into_iter().flatten());
     drops
 }
 

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
 use leveret_node::backup::is_held;
 use leveret_node::cluster::Assignment;
 use leveret_node::{GroupId, Node};
@@ -36,7 +35,7 @@ const CLEAN_UP_DELAY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Links(pub Mutex<Vec<Arc<Link>>>);
 
-/// Runs this node's links for as long as the runtime lives. Links need cluster version 5.
+/// Runs this node's links for as long as the runtime lives.
 pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
     let mut supervisor = Supervisor {
         node,
@@ -51,9 +50,7 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
         has_kept_name: false,
     };
     loop {
-        if ClusterFeature::Federation.is_on(supervisor.node.base()) {
-            supervisor.tick();
-        }
+        supervisor.tick();
         let interval = match supervisor.plan.is_empty() {
             true => IDLE_POLL_INTERVAL,
             false => POLL_INTERVAL,

@@ -358,16 +358,6 @@ impl Definition {
     /// # Errors
     /// A name of the parameter is too long.
     pub fn forward(&self, delivery: &Delivery, way: &Way<'_>) -> Result<Forward, Closed> {
-        self.forward_to_host(delivery, way, false)
-    }
-
-    /// Like [`Self::forward`]. A `local` destination gets annotations if its host stores them.
-    pub(crate) fn forward_to_host(
-        &self,
-        delivery: &Delivery,
-        way: &Way<'_>,
-        stores_annotations: bool,
-    ) -> Result<Forward, Closed> {
         let mut publish = BasicPublish {
             exchange: delivery.exchange.clone(),
             routing_key: delivery.routing_key.clone(),
@@ -400,7 +390,7 @@ impl Definition {
                 publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None)),
             ),
         };
-        if self.has_local_destination && stores_annotations {
+        if self.has_local_destination {
             let so_far = properties
                 .as_deref()
                 .unwrap_or(&delivery.content.properties);

@@ -35,9 +35,9 @@ pub use fuzzing::fuzz_message;
 pub use gaps::Gap;
 pub use observation::{Client, Destination, Observation};
 pub use reader::Message;
-pub use report::{Metrics, NodeReport, Sample, Stall, Summary, SummaryRow};
+pub use report::{Metrics, NodeReport, Sample, Summary, SummaryRow};
 pub use table::{Counts, Series};
-pub use troubles::{NodeTroubles, ServiceTrouble, TroublesAnswer};
+pub use troubles::{NodeTroubles, ServiceTrouble};
 pub use view::View;
 
 /// One second, in microseconds.

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::call::{CallReport, Outcome};
 use crate::durations::{Quantiles, Sketch, in_ms};
 use crate::gaps::Gap;
-use crate::observation::Client;
 use crate::rates::{RECENT_MS, Rates, is_routine};
 use crate::table::{Counts, INTERVAL_MS, INTERVALS_MAX, Interval, Series};
 
@@ -48,21 +47,7 @@ pub(crate) struct NodeRow {
     pub wait: Sketch,
     pub service: Sketch,
     pub last_problem: Option<CallReport>,
-    /// A node of release 0.5.0 does not send this.
-    pub rates: Option<Rates>,
-}
-
-impl NodeRow {
-    /// The row's rates, or else its totals in their place.
-    fn rates(&self, wall_ms: u64) -> Rates {
-        let last_problem = self.last_problem.as_ref();
-        self.rates.unwrap_or_else(|| Rates {
-            ended: self.counts.calls as f64,
-            failed: self.counts.failures as f64,
-            unanswered: self.counts.unanswered as f64,
-            harm_age_ms: last_problem.map(|call| wall_ms.saturating_sub(call.timestamp)),
-        })
-    }
+    pub rates: Rates,
 }
 
 /// The calls of a virtual host in the whole cluster. The default is that of a view that is off.
@@ -155,9 +140,8 @@ impl Summary {
 fn sum_rows(parts: Vec<NodeRow>, wall_ms: u64) -> Vec<SummaryRow> {
     let mut sums: BTreeMap<(String, String), NodeRow> = BTreeMap::new();
     for part in parts {
-        let rates = part.rates(wall_ms);
         let sum = sums.entry((part.queue, part.method)).or_default();
-        sum.rates.get_or_insert_default().add(&rates);
+        sum.rates.add(&part.rates);
         sum.counts.add(&part.counts);
         sum.wait.merge(&part.wait);
         sum.service.merge(&part.service);
@@ -169,10 +153,7 @@ fn sum_rows(parts: Vec<NodeRow>, wall_ms: u64) -> Vec<SummaryRow> {
         let last_problem = sum.last_problem.as_ref();
         let has_errors =
             last_problem.is_some_and(|call| wall_ms.saturating_sub(call.timestamp) < RECENT_MS);
-        (
-            sum.rates(wall_ms).rank(),
-            Reverse((has_errors, sum.counts.calls)),
-        )
+        (sum.rates.rank(), Reverse((has_errors, sum.counts.calls)))
     });
     let rows = sums.into_iter().map(|((queue, method), sum)| SummaryRow {
         queue,
@@ -232,40 +213,5 @@ impl Metrics {
         }
         let named = sums.into_iter().map(|(queue, sum)| Series { queue, ..sum });
         self.series.extend(named);
-    }
-}
-
-/// The calls that the consumers of one queue took and did not answer in time. Nodes of release
-/// 0.5.0 exchange this in place of [`NodeTroubles`](crate::troubles::NodeTroubles).
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Stall {
-    /// The queue.
-    pub queue: String,
-    /// The number of calls.
-    pub calls: u64,
-    /// The number of them that got a reply after their timeout.
-    pub late_replies: u64,
-    /// The method of the latest call.
-    pub method: String,
-    /// The connection that took the latest call.
-    pub consumer: Client,
-    /// The time since the timeout of the latest call.
-    pub age_us: u64,
-}
-
-impl Stall {
-    /// Adds up the parts of each queue.
-    pub(crate) fn by_queue(parts: impl Iterator<Item = Stall>) -> Vec<Stall> {
-        let mut stalls = Vec::from_iter(parts);
-        stalls.sort_by(|a, b| (&a.queue, a.age_us).cmp(&(&b.queue, b.age_us)));
-        stalls.dedup_by(|older, latest| {
-            let is_same_queue = older.queue == latest.queue;
-            if is_same_queue {
-                latest.calls += older.calls;
-                latest.late_replies += older.late_replies;
-            }
-            is_same_queue
-        });
-        stalls
     }
 }

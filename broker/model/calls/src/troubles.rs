@@ -11,13 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::call::{Call, Context, Verdict};
 use crate::observation::Client;
 use crate::rates::Rates;
-use crate::report::Stall;
 use crate::text::hash;
 
 /// The most calls of one request and process that are searched for a chain.
 const INNER_CALLS_MAX: usize = 64;
-/// The most calls that one [`Stall`] stands for. A view keeps no more.
-const STALLED_MAX: u64 = 2000;
 /// Fewer errors than this do not make a service a failing one.
 const FAILURES_MIN: usize = 3;
 /// A service is failing if this share of its recent calls fails.
@@ -134,47 +131,6 @@ pub struct NodeTroubles {
     pub(crate) calls: Vec<TroubledCall>,
     /// The rates of each row of the queues that these calls went to, with the queue's name.
     pub(crate) rates: Vec<(String, Rates)>,
-}
-
-/// A peer's answer to the query for troubles.
-#[derive(Deserialize)]
-#[serde(untagged)]
-pub enum TroublesAnswer {
-    /// The answer of release 0.5.0.
-    Stalls(Vec<Stall>),
-    /// The answer of later releases.
-    Troubles(NodeTroubles),
-}
-
-impl From<TroublesAnswer> for NodeTroubles {
-    fn from(answer: TroublesAnswer) -> NodeTroubles {
-        let stalls = match answer {
-            TroublesAnswer::Troubles(troubles) => return troubles,
-            TroublesAnswer::Stalls(stalls) => stalls,
-        };
-        let mut troubles = NodeTroubles::default();
-        for stall in stalls {
-            let calls = (0..stall.calls.min(STALLED_MAX)).map(|at| TroubledCall {
-                queue: stall.queue.clone(),
-                method: stall.method.clone(),
-                fate: if at < stall.late_replies {
-                    Fate::Late
-                } else {
-                    Fate::Ignored
-                },
-                error: None,
-                request: None,
-                caller: (0, 0),
-                consumer: Some(stall.consumer.clone()),
-                has_consumer_closed: false,
-                sent_us: 0,
-                waited_us: 0,
-                age_us: stall.age_us,
-            });
-            troubles.calls.extend(calls);
-        }
-        troubles
-    }
 }
 
 /// What has gone wrong with the calls to one queue, on all nodes.

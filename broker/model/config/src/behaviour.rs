@@ -30,7 +30,7 @@ pub struct Behaviour {
 }
 
 impl Config {
-    /// The configured mode. A node follows it once its upgrade is finalized.
+    /// The configured mode.
     #[inline]
     pub fn compatibility(&self) -> &'static Compatibility {
         match (self.behaviour.rabbitmq_4, self.behaviour.rabbitmq_43) {

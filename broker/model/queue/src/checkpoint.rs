@@ -1,7 +1,7 @@
 //! The checkpoint format of a group: locations and small state, without bodies.
 //!
-//! Version 1 lists every run in 24 bytes. Version 3 has the same frame around the states of
-//! `compact`. Little-endian:
+//! Version 1, which is only read, lists every run in 24 bytes. Version 3 has the same frame around
+//! the states of `compact`. Little-endian:
 //! ```text
 //! version u32 = 1 | queues u32
 //! queues × { queue_id u64, state }
@@ -19,6 +19,7 @@ mod sections;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::compact::encode_state;
 pub use self::compact::{BlockAddress, Load, Locate};
 pub use self::sections::{Sections, append_amendments, append_keys};
 use leveret_bytes::ByteReader;
@@ -27,42 +28,7 @@ use crate::entry::EntryError;
 use crate::{Location, QueueId, QueueState, Run, RunSet, TtlHistory};
 
 const PLAIN_VERSION: u32 = 1;
-const COMPACT_VERSION: u32 = 3;
-
-/// The format in which states are written.
-#[derive(Clone, Copy)]
-pub enum Format<'a> {
-    /// Version 1, which every release reads.
-    Plain,
-    /// Version 3. It embeds the blocks for which the function returns no address.
-    Compact(Locate<'a>),
-}
-
-impl std::fmt::Debug for Format<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Format({})", self.version())
-    }
-}
-
-impl Format<'_> {
-    /// Version 3 without references to index files.
-    pub const SELF_CONTAINED: Format<'static> = Format::Compact(&|_| None);
-
-    pub(crate) fn version(self) -> u32 {
-        match self {
-            Format::Plain => PLAIN_VERSION,
-            Format::Compact(_) => COMPACT_VERSION,
-        }
-    }
-
-    /// Encodes the state of one queue.
-    pub(crate) fn encode_state(self, state: &QueueState, out: &mut Vec<u8>) {
-        match self {
-            Format::Plain => encode_plain_state(state, out),
-            Format::Compact(locate) => compact::encode_state(state, locate, out),
-        }
-    }
-}
+pub(crate) const COMPACT_VERSION: u32 = 3;
 
 /// Reads the states of a checkpoint in either format.
 pub(crate) struct StateReader<'a> {
@@ -101,49 +67,21 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// Encodes the state of a group's queues in version 1.
+/// Encodes the state of a group's queues, without references to index files.
 pub fn encode(queues: &[(QueueId, QueueState)]) -> Vec<u8> {
-    encode_as(queues, Format::Plain)
+    encode_with(queues, &|_| None)
 }
 
-/// Encodes the state of a group's queues.
-pub fn encode_as(queues: &[(QueueId, QueueState)], format: Format<'_>) -> Vec<u8> {
+/// Encodes the state of a group's queues. It embeds the blocks for which `locate` has no address.
+pub fn encode_with(queues: &[(QueueId, QueueState)], locate: Locate<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(64 + queues.len() * 64);
-    out.extend_from_slice(&format.version().to_le_bytes());
+    out.extend_from_slice(&COMPACT_VERSION.to_le_bytes());
     out.extend_from_slice(&(queues.len() as u32).to_le_bytes());
     for (id, state) in queues {
         out.extend_from_slice(&id.to_le_bytes());
-        format.encode_state(state, &mut out);
+        encode_state(state, locate, &mut out);
     }
     out
-}
-
-fn encode_plain_state(state: &QueueState, out: &mut Vec<u8>) {
-    for word in [state.next_seq, state.delivered_end, state.bytes] {
-        out.extend_from_slice(&word.to_le_bytes());
-    }
-    out.extend_from_slice(&(state.levels.len() as u16).to_le_bytes());
-    out.extend_from_slice(&(state.ttls.words().len() as u16).to_le_bytes());
-    out.extend_from_slice(&(state.returns.len() as u32).to_le_bytes());
-    for level in &state.levels {
-        out.extend_from_slice(&(level.run_count() as u32).to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-        for run in level.iter() {
-            out.extend_from_slice(&run.first.to_le_bytes());
-            out.extend_from_slice(&run.location.0.to_le_bytes());
-            out.extend_from_slice(&run.count.to_le_bytes());
-            out.extend_from_slice(&run.span.to_le_bytes());
-        }
-    }
-    for (seq, count) in &state.returns {
-        out.extend_from_slice(&seq.to_le_bytes());
-        out.extend_from_slice(&count.to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-    }
-    for (first, ttl) in state.ttls.words() {
-        out.extend_from_slice(&first.to_le_bytes());
-        out.extend_from_slice(&ttl.to_le_bytes());
-    }
 }
 
 fn decode_run(c: &mut ByteReader<'_>) -> Result<Run, EntryError> {
@@ -166,7 +104,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<(QueueId, QueueState)>, EntryError> {
     decode_with(bytes, &mut |_| None)
 }
 
-/// Decodes what [`encode_as`] wrote. `load` supplies the blocks that are not embedded.
+/// Decodes what [`encode_with`] wrote. `load` supplies the blocks that are not embedded.
 ///
 /// # Errors
 /// An unknown version, lengths that do not add up, or a missing block.

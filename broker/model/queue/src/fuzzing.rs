@@ -6,7 +6,6 @@ pub(crate) mod chunks;
 use bytes::Bytes;
 use leveret_bytes::ByteReader;
 
-use crate::checkpoint::Format;
 use crate::entry::{EntryReader, Op, batch};
 use crate::handover::Notes;
 use crate::{
@@ -161,8 +160,6 @@ pub fn checkpoint(data: &[u8]) {
     };
     let again = checkpoint::encode(&state);
     assert_eq!(checkpoint::decode(&again).as_ref(), Ok(&state));
-    let compact = checkpoint::encode_as(&state, Format::SELF_CONTAINED);
-    assert_eq!(checkpoint::decode(&compact).as_ref(), Ok(&state));
     let mut machine = Machine::new(0);
     machine.restore_notes(&mut sections);
     machine.restore_keys(sections.keys);
@@ -233,11 +230,7 @@ pub fn batch(data: &[u8]) {
         other.as_ref().map(|a| a.parts.len())
     );
     assert_eq!(one.digest(), two.digest());
-    let encoded = one.encode();
-    assert_eq!(
-        Replica::decode(&encoded).map(|r| (r.encode(), r.digest())),
-        Ok((encoded, two.digest()))
-    );
+    reloaded(&one);
     let settings = |id: &u64| (*id, Settings::default());
     let mut machine = Machine::lead(0, &before, ids.iter().map(settings), Location(9), 0);
     let mut effects = crate::Effects::default();
@@ -251,18 +244,22 @@ pub fn batch(data: &[u8]) {
     assert_eq!(machine.check_lists(), Ok(()));
 }
 
+/// Decodes a replica's checkpoint, and checks that it has the same state.
+pub fn reloaded(replica: &Replica) -> Replica {
+    let again = Replica::decode(&replica.encode()).expect("a readable checkpoint");
+    assert_eq!(again.digest(), replica.digest());
+    for (id, state) in replica.queues() {
+        assert_eq!(again.queue(id), Some(state));
+    }
+    again
+}
+
 /// Checks that a decodable replica checkpoint round-trips and can start a leader.
 pub fn replica(data: &[u8]) {
     let Ok(replica) = Replica::decode(data) else {
         return;
     };
-    let again = replica.encode();
-    assert_eq!(
-        Replica::decode(&again).map(|r| r.digest()),
-        Ok(replica.digest())
-    );
-    let compact = Replica::decode(&replica.encode_as(Format::SELF_CONTAINED));
-    assert_eq!(compact.map(|r| r.encode()), Ok(again));
+    reloaded(&replica);
     let queues = replica.queues().map(|(id, _)| (id, Settings::default()));
     let mut machine = Machine::lead(0, &replica, queues, Location(9), 0);
     machine.go(0, &NoStore, &mut crate::Effects::default());

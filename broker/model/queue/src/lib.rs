@@ -61,7 +61,7 @@ pub use delay::{FAILED, Retry};
 pub use discards::Discards;
 pub use entry::chunk::{LastChunk, SavedChunk, read_chunks};
 pub use entry::copies::{find_copies, has_copies};
-pub use entry::tracking::{NamedPublish, Predecessor};
+pub use entry::tracking::Predecessor;
 pub use entry::{
     BatchBuilder, EntryBuf, EntryBuilder, EntryError, HandOn, Message, NewMessage, Part, SessionId,
 };

@@ -214,19 +214,8 @@ pub trait Store: Send + Sync {
     /// Whether the memory budget is exceeded: new waiting messages go to disk.
     fn memory_tight(&self) -> bool;
 
-    /// Whether every node that may lead next knows that a queue with a delivery limit logs each
-    /// count when it delivers. Release 0.1.0 would count such a delivery twice.
-    fn counts_deliveries_ahead(&self) -> bool {
-        true
-    }
-
-    /// Whether every node that may read the log knows [amendments](crate::amendment).
+    /// Whether queues keep [amendments](crate::amendment). A node's store does.
     fn keeps_amendments(&self) -> bool {
-        false
-    }
-
-    /// Whether these are the properties of a message that has left a delayed exchange's queue.
-    fn was_delayed(&self, _properties: &[u8]) -> bool {
         false
     }
 

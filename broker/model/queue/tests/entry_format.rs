@@ -320,31 +320,27 @@ fn restored() -> Vec<(u64, QueueState)> {
     vec![(5, state), (6, QueueState::default())]
 }
 
+/// The checkpoint of [`restored`] in version 1.
+const PLAIN_CHECKPOINT: &str = "01000000 02000000
+    0500000000000000 0900000000000000 0400000000000000 f401000000000000 02000000 02000000
+    02000000 00000000
+    0100000000000000 6400000000000000 03000000 c8000000
+    0700000000000000 bc02000000000000 02000000 64000000
+    00000000 00000000
+    0200000000000000 01000000 00000000 0800000000000000 04000000 00000000
+    0600000000000000 0000000000000000 0000000000000000 0000000000000000 00000000 00000000";
+
 #[test]
 fn a_damaged_checkpoint_is_an_error_or_another_checkpoint() {
-    let state = restored();
-    let good = checkpoint::encode(&state);
-    assert_eq!(
-        hex(&good),
-        hex(&unhex(
-            "01000000 02000000
-            0500000000000000 0900000000000000 0400000000000000 f401000000000000 02000000 02000000
-            02000000 00000000
-            0100000000000000 6400000000000000 03000000 c8000000
-            0700000000000000 bc02000000000000 02000000 64000000
-            00000000 00000000
-            0200000000000000 01000000 00000000 0800000000000000 04000000 00000000
-            0600000000000000 0000000000000000 0000000000000000 0000000000000000 00000000 00000000"
-        ))
-    );
-    assert_eq!(checkpoint::decode(&good), Ok(state));
+    let good = unhex(PLAIN_CHECKPOINT);
+    assert_eq!(checkpoint::decode(&good), Ok(restored()));
     damage(&good);
 }
 
 #[test]
 fn a_compact_checkpoint_has_these_bytes_and_survives_damage() {
     let state = restored();
-    let good = checkpoint::encode_as(&state, checkpoint::Format::SELF_CONTAINED);
+    let good = checkpoint::encode(&state);
     assert_eq!(
         hex(&good),
         hex(&unhex(
@@ -372,18 +368,16 @@ fn a_checkpoint_has_the_ttls_of_messages() {
     };
     machine.create(5, short, 0);
     let state = machine.snapshot();
-    let good = checkpoint::encode(&state);
-    assert_eq!(
-        hex(&good),
-        hex(&unhex(
-            "01000000 01000000
-            0500000000000000 0100000000000000 0000000000000000 0000000000000000 0100 0200 00000000
-            00000000 00000000
-            0000000000000000 0201000000000000 0100000000000000 ffffffffffffffff"
-        ))
+    let plain = unhex(
+        "01000000 01000000
+        0500000000000000 0100000000000000 0000000000000000 0000000000000000 0100 0200 00000000
+        00000000 00000000
+        0000000000000000 0201000000000000 0100000000000000 ffffffffffffffff",
     );
-    assert_eq!(checkpoint::decode(&good), Ok(state));
-    damage(&good);
+    for good in [plain, checkpoint::encode(&state)] {
+        assert_eq!(checkpoint::decode(&good).as_ref(), Ok(&state));
+        damage(&good);
+    }
 }
 
 fn damage(good: &[u8]) {
@@ -473,9 +467,9 @@ fn write_the_corpus() {
     let mut far = unhex(SETTLE);
     far[32..40].fill(0xff);
     write("entry/range_past_the_end", &far);
-    let good = checkpoint::encode(&restored());
+    let good = unhex(PLAIN_CHECKPOINT);
     write("checkpoint/two_queues", &good);
-    let compact = checkpoint::encode_as(&restored(), checkpoint::Format::SELF_CONTAINED);
+    let compact = checkpoint::encode(&restored());
     write("checkpoint/compact", &compact);
     write("checkpoint/empty", &checkpoint::encode(&[]));
     let mut far = good.clone();

@@ -1350,30 +1350,6 @@ fn late_requeue_of_a_message_that_has_returned_does_not_count() {
 }
 
 #[test]
-fn delivery_count_means_what_it_did_while_an_older_release_may_lead() {
-    let mut group = Group::new(Settings {
-        delivery_limit: Some(5),
-        count_deliveries: true,
-        ..Settings::default()
-    });
-    group.store.has_old_peers = true.into();
-    group.publish(1..2);
-    let link = FakeLink::new(1 << 20);
-    let logged = |group: &Group| group.replica.queue(Q).unwrap().returns.get(&1).copied();
-    let slot = group.consume(windowed(&link, 1, 1));
-    assert_eq!(logged(&group), None);
-    group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
-    assert_eq!(logged(&group), Some(1));
-
-    group.next_leader();
-    let slot = group.consume(windowed(&link, 1, 1));
-    assert_eq!(group.claim(slot, &[1]), [Some(1)]);
-    group.go();
-    group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
-    assert_eq!(logged(&group), Some(2));
-}
-
-#[test]
 fn reattach_that_meets_an_unreadable_message_keeps_all_messages() {
     let mut group = Group::new(Settings::default());
     group.publish(1..4);

@@ -284,15 +284,22 @@ fn two_messages() -> Replica {
 
 #[test]
 fn the_bytes_of_a_replica_are_frozen_and_damaged_ones_are_errors() {
-    let good = two_messages().encode();
-    assert_eq!(good, unhex(CHECKPOINT));
-    assert_eq!(Replica::decode(&good).map(|r| r.encode()), Ok(good.clone()));
+    let (plain, compact) = (unhex(CHECKPOINT), two_messages().encode());
+    assert_eq!(
+        Replica::decode(&plain).map(|r| r.encode()),
+        Ok(compact.clone())
+    );
+    damage_replica(&plain);
+    damage_replica(&compact);
+}
+
+fn damage_replica(good: &[u8]) {
     for end in 0..good.len() {
         assert!(Replica::decode(&good[..end]).is_err(), "{end} bytes");
     }
     for at in 0..good.len() {
         for value in (0..8).map(|bit| good[at] ^ 1 << bit).chain([0, 0x7f, 0xff]) {
-            let mut bad = good.clone();
+            let mut bad = good.to_vec();
             bad[at] = value;
             fuzzing::replica(&bad);
         }
@@ -369,9 +376,9 @@ fn write_the_corpus() {
     write("batch/messages", &part(ONE, 1, &numbered(1, 0..5)));
     write("batch/garbage_entry", &batch_of_garbage());
     write("batch/gap", &part(ONE, 7, &numbered(u64::MAX - 1, 0..3)));
-    write("replica/two_messages", &two_messages().encode());
+    write("replica/two_messages", &unhex(CHECKPOINT));
     write("replica/empty", &Replica::new().encode());
-    let mut far = two_messages().encode();
+    let mut far = unhex(CHECKPOINT);
     let at = far.len() - 40;
     far[at..at + 8].fill(0xff);
     write("replica/run_past_the_end", &far);
@@ -821,11 +828,7 @@ fn random_stream(seed: u64) -> Result<(), String> {
                 let barrier = mirror.barriers.before(at);
                 let applied = mirror.replica.apply(&payload, at, barrier);
                 applied.map_err(|e| e.to_string())?;
-                let encoded = mirror.replica.encode();
-                let again = Replica::decode(&encoded).map_err(|e| e.to_string())?;
-                if again.encode() != encoded || again.digest() != mirror.replica.digest() {
-                    return Err("a checkpoint does not hold what it was made of".into());
-                }
+                let again = fuzzing::reloaded(&mirror.replica);
                 if rng.once_in(4) {
                     mirror.replica = again;
                 }

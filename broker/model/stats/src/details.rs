@@ -1,7 +1,6 @@
 //! Measurements that the reports lack. Their fields are public API, so they cannot grow.
 //!
-//! Nodes send these to each other as JSON. A node of an earlier release sends none, and the tools
-//! then omit the figures.
+//! Nodes send these to each other as JSON. If a node sends none, the tools omit the figures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -88,10 +87,8 @@ details! {
     private {
         /// The ready messages of each priority that were never requeued.
         by_priority: Option<Vec<u64>>,
-        /// The stored size of all its messages. Releases up to 0.5.0 do not report it.
+        /// The stored size of all its messages.
         stored_bytes: Option<u64>,
-        /// The overhead of its oldest message, until the upgrade to version 9 is finalized.
-        sample_overhead: Option<u32>,
     }
 }
 
@@ -154,20 +151,14 @@ impl QueueDetails {
         all
     }
 
-    /// Records the stored size, and the overhead of one message that does not count yet.
-    pub fn set_sizes(&mut self, stored_bytes: u64, sample_overhead: Option<u32>) {
+    /// Records the stored size.
+    pub fn set_stored_bytes(&mut self, stored_bytes: u64) {
         self.stored_bytes = Some(stored_bytes);
-        self.sample_overhead = sample_overhead;
     }
 
     /// The stored size of the queue's messages, if its leader reports it.
     pub fn stored_bytes(&self) -> Option<u64> {
         self.stored_bytes
-    }
-
-    /// The overhead of the queue's oldest message, while new messages count without theirs.
-    pub fn sample_overhead(&self) -> Option<u32> {
-        self.sample_overhead
     }
 
     /// The ready messages that are only on disk, and the bytes of their bodies.

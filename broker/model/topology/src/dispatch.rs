@@ -3,14 +3,12 @@
 
 use std::fmt;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::FieldValue;
 use serde_json::{Map, Value};
 
 use crate::command::{Command, DeclareQueue};
 use crate::model::{Arguments, QueueInfo, QueueType, Resource};
 use crate::ops::arguments::inequivalent;
-use crate::ops::plugin_version::needs_version;
 use crate::refusal::Refusal;
 use crate::setting::{self, Setting, Subject, Type};
 use crate::state::Topology;
@@ -189,30 +187,23 @@ impl Command {
     /// them with any value, so this runs before a proposal, and not for a queue in a backup.
     ///
     /// # Errors
-    /// 406 for an invalid argument, and for any of them in a cluster at an older `version`.
-    pub fn check_dispatch(&self, topology: &Topology, version: u16) -> Result<(), Refusal> {
+    /// 406 for an invalid argument.
+    pub fn check_dispatch(&self, topology: &Topology) -> Result<(), Refusal> {
         let Command::DeclareQueue(declare) = self else {
             return Ok(());
         };
         let definition = definition_of(&declare.arguments);
-        let (Some(key), Some(vhost)) = (definition.keys().next(), topology.vhost(&declare.vhost))
+        let Some(vhost) = topology
+            .vhost(&declare.vhost)
+            .filter(|_| !definition.is_empty())
         else {
             return Ok(());
         };
         if declare.is_restored() || topology.queue(&declare.vhost, &declare.name).is_some() {
             return Ok(());
         }
-        let checked = match !ClusterFeature::MessageKeys.is_in(version) {
-            true => Err(format!(
-                "x-{key} {}",
-                needs_version(ClusterFeature::MessageKeys, version)
-            )),
-            false => validate(
-                &definition,
-                "x-",
-                vhost.declared_type(declare) == QueueType::Stream,
-            ),
-        };
+        let is_stream = vhost.declared_type(declare) == QueueType::Stream;
+        let checked = validate(&definition, "x-", is_stream);
         let queue = Resource::queue(&declare.vhost, &declare.name);
         checked.map_err(|error| Refusal::precondition(format!("invalid arg for {queue}: {error}")))
     }

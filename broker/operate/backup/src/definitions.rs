@@ -173,10 +173,9 @@ pub(crate) struct Definitions {
 }
 
 impl Definitions {
-    /// `with_given` says whether the cluster version allows [`Given`].
-    pub(crate) fn of(topology: &Topology, with_given: bool) -> Definitions {
+    pub(crate) fn of(topology: &Topology) -> Definitions {
         let given = |queue: &Arc<QueueInfo>| {
-            let given = topology.given_to(queue).filter(|_| with_given)?;
+            let given = topology.given_to(queue)?;
             Some(((queue.vhost.clone(), queue.name.clone()), given))
         };
         let mut definitions = Definitions {
@@ -237,7 +236,7 @@ impl Definitions {
         for command in &mut commands {
             if let Some(queue) = command.declared_queue() {
                 // Empty settings still tell the node that the queue is restored.
-                command.set_given(Some(self.given.get(&queue).cloned().unwrap_or_default()));
+                command.set_given(self.given.get(&queue).cloned().unwrap_or_default());
             }
         }
         Ok(commands)

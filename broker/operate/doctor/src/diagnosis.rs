@@ -137,8 +137,6 @@ pub(crate) enum LaterKind {
     UnknownArgument,
     /// The cluster has two nodes, so it survives the loss of neither.
     TwoNodes,
-    /// The finalize makes a size limit count whole messages.
-    LimitTightens,
 }
 
 /// The type of a finding, as reports show it.
@@ -172,7 +170,6 @@ impl AnyKind {
             AnyKind::Later(LaterKind::UnknownArgument) => Kind::ClientsRefused,
             AnyKind::Later(LaterKind::AgentDeparted) => Kind::StaleQueue,
             AnyKind::Later(LaterKind::MessagesDiscarded) => Kind::QueueFull,
-            AnyKind::Later(LaterKind::LimitTightens) => Kind::FinalizeDue,
             AnyKind::Later(LaterKind::TwoNodes) => Kind::TooFewReplicas,
         }
     }

@@ -183,7 +183,7 @@ pub struct Node {
     pub entries_behind: Option<(u64, u64)>,
     /// The node's clock against that of the node that gathered the facts.
     pub clock: Option<ClockOffset>,
-    /// What only the node itself knows; `None` if it did not say, as release 0.1.0 does not.
+    /// What only the node itself knows; `None` if it did not say.
     pub probe: Option<Probe>,
 }
 

@@ -25,8 +25,6 @@ pub struct LaterFacts {
     pub unknown_arguments: Vec<UnknownArgument>,
     /// The queues that have any symptom.
     pub symptoms: BTreeMap<u64, Symptoms>,
-    /// The peers were not asked for symptoms, because an upgrade is not finalized.
-    pub lacks_peer_symptoms: bool,
     /// The queues whose dead-letter exchange exists.
     pub dead_lettering_queues: BTreeSet<u64>,
     /// The queues with a single active consumer.
@@ -41,23 +39,6 @@ pub struct LaterFacts {
     pub oversized_queues: BTreeSet<u64>,
     /// The queues whose move was aborted, with the reason.
     pub move_obstacles: BTreeMap<u64, String>,
-    /// The limits that count only bodies until the upgrade is finalized.
-    pub tightening_limits: Vec<TighteningLimit>,
-}
-
-/// A stream's `max-length-bytes` or a virtual host's `max-bytes`, before it counts whole messages.
-#[derive(Debug, Clone)]
-pub struct TighteningLimit {
-    /// The virtual host.
-    pub vhost: String,
-    /// The stream, unless the limit is that of the virtual host.
-    pub stream: Option<String>,
-    /// The limit.
-    pub max_bytes: u64,
-    /// The size of the bodies of the sampled queues, which is 0 without a sample.
-    pub body_bytes: u64,
-    /// The estimated overhead of the same messages.
-    pub overhead_bytes: u64,
 }
 
 /// An argument that has no effect, and that resembles one which has.

@@ -26,9 +26,7 @@ mod tls;
 pub use deployment::{Deployment, Launcher};
 pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
-pub use later::{
-    Discards, LaterFacts, StartObstacle, Symptoms, TighteningLimit, TopPublisher, UnknownArgument,
-};
+pub use later::{Discards, LaterFacts, StartObstacle, Symptoms, TopPublisher, UnknownArgument};
 pub use tls::TlsFacts;
 
 /// Lists what is wrong, worst first, with each effect under its cause. The result reveals nothing outside `scope`.

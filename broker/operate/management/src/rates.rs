@@ -295,24 +295,12 @@ impl Samples {
         self.queues.cursors.clone()
     }
 
-    /// Takes a statistics snapshot. Without `changes` it reads all queues, as if they were in one
-    /// group. This may be slow, so hold no lock meanwhile.
-    pub fn look(api: &Api, changes: Option<BTreeMap<u32, GroupChanges>>) -> Seen {
+    /// Takes a statistics snapshot. This may be slow, so hold no lock meanwhile.
+    pub fn look(api: &Api, groups: BTreeMap<u32, GroupChanges>) -> Seen {
         api.traffic.sample();
-        let all = || {
-            let reports = api.queues.reports(Reach::Everywhere);
-            let queues = reports
-                .iter()
-                .map(|(id, report)| (*id, Some(report.into())));
-            GroupChanges {
-                cursor: (0, 0),
-                is_complete: true,
-                queues: queues.collect(),
-            }
-        };
         Seen {
             now_ms: api.node.now_ms(),
-            groups: changes.unwrap_or_else(|| [(0, all())].into()),
+            groups,
             nodes: api.cluster.nodes(),
             details: api.cluster.node_details(Reach::Everywhere, false),
         }

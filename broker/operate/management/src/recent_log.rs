@@ -1,7 +1,6 @@
 //! A node's recent log. The query and the lines are serialized between nodes, so their field names
 //! are part of the cluster protocol.
 
-use leveret_bytes::ClusterFeature;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -72,13 +71,6 @@ pub(crate) fn list(call: &Call) -> Result {
     let query = query(call)?;
     let cluster = &call.api.cluster;
     let unavailable = |reason: String| Failure::new(503, "service_unavailable", reason);
-    if node != call.api.node.name()
-        && !ClusterFeature::RecentLogs.is_in(cluster.versions().cluster_version)
-    {
-        return Err(unavailable(format!(
-            "only {node} itself can show its log until the upgrade is finalized"
-        )));
-    }
     let lines = cluster
         .recent_log(node, &query)
         .ok_or_else(|| unavailable(format!("{node} does not answer; read its log on its host")))?;

@@ -215,11 +215,10 @@ pub trait Queues: Send + Sync {
     fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, StuckReport>;
     /// The totals of each queue with a `message-key` that this node leads.
     fn key_totals(&self) -> FxHashMap<u64, KeyTotals>;
-    /// The changes of each group whose leader responds. `None` if not all nodes understand the
-    /// query; [`Self::reports`] then has the figures.
-    fn changes(&self, cursors: Cursors) -> Option<BTreeMap<u32, GroupChanges>>;
-    /// The rows of those of these queues whose leaders respond. `None` as for [`Self::changes`].
-    fn rows(&self, ids: &[u64]) -> Option<Vec<QueueRow>>;
+    /// The changes of each group whose leader responds.
+    fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges>;
+    /// The rows of those of these queues whose leaders respond.
+    fn rows(&self, ids: &[u64]) -> Vec<QueueRow>;
     /// A queue's waits and publishers on all nodes; `None` if the broker does not measure them.
     fn activity(&self, id: u64) -> Option<QueueActivity>;
 }
@@ -231,8 +230,8 @@ pub trait Messages: Send + Sync {
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<Value>>;
     /// Runs one of the message tools.
     fn run_tool(&self, request: &MessageRequest<'_>) -> Result<Value, Refusal>;
-    /// The message account of a queue, or else the total, over all nodes. `None` if it is unknown.
-    fn account(&self, queue: Option<&QueueInfo>) -> Option<AccountReport>;
+    /// The message account of a queue, or else the total, over all nodes.
+    fn account(&self, queue: Option<&QueueInfo>) -> AccountReport;
     /// The total of this node's message accounts.
     fn own_account(&self) -> AccountReport;
     /// This node's message accounts by queue id.

@@ -23,17 +23,8 @@ pub struct Wire {
     pub active: Vec<u16>,
     /// The start of the message that is being delivered.
     pub scratch: Vec<u8>,
-    /// The queues count failed deliveries. Below cluster version 7 they count only all returns.
-    pub counts_failures: bool,
     /// The node adds the header [`SENT_TIME`] to its deliveries.
     pub has_sent_times: bool,
-}
-
-/// How often a redelivered message has returned to its queue.
-fn returns((_, _, properties, _): Content<'_>) -> u32 {
-    let headers = PropertiesRef::new(properties).headers();
-    let count = headers.and_then(|it| it.get(b"x-delivery-count")?.value().ok()?.as_integer());
-    count.and_then(|it| it.try_into().ok()).unwrap_or(0)
 }
 
 /// Adds a delivery's header [`SENT_TIME`] to the `stored` properties as an annotation. The header
@@ -138,9 +129,6 @@ impl Encoder for Wire {
         activate(&mut self.active, session.channel);
         self.scratch.clear();
         let mut stored = amended_properties(outgoing.message);
-        if outgoing.redelivered && !self.counts_failures && outgoing.message.amendment().is_none() {
-            stored = added::amend(&stored, returns(outgoing.content), &[]).into();
-        }
         if self.has_sent_times
             && let Some(stamped) = with_sent_time(outgoing.content, &stored)
         {

@@ -5,8 +5,9 @@
 
 use std::fmt::Write;
 
-/// The first word of the note of a queue that exists. Before cluster version 7 it is the only one.
-pub(crate) const DECLARED: &str = "declared";
+/// The first word of the note of a queue that exists. A note from before cluster version 7 has no
+/// other.
+const DECLARED: &str = "declared";
 
 /// The FNV-1a hash of a binding key. It is stored, so it must not change.
 pub(crate) fn hash(key: &str) -> u64 {

@@ -3,7 +3,7 @@
 use leveret_amqp10_codec::store_verbatim;
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, SessionChannel};
-use leveret_node::streams::{StreamPublisher, StreamRecord};
+use leveret_node::streams::StreamPublisher;
 use leveret_replication::blocking::run_blocking;
 use leveret_stream_codec::{BatchError, Entry, NewChunk, Publish, Published};
 
@@ -48,12 +48,8 @@ impl<'frame> Entries<'_, 'frame> {
             }
             unread = rest;
         }
-        if self.publisher.stores_chunks() {
-            self.publisher
-                .publish_chunk(self.channel, self.client, &self.chunk)?;
-        } else if let [only] = self.chunk.entries() {
-            self.publish_unpacked(*only)?;
-        }
+        self.publisher
+            .publish_chunk(self.channel, self.client, &self.chunk)?;
         *frame = unread;
         Ok(())
     }
@@ -92,41 +88,5 @@ impl<'frame> Entries<'_, 'frame> {
         let unpacked_bytes: Result<usize> = run_blocking(cost, unpack);
         batch.unpacked_bytes = unpacked_bytes? as u32;
         Ok(())
-    }
-
-    /// Stores each message of a checked entry by itself, as clusters below version 9 do.
-    fn publish_unpacked(&mut self, Published { id, filter, entry }: Published<'_>) -> Result {
-        let (mut properties, mut all_properties) = (Vec::new(), Vec::new());
-        let batch = match entry {
-            Entry::Batch(batch) => batch,
-            Entry::Message(message) => {
-                let body = &store_verbatim(message, filter, &mut properties);
-                let properties = &properties;
-                let records = [StreamRecord { properties, body }];
-                return Ok(self
-                    .publisher
-                    .publish(self.channel, self.client, id, &records)?);
-            }
-        };
-        run_blocking(batch.unpacked_bytes as usize, || {
-            let mut stored = Vec::new();
-            for message in batch.unpack(self.batch_limit, &mut self.unpacked)? {
-                let body = store_verbatim(message, filter, &mut properties);
-                let start = all_properties.len();
-                all_properties.extend_from_slice(&properties);
-                // Properties are stored in two forms, and one can be much longer than the input.
-                if all_properties.len() / 3 > self.batch_limit {
-                    return Err(BatchError::TooLarge.into());
-                }
-                stored.push((start..all_properties.len(), body));
-            }
-            let records = Vec::from_iter(stored.iter().map(|(range, body)| StreamRecord {
-                properties: &all_properties[range.clone()],
-                body,
-            }));
-            Ok(self
-                .publisher
-                .publish(self.channel, self.client, id, &records)?)
-        })
     }
 }

@@ -1,6 +1,4 @@
 //! Collects the details of nodes, here and from the peers.
-//!
-//! A node of an earlier release cannot decode the query, and gives no answer.
 
 use std::collections::BTreeMap;
 

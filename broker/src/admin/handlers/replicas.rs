@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{check_membership, grows_only_even};
@@ -37,7 +36,7 @@ pub fn sync(node: &Node, request: &Request) -> Result {
         .wait(&[queue.id], timeout)
         .map_err(move_failure)?;
     let (queue, topology) = (queue_of(node, request)?, node.topology());
-    if ClusterFeature::QueueMoves.is_on(&*topology) && topology.lacks_replicas(&queue) {
+    if topology.lacks_replicas(&queue) {
         return Err(refused(format!(
             "{} has fewer replicas than it asks for. Run apply_replica_policies to move it",
             queue.resource()

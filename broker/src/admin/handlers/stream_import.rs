@@ -6,10 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_amqp10_codec::message::Sections;
 use leveret_amqp10_codec::{UNKNOWN_FILTER_VALUE, store_verbatim};
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
-use leveret_node::streams::{StreamError, StreamTracking};
+use leveret_node::streams::StreamTracking;
 use leveret_node::{Node, StreamImport};
 use leveret_queue::NewMessage;
 use leveret_stats::StreamTrackingReport;
@@ -37,9 +36,6 @@ fn reply(value: Value) -> Result {
 /// Returns the offset at which the copy continues. In a dry run, the stream may not exist yet.
 pub fn position(node: &Node, request: &Request) -> Result {
     let (name, _running) = (arg(request, 0)?, RUNNING.lock());
-    if !ClusterFeature::StreamProtocol.is_on(node.base()) {
-        return Err(failed(StreamError::NeedsUpgrade));
-    }
     if node.topology().queue(request.vhost(), name).is_none() {
         return reply(json!({"next": 0}));
     }

@@ -65,7 +65,6 @@ impl Gate {
     ) -> bool {
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let ids = request.prev_log_id.into_iter().chain(entries);
-        // A leader of release 0.1.0 can send entries with a gap, after a purge.
         invariants::consecutive(request.prev_log_id, &request.entries).is_ok()
             && self.follows(&request.vote)
             && self.fork.admits(request.vote, ids)

@@ -100,7 +100,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
 
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R> {
         let (requests, refusal) = self.gate().filter(requests);
-        let replies = self.raft.stream_append(requests.map(without_later_commit));
+        let replies = self.raft.stream_append(requests);
         let replies = replies.map(|reply| Ok(reply?.map_err(Into::into)));
         replies.chain(refusal).boxed()
     }
@@ -118,7 +118,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             .prev_log_id
             .filter(|id| request.leader_commit == Some(*id));
         Box::pin(async move {
-            let reply = raft.append_entries(without_later_commit(request)).await;
+            let reply = raft.append_entries(request).await;
             let reply = reply.map_err(|error| error.into_fatal().unwrap_or(Fatal::Stopped))?;
             if let (Ok(_), Some(last)) = (&reply, committed) {
                 elections.quiet.expect(LeaseOffer { vote, last }, received);
@@ -253,20 +253,4 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         let snapshot = Snapshot { meta, snapshot };
         Box::pin(async move { raft.install_full_snapshot(vote, snapshot).await })
     }
-}
-
-/// Removes a commit index that belongs to a later term than the request.
-///
-/// A leader of Leveret 0.3.0 or earlier that was deposed and elected again can send its new commit
-/// index on a stream of its old term. A follower of that term would commit entries that were
-/// replaced meanwhile. A leader announces only commits of its own term, so the term identifies
-/// every such request.
-fn without_later_commit<R: AsyncRuntime>(
-    mut request: AppendEntriesRequest<Types<R>>,
-) -> AppendEntriesRequest<Types<R>> {
-    let term = request.vote.leader_id.term;
-    request.leader_commit = request
-        .leader_commit
-        .filter(|commit| commit.leader_id.term <= term);
-    request
 }

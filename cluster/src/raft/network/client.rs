@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, unfold};
 use futures_util::{Stream, StreamExt};
-use leveret_bytes::DataFeature;
 
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -38,7 +37,7 @@ use super::{AppendResult, C, GroupNetwork, RpcError, WINDOW_CHUNKS, blocking};
 
 /// How long an append to a disconnected member waits before it fails.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
-/// The chunks in flight that a receiver of any version accepts. Their size is the smallest window.
+/// The smallest window of a snapshot, in chunks.
 const WINDOW_CHUNKS_MIN: usize = 8;
 
 /// The RPC client for one member of one group.
@@ -151,10 +150,6 @@ impl Client {
         let mut window = shared
             .window_budget
             .window(WINDOW_CHUNKS_MIN * CHUNK_BYTES_MAX);
-        let chunks_max = match DataFeature::DistantLinks.is_in(shared.peers.data_version()) {
-            true => WINDOW_CHUNKS,
-            false => WINDOW_CHUNKS_MIN,
-        };
         loop {
             let (rest, chunk) = next_chunk(chunks).await.map_err(read)?;
             chunks = rest;
@@ -162,7 +157,7 @@ impl Client {
                 break;
             };
             self.pace(chunk.len()).await;
-            while owed.len() >= chunks_max || window.is_full() {
+            while owed.len() >= WINDOW_CHUNKS || window.is_full() {
                 self.taken(&mut owed, &mut window).await.map_err(failed)?;
             }
             let sent = window.sent(chunk.len(), Instant::now());

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::DataFeature;
 use openraft_rt_tokio::TokioInstant;
 
 use super::{GroupNetwork, Network};
@@ -59,7 +58,7 @@ impl LeaseOffers {
 }
 
 impl GroupNetwork {
-    /// Lets the group go quiet while it is idle, from data version 6 on. Call this on every member.
+    /// Lets the group go quiet while it is idle. Call this on every member.
     pub fn share_leases<M: Machine>(&self, group: &Arc<RaftGroup<NodeRuntime, M>>) {
         let mut groups = self.shared.leased.lock();
         groups.insert(self.group, Arc::<RaftGroup<_, M>>::downgrade(group));
@@ -71,11 +70,10 @@ impl Network {
     /// beat, also on a node that leads nothing.
     pub fn beat(&self) -> BTreeMap<u64, LeaseOffers> {
         let made = <TokioInstant as openraft::Instant>::now();
-        let may_offer = DataFeature::Beats.is_in(self.0.peers.data_version());
         let mut requests = BTreeMap::new();
         for (number, group) in self.0.leased.lock().iter() {
             let offer = group.upgrade().and_then(|group| group.beat());
-            let Some((offer, members)) = offer.filter(|_| may_offer) else {
+            let Some((offer, members)) = offer else {
                 continue;
             };
             for member in members {

@@ -5,7 +5,7 @@ use crate::repair::AppliedMembers;
 use crate::wire::hello::NodeId;
 
 impl State {
-    /// Whether the cluster is known to be at data version 6.
+    /// Whether this node or a peer is known to have applied a membership.
     pub(super) fn exchanges_positions(&self) -> bool {
         self.lineage.required() > 0
             || !self.lineage.peers.is_empty()
@@ -30,7 +30,7 @@ impl Standing {
         self.state.read().progress.applied.clone()
     }
 
-    /// Records the members that this node has applied. Call only from data version 6.
+    /// Records the members that this node has applied.
     pub fn advance_applied(&self, applied: AppliedMembers) {
         self.state.write().progress.applied.advance(applied);
     }

@@ -18,7 +18,7 @@ mod members;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, Location};
@@ -71,8 +71,6 @@ struct State {
     saved_finished: u64,
     /// The peers that have said what they remember of this node.
     status_received: BTreeSet<NodeId>,
-    /// Without `awaits_peers`: whether each peer kept marks when it sent its first request.
-    kept_marks: LiteMap<NodeId, bool>,
     /// The last mark that each peer has received.
     sent_marks: BTreeMap<NodeId, Mark>,
     reports: LiteMap<NodeId, Vec<Report>>,
@@ -115,10 +113,11 @@ impl State {
 pub struct Standing {
     node: NodeId,
     boot: Boot,
-    /// The node has run before, so its peers may remember more than its disk has.
+    /// The node has a record of an earlier boot, so its peers may remember more than its disk has.
     awaits_peers: bool,
-    /// Whether a peer is at a data version that keeps marks. See [`Standing::await_finalized`].
-    keeps_marks: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
+    /// The node has run before, even if it has no record of a boot. Its disk may be a copy from a
+    /// release that kept none. The requests of a peer are then refused until its status arrives.
+    has_run: bool,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     state: RwLock<State>,
@@ -236,12 +235,14 @@ fn floor_of(node: NodeId, latest: &Report, logs: &[(NodeId, &Report)]) -> Option
 
 impl Standing {
     /// Reads the file `progress` in the cluster folder `dir`. `journal_end` is where this start
-    /// found the journal to end, and `has_all_groups` says that it found every group.
+    /// found the journal to end. `has_run` says that it found the metadata group, and
+    /// `has_all_groups` that it found every group.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         (node, disk_id, boot): (NodeId, u64, u64),
         journal_end: Location,
+        has_run: bool,
         has_all_groups: bool,
     ) -> Arc<Standing> {
         let (disk_id, boot) = (DiskId(disk_id), Boot(boot));
@@ -255,32 +256,13 @@ impl Standing {
             node,
             boot,
             awaits_peers,
-            keeps_marks: OnceLock::new(),
+            has_run: has_run || awaits_peers,
             disk,
             dir: dir.to_path_buf(),
             state: RwLock::new(State {
                 progress,
                 ..State::default()
             }),
-        })
-    }
-
-    /// For a node that has run before: awaits the peers that keep marks, even if this node has no
-    /// record of a boot. Its disk may be a copy from before the upgrade was finalized.
-    pub fn await_finalized(&self, keeps_marks: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
-        let _ = self.keeps_marks.set(Box::new(keeps_marks));
-    }
-
-    /// Whether the requests of `peer` are refused until its status arrives. A peer that is
-    /// finalized after its first request is not awaited, because that would interrupt its groups.
-    fn awaits(&self, peer: NodeId) -> bool {
-        let Some(keeps_marks) = self.keeps_marks.get().filter(|_| !self.awaits_peers) else {
-            return self.awaits_peers;
-        };
-        let known = self.state.read().kept_marks.get(&peer).copied();
-        known.unwrap_or_else(|| {
-            let keeps = keeps_marks(peer);
-            *self.state.write().kept_marks.entry(peer).or_insert(keeps)
         })
     }
 
@@ -567,7 +549,7 @@ impl Standing {
         let mut is_unheard = !state.status_received.contains(&sender);
         if is_unheard {
             drop(state);
-            is_unheard = self.awaits(sender);
+            is_unheard = self.has_run;
             state = self.state.read();
         }
         let peer = if is_unheard {

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::QueueId;
 use leveret_queue::account::{Account, Reason, Tally};
@@ -85,33 +84,25 @@ impl Accounts {
         found
     }
 
-    /// The total of the nodes that answer. `None` until a cluster's upgrade is finalized.
-    pub fn cluster_total(&self) -> Option<AccountReport> {
+    /// The total of the nodes that answer.
+    pub fn cluster_total(&self) -> AccountReport {
         self.gather(&NodeQuery::TotalAccount, || self.node_total())
     }
 
-    /// A queue's account on the nodes that answer. `None` until a cluster's upgrade is finalized.
-    pub fn cluster_queue(&self, queue: &QueueInfo) -> Option<AccountReport> {
+    /// A queue's account on the nodes that answer.
+    pub fn cluster_queue(&self, queue: &QueueInfo) -> AccountReport {
         let (group, id) = (queue.group, queue.id.0);
         self.gather(&NodeQuery::QueueAccount(group, id), || {
             self.node_queue(group, id)
         })
     }
 
-    fn gather(
-        &self,
-        query: &NodeQuery,
-        own: impl FnOnce() -> AccountReport,
-    ) -> Option<AccountReport> {
-        // Older builds count nothing, and do not know the request.
-        if self.peers.own_id().is_some() && !ClusterFeature::MessageAccounts.is_on(&self.base) {
-            return None;
-        }
+    fn gather(&self, query: &NodeQuery, own: impl FnOnce() -> AccountReport) -> AccountReport {
         let mut sum = own();
         for account in self.peers.query_all(query).values() {
             sum.add(account);
         }
-        Some(sum)
+        sum
     }
 
     /// This node's account of one queue.

@@ -2,15 +2,12 @@
 //!
 //! The trail is not in the metadata, because it must also record the requests of a node that has no
 //! majority. A node sends its new entries once to each reachable peer, and a listing merges the
-//! trails of all reachable nodes. Both need version 6.
+//! trails of all reachable nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_audit::{Entry, Query, Trail};
-use leveret_bytes::{ClusterFeature, DataFeature};
-use leveret_cluster::LogStore;
-use leveret_config::Config;
+use leveret_audit::{Entry, Query};
 
 use super::Peers;
 use crate::Base;
@@ -18,16 +15,6 @@ use crate::replicas::rpc::NodeQuery;
 
 /// The pause between two rounds of copies, during which entries collect.
 const COPY_INTERVAL: Duration = Duration::from_millis(20);
-
-pub(crate) fn open(name: &str, config: &Config, store: &Arc<LogStore>) -> Trail {
-    let store = Arc::downgrade(store);
-    let may_write = move || {
-        store
-            .upgrade()
-            .is_some_and(|store| DataFeature::AuditFile.is_on(&store))
-    };
-    Trail::open(name, &config.node.data_dir, may_write)
-}
 
 /// Lists and copies the audit trails of all nodes.
 pub struct ClusterAudit {
@@ -41,9 +28,6 @@ impl ClusterAudit {
     }
 
     fn ask_peers(&self, request: &NodeQuery) -> Vec<Entry> {
-        if !ClusterFeature::AuditTrail.is_on(&self.base) {
-            return Vec::new();
-        }
         let lists = self.peers.ask_all::<Vec<Entry>>(request);
         lists.into_values().flatten().collect()
     }

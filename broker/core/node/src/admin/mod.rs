@@ -8,7 +8,7 @@
 //! This folder may use `membership` and the later rows of the table in `lib.rs`.
 
 mod accounts;
-pub(crate) mod audit;
+mod audit;
 pub(crate) mod dry_run;
 mod error;
 mod groups;

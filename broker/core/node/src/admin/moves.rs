@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_host::Age;
 use leveret_queue::QueueView;
@@ -57,16 +56,9 @@ pub struct QueueMoves<'a>(pub &'a Admin);
 
 impl QueueMoves<'_> {
     fn submit(&self, change: MoveChange) -> Result<(), ReplicaError> {
-        let admin = self.0;
-        let allowed = admin
-            .base
-            .require_version(ClusterFeature::QueueMoves.since(), "moving queues");
-        let result = allowed.and_then(|()| {
-            admin
-                .metadata
-                .submit_and_wait(&Command::ChangeMoves(change))
-        });
-        result
+        self.0
+            .metadata
+            .submit_and_wait(&Command::ChangeMoves(change))
             .map(drop)
             .map_err(|refusal| ReplicaError::Refused(refusal.text))
     }
@@ -74,7 +66,7 @@ impl QueueMoves<'_> {
     /// Records the replicas that these queues are to have.
     ///
     /// # Errors
-    /// The node is standalone, the upgrade is not finalized, or the cluster has no majority.
+    /// The node is standalone, or the cluster has no majority.
     pub fn choose(&self, queues: &[QueueId], choice: ReplicaChoice) -> Result<(), ReplicaError> {
         if self.0.mode.member().is_none() {
             return Err(ReplicaError::Refused(
@@ -250,7 +242,7 @@ impl QueueMoves<'_> {
     /// Creates the groups that a plan needs, and requests its moves.
     ///
     /// # Errors
-    /// The upgrade is not finalized, or the cluster has no majority.
+    /// The cluster has no majority.
     pub fn begin(&self, plan: &mut [PlannedMove]) -> Result<(), ReplicaError> {
         // The plan uses the new groups of a class in ascending order.
         for planned in plan.iter_mut().filter(|planned| planned.target.is_none()) {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_topology::{Moves, QueueId};
@@ -68,11 +67,7 @@ impl Admin {
     }
 
     /// Returns the queues that lack replicas, after waiting up to `timeout` for those that move.
-    /// Before the cluster can move queues, each has what its release has given it.
     fn await_requested_replicas(&self, timeout: Duration) -> BTreeSet<QueueId> {
-        if !ClusterFeature::QueueMoves.is_on(&self.base) {
-            return BTreeSet::new();
-        }
         let begun = leveret_host::now();
         let mut lacking = Vec::from_iter(self.base.topology().queues().map(|queue| queue.id));
         loop {

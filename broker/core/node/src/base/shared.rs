@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use leveret_bytes::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
+use leveret_bytes::{HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
 use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
@@ -100,28 +100,16 @@ impl Base {
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
         self.config.compatibility().quorum_rules != QuorumRules::RabbitMq3
-            && ClusterFeature::RabbitMq4Queues.is_on(self)
     }
 
-    /// The RabbitMQ version that clients and tools see. It does not lock the topology.
+    /// The RabbitMQ version that clients and tools see.
     pub fn rabbitmq_version(&self) -> &'static str {
-        match DataFeature::RabbitMq4Version.is_on(self) {
-            true => self.compatibility().version,
-            false => Compatibility::RABBITMQ_3.version,
-        }
+        self.compatibility().version
     }
 
-    /// The mode that this node follows. `rabbitmq-4.3` means `rabbitmq-4` until the upgrade is
-    /// finalized. It does not lock the topology.
+    /// The mode that this node follows.
     pub(crate) fn compatibility(&self) -> &'static Compatibility {
-        let configured = self.config.compatibility();
-        let waits = configured.quorum_rules == QuorumRules::RabbitMq43
-            && !ClusterFeature::RabbitMq43Queues.is_in(self.store.data_version());
-        if waits {
-            Compatibility::RABBITMQ_42
-        } else {
-            configured
-        }
+        self.config.compatibility()
     }
 
     /// The node's name, `name@host`.

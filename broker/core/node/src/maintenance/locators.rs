@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::DataFeature;
 use leveret_host::Age;
 use leveret_replication::LocatorBuilder;
 
@@ -58,10 +57,7 @@ impl LocatorWriter {
             self.journal.remove_orphans();
             self.pager.remove_orphans();
         }
-        if DataFeature::LocatorFiles.is_on(store)
-            && !base.alarms().disk()
-            && base.readiness.not_ready_reason().is_none()
-        {
+        if !base.alarms().disk() && base.readiness.not_ready_reason().is_none() {
             self.build(is_stopped);
         }
         let is_waiting = base.readiness.not_ready_reason().is_some();

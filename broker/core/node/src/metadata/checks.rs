@@ -18,19 +18,7 @@ impl MetadataLog {
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_not_reserved()?;
-        self.check_features(command)?;
-        if !ClusterFeature::PcrePatterns.is_on(&self.base)
-            && let Some(pattern) = command.pcre_pattern()
-        {
-            self.base.require_version(
-                ClusterFeature::PcrePatterns.since(),
-                &format!("the pattern '{pattern}'"),
-            )?;
-        }
-        if matches!(command, Command::SetCallView { .. }) {
-            self.base
-                .require_version(ClusterFeature::CallView.since(), "the view of calls")?;
-        }
+        command.check_dispatch(&self.base.topology())?;
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             self.base
@@ -39,30 +27,6 @@ impl MetadataLog {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
         self.rules.check_count_limits(&self.base, command, pending)
-    }
-
-    /// Checks the exchange types, selectors, policy keys and queue arguments that earlier releases
-    /// lack.
-    pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
-        let version = self.base.cluster_version();
-        if matches!(command, Command::DeclareQueue(declare) if declare.restores_rabbitmq_43()) {
-            let since = ClusterFeature::RabbitMq43Queues.since();
-            self.base
-                .require_version(since, "a queue that behaves as in RabbitMQ 4.3")?;
-        }
-        if matches!(command, Command::DeclareSuperStream(_)) {
-            self.base
-                .require_version(ClusterFeature::StreamProtocol.since(), "a super stream")?;
-        }
-        if let Command::Bind(bind) = command
-            && !ClusterFeature::LongSelectors.is_on(&self.base)
-            && self.base.topology().has_long_selector(bind)
-        {
-            let version = ClusterFeature::LongSelectors.since();
-            self.base.require_version(version, "so long a selector")?;
-        }
-        command.check_plugin_version(version)?;
-        command.check_dispatch(&self.base.topology(), version)
     }
 
     /// The virtual host that a command would create.
@@ -100,7 +64,7 @@ impl MetadataLog {
         }
         if let Command::DeclareQueue(declare) = command
             && let Some(count) = declare.initial_replicas(self.base.config.quorum_replicas)
-            && ClusterFeature::InitialClusterSize.is_on(&*self.base.topology())
+            && self.queues.is_replicated()
         {
             let mut declare = self.with_defaults(declare.clone());
             declare.choices.initial_replicas = Some(count);
@@ -123,7 +87,7 @@ impl MetadataLog {
         };
         match declare.with_delay_group(group) {
             Some(mut declare) => {
-                if declare.auto_delete && ClusterFeature::EndingQueues.is_on(&self.base) {
+                if declare.auto_delete {
                     declare.choices.outlives_bindings = true;
                 }
                 Cow::Owned(Command::DeclareExchange(declare))
@@ -152,13 +116,9 @@ impl MetadataLog {
         }
         if self.base.declares_rabbitmq_4() {
             declare.choices.rabbitmq_4.get_or_insert(true);
-            if ClusterFeature::StrictPolicies.is_on(&self.base) {
-                declare.choose_strict_policies();
-            }
+            declare.choose_strict_policies();
         }
-        if ClusterFeature::RabbitMq43Queues.is_on(&self.base) {
-            declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
-        }
+        declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
         declare
     }
 

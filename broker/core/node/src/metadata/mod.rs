@@ -89,7 +89,7 @@ impl MetadataLog {
         command: &Command,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let allowed = self.check_features(command);
+        let allowed = command.check_dispatch(&self.base.topology());
         if let Err(refusal) =
             allowed.and_then(|()| self.rules.check_count_limits(&self.base, command, 0))
         {
@@ -112,7 +112,7 @@ impl MetadataLog {
     ) -> (usize, Option<Answer>) {
         let mut queues = 0;
         for command in commands {
-            let allowed = self.check_features(command);
+            let allowed = command.check_dispatch(&self.base.topology());
             let counted = || self.rules.check_count_limits(&self.base, command, queues);
             if let Err(refusal) = allowed.and_then(|()| counted()) {
                 return (0, Some(Answer::Proposed(Err(refusal))));
@@ -178,8 +178,7 @@ impl MetadataLog {
             .iter()
             .filter(|command| command.is_session_change())
             .collect();
-        while let Some(first) = pending.first() {
-            first.check_plugin_version(self.base.cluster_version())?;
+        while !pending.is_empty() {
             let results: Result<Vec<_>, _> = self.submit_chain(&pending).into_iter().collect();
             pending.drain(..results?.len());
         }
@@ -271,8 +270,8 @@ impl MetadataLog {
         self.submit_for(&command, reply)
     }
 
-    /// Stores the cluster's name if it is the default, so that it outlasts the first node. Needs
-    /// cluster version 5, and does not wait for the outcome.
+    /// Stores the cluster's name if it is the default, so that it outlasts the first node. It does not
+    /// wait for the outcome.
     pub fn keep_cluster_name(&self) {
         let is_named = {
             let topology = self.base.topology();

@@ -1,6 +1,5 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
-use leveret_bytes::ClusterFeature;
 use leveret_queue::SessionId;
 use leveret_replication::Tenants;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
@@ -52,7 +51,6 @@ impl MetadataHost for MetadataLog {
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
-        self.allow_batches_if_finalized();
         if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
@@ -146,9 +144,6 @@ impl MetadataLog {
         if let Ok(outcome) = &result {
             self.close_affected_connections(&numbered.command, outcome);
         }
-        if numbered.command.cluster_version().is_some() {
-            self.allow_batches_if_finalized();
-        }
         let is_accepted = result.is_ok();
         if let Some(cluster) = self.cluster() {
             cluster
@@ -157,17 +152,6 @@ impl MetadataLog {
                 .applied(index, numbered.session, numbered.number, result);
         }
         is_accepted
-    }
-
-    /// Lets this node's commands share entries if every member can read such entries.
-    fn allow_batches_if_finalized(&self) {
-        let version = self.base.topology().cluster_version();
-        if let Some(cluster) = self
-            .cluster()
-            .filter(|_| ClusterFeature::MetadataBatches.is_in(version))
-        {
-            cluster.groups.proposals().allow_batches();
-        }
     }
 
     /// Replaces the topology with that of a checkpoint or a peer's snapshot. `index` is the last

@@ -15,10 +15,9 @@ use std::time::Duration;
 
 use leveret_amqp10_codec::message::added::note_death;
 use leveret_amqp10_codec::without_hidden_keys;
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
+use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -198,7 +197,7 @@ impl DeadLetters {
             match group.map(|group| group.submit(Some(entry), &[], false, now_ms)) {
                 Some(Ok((submitted, more))) => {
                     follow_up.merge(more);
-                    attempt.answered(groups, &target, &submitted.refused);
+                    attempt.answered(&target, &submitted.refused);
                 }
                 // The disk is full, or the journal has failed and stops the node.
                 None | Some(Err(_)) => attempt.failed(&target),
@@ -278,9 +277,7 @@ impl DeadLetters {
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
         // `visible_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
-            && (!mode.keeps_cc_of_dead_letters
-                || key.as_bytes() == routing_key
-                || !ClusterFeature::DeadLetterCcHeader.is_on(&self.base))
+            && (!mode.keeps_cc_of_dead_letters || key.as_bytes() == routing_key)
         {
             headers.remove("CC");
         }
@@ -288,9 +285,7 @@ impl DeadLetters {
         // Otherwise the message could expire again at once in the target queue.
         edit = edit.remove(Property::Expiration);
         let properties = edit.to_bytes();
-        let properties = note_death(&properties, wall_ms)
-            .filter(|_| self.base.bodies().keeps_amendments())
-            .unwrap_or(properties);
+        let properties = note_death(&properties, wall_ms).unwrap_or(properties);
         let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);
@@ -336,7 +331,7 @@ impl DeadLetters {
         }
         let checks = checks.as_deref();
         let is_kept = attempt.hand_on == HandOn::AtLeastOnce;
-        let Some(delayed) = Delayed::split(&self.base, &queues, &properties, &[], is_kept) else {
+        let Some(delayed) = Delayed::split(&self.base, &queues, &properties, is_kept) else {
             return attempt.add(groups, queues, checks, &message, deaths);
         };
         let waiting = delayed.message(&message, self.base.now_ms());

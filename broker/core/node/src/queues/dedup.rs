@@ -3,15 +3,12 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Receipt};
 use leveret_topology::{DedupBy, DedupRule, QueueInfo};
 use sha2::{Digest, Sha256};
-
-use crate::Base;
 
 const KEY_HEADER: &[u8] = b"x-deduplication-header";
 const TTL_HEADER: &[u8] = b"x-cache-ttl";
@@ -63,18 +60,13 @@ pub struct DuplicateChecks {
 }
 
 impl DuplicateChecks {
-    /// The checks for a route's rules. Returns `None` without rules, and below cluster version 5.
-    /// The caller must not hold the topology lock.
+    /// The checks for a route's rules. Returns `None` without rules.
     #[inline]
-    pub(crate) fn of(base: &Base, rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
-        let checks = DuplicateChecks::new(rules);
-        checks
-            .filter(|_| ClusterFeature::Deduplication.is_on(base))
-            .map(Arc::new)
+    pub(crate) fn of(rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
+        DuplicateChecks::new(rules).map(Arc::new)
     }
 
-    /// The checks of a route, and a check of the `message-id` in each queue that has none. The
-    /// caller has verified the cluster version.
+    /// The checks of a route, and a check of the `message-id` in each queue that has none.
     pub(crate) fn with_window(
         checks: Option<&DuplicateChecks>,
         route: &[Arc<QueueInfo>],

@@ -43,14 +43,12 @@ pub struct Delayed<'a> {
 }
 
 impl<'a> Delayed<'a> {
-    /// Splits a route. Returns `None` if it has no delay queue. `extra_keys` are the routing keys
-    /// that `properties` lack: those of BCC, below cluster version 9. A message that `is_mandatory`
+    /// Splits a route. Returns `None` if it has no delay queue. A message that `is_mandatory`
     /// stays in the delay queue if it has no route when it is due.
     pub fn split(
         base: &Base,
         route: &[Arc<QueueInfo>],
         properties: &'a [u8],
-        extra_keys: &[&[u8]],
         is_mandatory: bool,
     ) -> Option<Delayed<'a>> {
         let is_delay_queue = |queue: &Arc<QueueInfo>| queue.delayed_exchange().is_some();
@@ -62,17 +60,9 @@ impl<'a> Delayed<'a> {
         let delay_ms = Attributes::new(&encoded).delay_ms().unwrap_or(0);
         let mut stored = Cow::Borrowed(properties);
         let is_kept = is_mandatory && ClusterFeature::KeptMessages.is_in(base.store.data_version());
-        if is_kept || !extra_keys.is_empty() {
+        if is_kept {
             let mut headers = encoded.decode_headers().unwrap_or_default();
-            if is_kept {
-                headers.insert(MANDATORY_HEADER, FieldValue::Bool(true));
-            }
-            if !extra_keys.is_empty() {
-                let keys = extra_keys
-                    .iter()
-                    .map(|key| FieldValue::LongStr(key.to_vec()));
-                headers.insert("BCC", FieldValue::Array(keys.collect()));
-            }
+            headers.insert(MANDATORY_HEADER, FieldValue::Bool(true));
             stored = PropertiesEdit::new(properties)
                 .headers(&headers)
                 .to_bytes()
@@ -120,7 +110,7 @@ impl DeadLetters {
         }
         let (published_to, routing_key, raw, body) = message.content();
         let keys = all_keys(routing_key, raw, deaths);
-        let hidden = hide_bcc(&self.base, raw);
+        let hidden = hide_bcc(raw);
         let raw = hidden.as_deref().unwrap_or(raw);
         let stored = PropertiesRef::new(raw);
         let mut headers = stored.decode_headers().unwrap_or_default();

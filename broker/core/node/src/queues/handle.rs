@@ -165,7 +165,7 @@ impl GroupHandle<'_> {
         }
     }
 
-    /// Adds annotations to the message of an unacked delivery. Needs cluster version 7.
+    /// Adds annotations to the message of an unacked delivery.
     pub(crate) fn annotate(
         self,
         queue: QueueId,

@@ -41,7 +41,7 @@ impl OwnMessage<'_, '_> {
     pub fn route_within_budget(&self, base: &Base) -> Option<OwnRoute> {
         let mut routing = self.routing();
         base.complete_routing(&mut routing, &mut Budget::default())
-            .then(|| (routing.queues, DuplicateChecks::of(base, routing.rules)))
+            .then(|| (routing.queues, DuplicateChecks::of(routing.rules)))
     }
 
     /// Blocks, off the worker. Returns `None` if the node stops.
@@ -71,7 +71,7 @@ impl OwnMessage<'_, '_> {
             let current = |queue: &Arc<QueueInfo>| topology.queue_by_id(queue.id).cloned();
             let queues = routing.queues.iter().filter_map(current).collect();
             drop(topology);
-            Some((queues, DuplicateChecks::of(base, routing.rules)))
+            Some((queues, DuplicateChecks::of(routing.rules)))
         })
     }
 }
@@ -100,5 +100,5 @@ pub(crate) fn route_own_checked(
              fewer selectors and wildcards behind this exchange"
         );
     }
-    (routing.queues, DuplicateChecks::of(base, routing.rules))
+    (routing.queues, DuplicateChecks::of(routing.rules))
 }

@@ -1,14 +1,11 @@
 //! The routing keys of a stored message. Each path that routes it again uses all of them.
 //!
 //! The keys of `CC` stay in that header. Those of `BCC` are stored as hidden keys, which no delivery
-//! has. Below cluster version 9 only a delay queue keeps them, in the header `BCC`.
+//! has. A delay queue may have messages from before cluster version 9 with the header `BCC`.
 
 use leveret_amqp10_codec::{hidden_keys, with_hidden_keys};
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
-
-use crate::Base;
 
 /// Stands for a message's count of deaths where that is unknown. All of `x-death` then counts.
 pub(crate) const ALL_DEATHS: u8 = u8::MAX;
@@ -66,9 +63,9 @@ pub(crate) fn all_keys(routing_key: &[u8], stored: &[u8], deaths: u8) -> Vec<Vec
     keys
 }
 
-/// Removes the header `BCC`, and stores its keys as hidden keys if the cluster version allows that.
-/// Returns `None` if there is no such header.
-pub(crate) fn hide_bcc(base: &Base, stored: &[u8]) -> Option<Vec<u8>> {
+/// Removes the header `BCC`, and stores its keys as hidden keys. Returns `None` if there is no
+/// such header.
+pub(crate) fn hide_bcc(stored: &[u8]) -> Option<Vec<u8>> {
     let raw = PropertiesRef::new(stored).headers()?;
     raw.get(b"BCC")?;
     let mut headers = raw.decode().unwrap_or_default();
@@ -76,8 +73,5 @@ pub(crate) fn hide_bcc(base: &Base, stored: &[u8]) -> Option<Vec<u8>> {
     // Only the first header of this name has passed the permission check.
     while headers.remove("BCC").is_some() {}
     let edited = PropertiesEdit::new(stored).headers(&headers).to_bytes();
-    if !ClusterFeature::HiddenRoutingKeys.is_on(base) {
-        return Some(edited);
-    }
     Some(with_hidden_keys(&edited, &keys))
 }

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::{ClusterFeature, DataFeature};
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{
     COUNTED_OFFSETS_MAX, ConsumerSpec, MemberLink, REFERENCE_BYTES_MAX, Run, Seq, StreamAnswer,
@@ -188,9 +187,6 @@ pub enum StreamError {
     /// The request has timed out. A change may still take effect.
     #[error("the stream's leader did not answer in time")]
     Unavailable,
-    /// The cluster's version is below 8.
-    #[error("the stream protocol needs cluster version 8; finalize the upgrade first")]
-    NeedsUpgrade,
     /// The reference is too long.
     #[error("a reference may have at most 255 bytes")]
     InvalidReference,
@@ -234,7 +230,7 @@ impl<'a> StreamAdmin<'a> {
         );
         let stats = replies
             .into_iter()
-            .map(|reply| match await_answer(&*reply.ok()?, deadline) {
+            .map(|reply| match await_answer(&reply, deadline) {
                 Ok(StreamAnswer::Stats(stats)) => Some(stats),
                 _ => None,
             });
@@ -243,7 +239,7 @@ impl<'a> StreamAdmin<'a> {
 
     /// The number of messages from each of `offsets` on, in the stream that has these `stats`. A
     /// number is `None` if it depends on the stream's gaps, and the leader has not counted it by
-    /// `deadline` or cannot before the upgrade is finalized.
+    /// `deadline`.
     pub fn messages_from(
         &self,
         stats: &StreamStats,
@@ -251,17 +247,12 @@ impl<'a> StreamAdmin<'a> {
         deadline: std::time::Instant,
     ) -> Vec<Option<u64>> {
         let mut counts = Vec::from_iter(offsets.iter().map(|offset| stats.messages_from(*offset)));
-        if !DataFeature::StreamCounts.is_on(&self.queues.base) {
-            return counts;
-        }
         let unknown = counts.iter_mut().zip(offsets);
         let mut unknown = Vec::from_iter(unknown.filter(|(count, _)| count.is_none()));
         // One query at a time leaves the group's lock to its clients in between.
         for part in unknown.chunks_mut(COUNTED_OFFSETS_MAX) {
             let query = StreamQuery::CountFrom(part.iter().map(|(_, offset)| **offset).collect());
-            let answer = self
-                .send(&query)
-                .and_then(|reply| await_answer(&reply, deadline));
+            let answer = await_answer(&self.send(&query), deadline);
             let Ok(StreamAnswer::Counts(counted)) = answer else {
                 break;
             };
@@ -324,17 +315,14 @@ impl<'a> StreamAdmin<'a> {
         }
     }
 
-    fn send(&self, request: &StreamQuery) -> Result<Arc<PendingReply>, StreamError> {
-        if !ClusterFeature::StreamProtocol.is_on(&self.queues.base) {
-            return Err(StreamError::NeedsUpgrade);
-        }
+    fn send(&self, request: &StreamQuery) -> Arc<PendingReply> {
         let reply = PendingReply::new(Question::Counts, Arc::default());
         query(self.queues, self.stream, request, &reply);
-        Ok(reply)
+        reply
     }
 
     fn ask(&self, request: &StreamQuery) -> Result<StreamAnswer, StreamError> {
-        await_answer(&*self.send(request)?, leveret_host::now() + REQUEST_TIMEOUT)
+        await_answer(&self.send(request), leveret_host::now() + REQUEST_TIMEOUT)
     }
 }
 

@@ -86,8 +86,7 @@ pub(crate) fn set_limiter(queues: &Queues, consumer: &Subscription, limiter: &Ar
     }
 }
 
-/// Asks how many messages the consumer could get. Any answer but `Counts` means none. A cluster needs
-/// version 6.
+/// Asks how many messages the consumer could get. Any answer but `Counts` means none.
 pub(crate) fn backlog(queues: &Queues, consumer: &Subscription, reply: &Arc<PendingReply>) {
     match queues.group_handle(consumer.queue.group) {
         Some(group) => group.backlog(consumer.queue.id.0, consumer.slot, reply),

@@ -7,14 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::session::Refused;
 use leveret_storage::AppendError;
-use leveret_topology::{Overflow, QueueInfo, Topology};
+use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
 use crate::clients::pending_reply::{Answer, PendingReply};
@@ -35,8 +34,6 @@ pub struct Transaction {
     parts: BTreeMap<GroupId, Part>,
     /// The group of each queue at its first publish. Its messages stay in one entry even if it moves.
     groups: rustc_hash::FxHashMap<QueueId, GroupId>,
-    /// A queue may refuse one of the messages as a duplicate.
-    may_have_duplicates: bool,
 }
 
 impl EntrySink for Transaction {
@@ -63,8 +60,6 @@ impl Transaction {
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
     ) -> bool {
-        self.may_have_duplicates |=
-            checks.is_some_and(|checks| queues.iter().any(|queue| checks.may_refuse(queue.id.0)));
         let mut queues = std::borrow::Cow::Borrowed(queues);
         for at in 0..queues.len() {
             let group = *self
@@ -107,21 +102,12 @@ impl Transaction {
         }
     }
 
-    /// Whether a queue may refuse one of the messages.
-    fn may_be_refused(&self, topology: &Topology) -> bool {
-        let entries = self.parts.values().filter_map(|part| part.entry.as_ref());
-        let ids = entries.flat_map(EntryBuilder::queues);
-        let mut queues = ids.filter_map(|id| topology.queue_by_id(leveret_topology::QueueId(id)));
-        self.may_have_duplicates
-            || queues.any(|queue| queue.settings.overflow != Overflow::DropHead)
-    }
-
-    /// Removes and returns the settlements if the transaction publishes, and spans several groups
-    /// or `must_wait`. They are submitted after all publishes are accepted and committed, so a crash
-    /// in between causes a duplicate and never a loss.
-    fn take_settles(&mut self, must_wait: bool) -> Vec<(GroupId, Vec<SettleRange>)> {
+    /// Removes and returns the settlements if the transaction publishes, and spans several groups.
+    /// They are submitted after all publishes are accepted and committed, so a crash in between
+    /// causes a duplicate and never a loss.
+    fn take_settles(&mut self) -> Vec<(GroupId, Vec<SettleRange>)> {
         let publishes = self.parts.values().any(|part| part.entry.is_some());
-        if self.parts.len() < 2 && !must_wait || !publishes {
+        if self.parts.len() < 2 || !publishes {
             return Vec::new();
         }
         let parts = self.parts.iter_mut();
@@ -259,14 +245,11 @@ impl Queues {
         reply: &Arc<PendingReply>,
     ) {
         transaction.regroup_settles(self);
-        // A leader of release 0.3.0 applies a batch's settlements even if it refuses a publish.
-        let must_wait = !ClusterFeature::AtomicRefusals.is_on(&self.base)
-            && transaction.may_be_refused(&self.base.topology());
         let pending = Arc::new_cyclic(|pending| PendingCommit {
             queues: Arc::downgrade(self),
             reply: Arc::clone(reply),
             this: pending.clone(),
-            settles: Mutex::new(transaction.take_settles(must_wait)),
+            settles: Mutex::new(transaction.take_settles()),
             parts: Mutex::new(None),
         });
         let mut parts = Vec::with_capacity(transaction.parts.len());
@@ -339,7 +322,7 @@ mod tests {
     use super::*;
 
     /// The groups whose settlements are deferred until the publishes have committed.
-    fn deferred(publishes: &[GroupId], settles: &[GroupId], must_wait: bool) -> Vec<GroupId> {
+    fn deferred(publishes: &[GroupId], settles: &[GroupId]) -> Vec<GroupId> {
         let mut transaction = Transaction::default();
         for group in publishes {
             let part = transaction.parts.entry(*group).or_default();
@@ -353,23 +336,17 @@ mod tests {
             };
             transaction.settle(*group, 5, Settle::Ack, range);
         }
-        let taken = transaction.take_settles(must_wait).into_iter();
+        let taken = transaction.take_settles().into_iter();
         taken.map(|(group, _)| group).collect()
     }
 
     /// Otherwise a node crash could acknowledge a message and lose what was published for it.
     #[test]
     fn settlements_wait_for_publishes_in_other_groups() {
-        assert_eq!(deferred(&[512], &[256], false), [256]);
-        assert_eq!(deferred(&[256, 512], &[256], false), [256]);
+        assert_eq!(deferred(&[512], &[256]), [256]);
+        assert_eq!(deferred(&[256, 512], &[256]), [256]);
         // A single group commits both atomically.
-        assert!(deferred(&[256], &[256], false).is_empty());
-        assert!(deferred(&[], &[256, 512], false).is_empty());
-    }
-
-    #[test]
-    fn settlements_can_wait_for_publishes_in_their_own_group() {
-        assert_eq!(deferred(&[256], &[256], true), [256]);
-        assert!(deferred(&[], &[256], true).is_empty());
+        assert!(deferred(&[256], &[256]).is_empty());
+        assert!(deferred(&[], &[256, 512]).is_empty());
     }
 }

@@ -4,7 +4,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, raft_term};
@@ -109,7 +108,6 @@ impl ClusterTransport {
             has_replica: true,
         };
         if reply.is_worth_packing(packing)
-            && DataFeature::PackedDeliveries.is_on(&ends.base)
             && self.1.send(
                 &ends.rpc,
                 (to.node, group, sequence),
@@ -133,18 +131,8 @@ fn has_other_voters(raft: &NodeGroup) -> bool {
 impl GroupTransport for ClusterTransport {}
 
 impl Transport for ClusterTransport {
-    fn has_credit_pools(&self) -> bool {
-        // Unlike the cluster's version, the data version needs no lock.
-        self.ends()
-            .is_some_and(|ends| DataFeature::CreditPools.is_on(&ends.base))
-    }
-
     fn forwarding(&self) -> Arc<Forwarding> {
         Arc::clone(&self.2)
-    }
-
-    fn takes_early_acks(&self) -> bool {
-        self.has_credit_pools()
     }
 
     fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
@@ -272,7 +260,7 @@ impl GroupHost for ClusterTransport {
             if let Some(session) = ends.groups.session(group) {
                 session.pause_publishers(queue, pause_ms);
             }
-        } else if DataFeature::RemoteThrottling.is_on(&ends.base) {
+        } else {
             let body = [&queue.to_le_bytes()[..], &[pause_ms]].concat();
             ends.rpc.push(node, kind::THROTTLE, group, body, None);
         }

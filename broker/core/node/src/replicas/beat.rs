@@ -1,4 +1,4 @@
-//! The beat: the one periodic request of a node to each peer, from data version 6 on.
+//! The beat: the one periodic request of a node to each peer.
 //!
 //! It is the lease poll, with the clock poll and the lease offers of idle groups added. While a peer
 //! answers it, that peer gets no separate heartbeats and routine pulses.
@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::network::LeaseOffers;
 use leveret_host::Age;
 use parking_lot::Mutex;
@@ -56,10 +55,6 @@ impl Beats {
 
     /// Sends a beat to `node`. `on_lease` gets the response to the lease poll.
     pub(crate) fn send(self: &Arc<Self>, node: u64, on_lease: OnResponse) {
-        if !DataFeature::Beats.is_on(&self.base) {
-            self.clocks.request_clock(node);
-            return self.rpc.send(node, &PeerRequest::LeasePoll, on_lease);
-        }
         let offers = self.offers.lock().remove(&node);
         let offered = offers.as_ref().map_or(&[][..], LeaseOffers::body).to_vec();
         let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());

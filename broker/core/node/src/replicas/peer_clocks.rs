@@ -39,8 +39,7 @@ const SKEW_WARNING_MS: u64 = 2_000;
 /// Minimum interval between two warnings about the same peer.
 const WARNING_INTERVAL_MS: u64 = 600_000;
 
-/// The response to a clock request: these fields as `u64`, little-endian. Releases up to 0.2.0 send
-/// and read only the first two.
+/// The response to a clock request: these fields as `u64`, little-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Response {
     steady_ms: u64,
@@ -66,17 +65,16 @@ impl Response {
 
     fn decode(bytes: &[u8]) -> Option<Response> {
         let word = |at: usize| bytes.as_chunks().0.get(at).copied().map(u64::from_le_bytes);
-        let steady_ms = word(0)?;
         Some(Response {
-            steady_ms,
+            steady_ms: word(0)?,
             boot: Boot(word(1)?),
-            wall_ms: word(2).unwrap_or(steady_ms),
-            queue_ms: word(3).unwrap_or(steady_ms),
-            doubt_ms: word(4).unwrap_or(0),
-            basis: match word(5) {
-                Some(1) => Basis::Estimated,
-                Some(2) => Basis::Measured,
-                Some(3) => Basis::Agreed,
+            wall_ms: word(2)?,
+            queue_ms: word(3)?,
+            doubt_ms: word(4)?,
+            basis: match word(5)? {
+                1 => Basis::Estimated,
+                2 => Basis::Measured,
+                3 => Basis::Agreed,
                 _ => Basis::HostClock,
             },
         })
@@ -261,7 +259,7 @@ mod tests {
         }
     }
 
-    /// Records a response of release 0.2.0.
+    /// Records the response of a peer whose three clocks agree.
     fn record(
         clocks: &Clocks,
         boot: u64,
@@ -269,7 +267,8 @@ mod tests {
         asked_ms: u64,
         now_ms: u64,
     ) -> Option<i64> {
-        let response = Response::decode(&[clock_ms, boot].map(u64::to_le_bytes).concat()).unwrap();
+        let words = [clock_ms, boot, clock_ms, clock_ms, 0, 0];
+        let response = Response::decode(&words.map(u64::to_le_bytes).concat()).unwrap();
         assert_eq!(Response::decode(&response.encode()), Some(response));
         clocks.record(2, response, (asked_ms, now_ms), now_ms)
     }

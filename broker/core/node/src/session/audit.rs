@@ -1,7 +1,6 @@
 //! Records the methods that discard a queue's messages in the audit trail.
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use super::{ClientSession, Fault};
@@ -45,8 +44,6 @@ fn begin(client: &ClientSession, method: Discard, queue: &str) -> Option<Box<Pen
         Discard::Delete => "queue.delete",
     };
     let via = match info.protocol().family() {
-        // Earlier releases cannot read the other names, from a peer or from the file.
-        _ if !ClusterFeature::StreamProtocol.is_on(&client.base) => Via::Amqp,
         "stomp" => Via::Stomp,
         "stream" => Via::Stream,
         _ => Via::Amqp,

@@ -3,25 +3,12 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
 
 use super::{ClientSession, Fault};
 use crate::QueueReports;
 
 impl ClientSession {
-    /// Checks that the cluster has version 6, which `feature` needs.
-    pub fn require_v6(&self, feature: &str) -> Result<(), Fault> {
-        Ok(self
-            .base
-            .require_version(ClusterFeature::Originals.since(), feature)?)
-    }
-
-    /// Whether quorum queues count failed deliveries and keep annotations, which needs version 7.
-    pub fn keeps_amendments(&self) -> bool {
-        leveret_queue::Store::keeps_amendments(&**self.base.bodies())
-    }
-
     /// Whether the client is a shovel or a federation link of this process. Its messages keep their
     /// originals in both directions.
     #[inline]

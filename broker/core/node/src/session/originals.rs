@@ -3,27 +3,18 @@
 use std::cmp::Reverse;
 
 use leveret_amqp10_codec::{converted_headers, mark_converted};
-use leveret_bytes::ClusterFeature;
 use leveret_config::Service;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_queue::Message;
 
 use super::{ClientSession, amended_properties};
-use crate::Base;
 use crate::clients::connections::service_of;
 
 /// The header that counts the headers which a delivery lacks.
 const OMITTED: &str = "x-leveret-omitted-headers";
 /// Half of the smallest frame. The other half is for the headers that the broker adds.
 pub(super) const UNMARKED_BYTES_MAX: usize = 2048;
-
-impl Base {
-    /// Whether every node can store each kind of original that another broker may send.
-    pub fn stores_all_originals(&self) -> bool {
-        ClusterFeature::ForeignOriginals.is_on(self)
-    }
-}
 
 impl ClientSession {
     /// Makes the deliveries of a session keep their originals.
@@ -36,7 +27,7 @@ impl ClientSession {
 #[cold]
 pub(super) fn marked(client: &ClientSession, properties: &[u8]) -> Option<Vec<u8>> {
     let is_amqp = service_of(client.info.as_ref()?.protocol()).carried() == Service::Amqp;
-    (!is_amqp && client.base.stores_all_originals()).then(|| {
+    (!is_amqp).then(|| {
         let mut stored = properties.to_vec();
         mark_converted(&mut stored);
         stored

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::pace::Timings;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
@@ -70,9 +69,7 @@ impl Peers {
 
     /// Asks the other nodes to answer if they have quiet clients.
     pub(super) fn ask_for_quiet_clients(&self) {
-        if let Some(cluster) = self.mode.member()
-            && DataFeature::QuietClients.is_on(&self.base)
-        {
+        if let Some(cluster) = self.mode.member() {
             for node in cluster.rpc.others() {
                 cluster.rpc.send_quiet_clients(node, QuietClients::Poll);
             }

@@ -92,9 +92,6 @@ pub(crate) fn route(
     });
     checked?;
     finished.ok_or_else(|| Budget::refusal(vhost, &exchange))?;
-    let has_rules = !routing.rules.is_empty();
-    let checks = DuplicateChecks::of(base, routing.rules);
-    // Rules without checks wait for the upgrade to be finalized, which empties no route cache.
-    let stable = routing.is_stable && has_rules == checks.is_some();
-    Ok((routing.queues.into(), checks, stable))
+    let checks = DuplicateChecks::of(routing.rules);
+    Ok((routing.queues.into(), checks, routing.is_stable))
 }

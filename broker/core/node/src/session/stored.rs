@@ -190,17 +190,10 @@ impl ClientSession {
             queues,
             progress: Vec::new(),
         });
-        let (is_clean, is_conditional) = (
-            claim.is_clean,
-            ClusterFeature::ConditionalClaims.is_on(&self.base),
-        );
-        let result = self.change_stored(|| match is_conditional {
-            true => SessionChange::ClaimFrom {
-                previous,
-                session,
-                is_clean,
-            },
-            false => SessionChange::Claim { session, is_clean },
+        let result = self.change_stored(|| SessionChange::ClaimFrom {
+            previous,
+            session,
+            is_clean: claim.is_clean,
         });
         // Another claim came first. The protocol decides again whether this one is outdated, and
         // the new owner gets no further time to say goodbye.
@@ -460,11 +453,6 @@ impl ClientSession {
     /// Whether a message is retained under this key. It may have expired.
     pub fn is_retained(&self, key: &str) -> bool {
         self.read_stored(|stored| stored.is_retained(key))
-    }
-
-    /// Whether every node understands the notes of cluster version 7.
-    pub fn may_store_long_notes(&self) -> bool {
-        ClusterFeature::LongSessionNotes.is_on(&self.base)
     }
 
     /// A queue of the virtual host, as far as this node knows it.

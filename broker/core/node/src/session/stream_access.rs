@@ -1,6 +1,5 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{
     Actor, Command, Compatibility, Permission, QueueInfo, Refusal, Resource, SuperStream, Topology,
 };
@@ -54,12 +53,6 @@ impl MetadataView<'_> {
 }
 
 impl ClientSession {
-    /// Checks that all nodes can store the protocol's messages and offsets.
-    pub fn require_stream_protocol(&self) -> Result<(), Fault> {
-        let version = ClusterFeature::StreamProtocol.since();
-        Ok(self.base.require_version(version, "the stream protocol")?)
-    }
-
     /// The mode that the node follows.
     pub fn compatibility(&self) -> &'static Compatibility {
         self.base.compatibility()

@@ -1,8 +1,8 @@
 //! Checks a will against the permissions that its user has when it is due.
 //!
-//! From cluster version 7 a stored will names its user in a header, and the state machine does not
-//! retain it. The metadata leader checks the permissions, retains the will, and removes the header.
-//! An earlier will is checked by its own connection, as that ends.
+//! A stored will names its user in a header, and the state machine does not retain it. The metadata
+//! leader checks the permissions, retains the will, and removes the header. A will from before
+//! cluster version 7 has no such header.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -107,14 +107,6 @@ impl ClientSession {
         let Some(info) = self.info.as_ref() else {
             return stored;
         };
-        if !ClusterFeature::WillAuthors.is_on(&self.base) {
-            let (topology, vhost) = (self.base.topology(), &self.session.vhost);
-            let messages = std::slice::from_mut(&mut stored.message);
-            let tenant = self.own_tenant(&topology);
-            stored.retain = (will.retain)
-                .map(|limits| topology.retained_share(vhost, tenant, limits, messages));
-            return stored;
-        }
         let identity = self.identity().filter(|it| !it.has_stored_permissions());
         let permissions = identity.map_or(Permissions::Stored, |it| match it.backend_name() {
             Some(name) => Permissions::Backend {

@@ -178,7 +178,7 @@ pub(super) fn open(
     let base = Arc::new(Base {
         long_work: LongWork::new(crate::base::scaling::worker_threads(&config)),
         inter_node_addresses: Default::default(),
-        audit: crate::admin::audit::open(&name, &config, &store),
+        audit: leveret_audit::Trail::open(&name, &config.node.data_dir),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),
         counters: Default::default(),

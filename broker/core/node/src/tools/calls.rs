@@ -1,13 +1,13 @@
 //! Drives the views of calls: polls the peers' sightings, and answers the operator's queries.
 //!
-//! Nodes exchange nothing while no view is on, and so nothing below cluster version 8.
+//! Nodes exchange nothing while no view is on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_calls::{
-    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary, TroublesAnswer,
+    Cursor, Feed, Gap, Metrics, NodeReport, NodeTroubles, ServiceTrouble, Summary,
 };
 use leveret_topology::{Name, NodeInfo};
 use litemap::LiteMap;
@@ -90,12 +90,12 @@ impl Calls {
         let mut troubles = Vec::new();
         for vhost in self.base.call_views.all().into_keys() {
             let own = self.own_troubles(&vhost, window_s);
-            let others = self.ask_all::<TroublesAnswer>(CallQuery::Stalls {
+            let others = self.ask_all::<NodeTroubles>(CallQuery::Stalls {
                 vhost: vhost.clone(),
                 window_s,
                 lists_calls: true,
             });
-            let parts = others.into_iter().map(|(_, answer)| answer.into());
+            let parts = others.into_iter().map(|(_, part)| part);
             let sums = ServiceTrouble::of(parts.chain(own).collect(), in_us(window_s));
             troubles.extend(sums.into_iter().map(|trouble| (vhost.clone(), trouble)));
         }
@@ -127,19 +127,8 @@ impl Calls {
             }
             CallQuery::Report { vhost, id } => to_vec(&self.own_report(&vhost, id.as_deref())?),
             CallQuery::Stalls {
-                vhost,
-                window_s,
-                lists_calls: true,
-            } => to_vec(&self.own_troubles(&vhost, window_s)?),
-            CallQuery::Stalls {
                 vhost, window_s, ..
-            } => {
-                let stalls = self
-                    .updated(&vhost)?
-                    .lock()
-                    .stalls(in_us(window_s), self.now_us());
-                to_vec(&stalls)
-            }
+            } => to_vec(&self.own_troubles(&vhost, window_s)?),
         };
         answer.ok()
     }

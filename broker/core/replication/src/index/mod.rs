@@ -9,8 +9,7 @@
 //! 3. [`IndexStore::written`] removes the group's index files that the state does not name.
 //!
 //! Index files are immutable and durable before a checkpoint names them, so a crash at any point
-//! leaves the old checkpoint or the new one, with all its files. Below data version 3 the state
-//! lists every run itself, and there are no index files.
+//! leaves the old checkpoint or the new one, with all its files.
 
 mod load;
 mod save;
@@ -22,9 +21,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, LogStore};
-use leveret_queue::checkpoint::{BlockAddress, Format, Load};
+use leveret_queue::checkpoint::{BlockAddress, Load, Locate};
 use leveret_queue::{Block, BlockFile, EntryError, QueueState};
 use leveret_storage::checkpoint;
 use leveret_storage::index_file::{IndexFile, IndexId};
@@ -106,32 +104,17 @@ impl IndexStore {
         self.store.get()?.upgrade()
     }
 
-    /// The store, if its data version allows the compact format.
-    fn compact_store(&self) -> Option<Arc<LogStore>> {
-        self.store()
-            .filter(|store| DataFeature::CompactIndex.is_on(store))
-    }
-
-    /// The format of a replica that is sent to another node. A node at data version 3 has only
-    /// peers that read the compact one.
-    pub(crate) fn transfer_format(&self) -> Format<'static> {
-        match self.compact_store() {
-            Some(_) => Format::SELF_CONTAINED,
-            None => Format::Plain,
-        }
-    }
-
-    /// Saves the index of `queues`, and returns what `encode` makes of them in the given format.
+    /// Saves the index of `queues`, and returns what `encode` makes of them with the blocks' addresses.
     /// Blocks that cannot be saved are embedded in the result. Blocks for the disk: do not call it
     /// under a group's lock.
     pub fn encode<'a>(
         &self,
         group: GroupId,
         queues: impl Iterator<Item = &'a QueueState>,
-        encode: impl FnOnce(Format<'_>) -> Vec<u8>,
+        encode: impl FnOnce(Locate<'_>) -> Vec<u8>,
     ) -> Vec<u8> {
-        let Some(store) = self.compact_store() else {
-            return encode(Format::Plain);
+        let Some(store) = self.store() else {
+            return encode(&|_| None);
         };
         let levels = queues.flat_map(|queue| &queue.levels);
         let blocks: Vec<&Arc<Block>> = levels.flat_map(|level| level.blocks()).collect();
@@ -153,7 +136,7 @@ impl IndexStore {
             let file = file.0.id().number;
             Some(BlockAddress { file, slot })
         };
-        let state = encode(Format::Compact(&locate));
+        let state = encode(&locate);
         let encoded = Encoded {
             hash: FxBuildHasher.hash_one(&state[..]),
             named: named.into_inner(),

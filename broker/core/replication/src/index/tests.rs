@@ -1,8 +1,7 @@
 use std::path::Path;
 
 use leveret_cluster::LogStoreConfig;
-use leveret_cluster::version::V3;
-use leveret_queue::checkpoint::{decode_with, encode_as};
+use leveret_queue::checkpoint::{decode_with, encode, encode_with};
 use leveret_queue::{Location, QueueId, RunSet};
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::sim::{Fault, SimDisk};
@@ -37,7 +36,7 @@ struct Group {
 }
 
 impl Group {
-    fn new(version: leveret_cluster::version::Version) -> Group {
+    fn new() -> Group {
         let config = LogStoreConfig {
             dir: "data".into(),
             segment_size_bytes: 16 << 10,
@@ -50,7 +49,6 @@ impl Group {
         let (disk, failed) = (SimDisk::new(), Box::new(|_: &_| ()));
         let opened = LogStore::open_as(&config, mode, Arc::new(disk.clone()), &mut Ignored, failed);
         let (store, index) = (Arc::new(opened.expect("new").0), IndexStore::default());
-        store.raise_data_version(version).expect("no fault");
         index.attach(&store);
         Group { disk, store, index }
     }
@@ -58,7 +56,7 @@ impl Group {
     /// Writes a checkpoint and returns the size of its state.
     fn checkpoint(&self, queues: &Queues) -> Result<usize, CheckpointError> {
         let states = queues.iter().map(|(_, state)| state);
-        let state = (self.index).encode(GROUP, states, |format| encode_as(queues, format));
+        let state = (self.index).encode(GROUP, states, |locate| encode_with(queues, locate));
         let covers = leveret_storage::Location::ZERO;
         self.store.write_checkpoint(GROUP, covers, 1, &state)?;
         self.index.written(GROUP, &state);
@@ -100,7 +98,7 @@ fn publish(queues: &mut Queues, count: u64) {
 
 /// A copy with the same runs in blocks of its own, in memory.
 fn unshared(queues: &Queues) -> Queues {
-    let bytes = encode_as(queues, Format::SELF_CONTAINED);
+    let bytes = encode(queues);
     decode_with(&bytes, &mut |_| None).expect("valid")
 }
 
@@ -114,7 +112,7 @@ fn paged_share(queues: &Queues) -> (usize, usize) {
 
 #[test]
 fn checkpoints_write_only_what_changed_and_page_the_index_out() {
-    let (group, mut queues) = (Group::new(V3), empty());
+    let (group, mut queues) = (Group::new(), empty());
     publish(&mut queues, 3 * FILE_MESSAGES);
     assert!(group.checkpoint(&queues).expect("no fault") < 300);
     assert_eq!(paged_share(&queues), (41, 41));
@@ -133,7 +131,7 @@ fn checkpoints_write_only_what_changed_and_page_the_index_out() {
 
 #[test]
 fn files_are_merged_as_the_index_grows_and_removed_as_it_drains() {
-    let (group, mut queues) = (Group::new(V3), empty());
+    let (group, mut queues) = (Group::new(), empty());
     for _ in 0..9 {
         publish(&mut queues, FILE_MESSAGES);
         group.checkpoint(&queues).expect("no fault");
@@ -159,7 +157,7 @@ fn fault_at_any_operation_leaves_the_old_or_the_new_checkpoint() {
     let full = Fault::Write(std::io::ErrorKind::StorageFull);
     for fault in [Fault::PowerCut, full, Fault::Sync] {
         let faults = (1..).take_while(|at| {
-            let (group, written) = (Group::new(V3), unshared(&new));
+            let (group, written) = (Group::new(), unshared(&new));
             group.checkpoint(&unshared(&old)).expect("no fault");
             let before = group.disk.operations();
             group.disk.fail(*at, fault);
@@ -184,7 +182,7 @@ fn fault_at_any_operation_leaves_the_old_or_the_new_checkpoint() {
 
 #[test]
 fn damaged_or_missing_file_is_replaced_by_the_next_checkpoint() {
-    let (group, mut queues) = (Group::new(V3), empty());
+    let (group, mut queues) = (Group::new(), empty());
     publish(&mut queues, FILE_MESSAGES);
     let (expected, dir) = (unshared(&queues), Path::new(DIR));
     group.checkpoint(&queues).expect("no fault");
@@ -208,15 +206,4 @@ fn damaged_or_missing_file_is_replaced_by_the_next_checkpoint() {
     }
     let found = checkpoint::read(&group.disk, dir, "group-1").expect("whole");
     assert!(verify_checkpoint(&group.disk, dir, &found.expect("written")).is_ok());
-}
-
-#[test]
-fn unfinalized_node_writes_version_1_and_no_index_file() {
-    let (group, mut queues) = (Group::new(leveret_cluster::version::V2), empty());
-    publish(&mut queues, FILE_MESSAGES);
-    group.checkpoint(&queues).expect("no fault");
-    let found = checkpoint::read(&group.disk, Path::new(DIR), "group-1").expect("whole");
-    assert!(found.expect("written").data == leveret_queue::checkpoint::encode(&queues));
-    assert!(group.files().is_empty());
-    assert!(matches!(group.index.transfer_format(), Format::Plain));
 }

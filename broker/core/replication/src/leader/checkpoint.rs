@@ -59,8 +59,8 @@ impl ReplicatedGroup {
 
     fn encode_captured(&self, captured: &Captured) -> Vec<u8> {
         let queues = captured.replica.queues().map(|(_, queue)| queue);
-        self.store.index().encode(self.id, queues, |format| {
-            let replica = captured.replica.encode_as(format);
+        self.store.index().encode(self.id, queues, |locate| {
+            let replica = captured.replica.encode_with(locate);
             [&captured.staged_records[..], &[0; 8], &replica].concat()
         })
     }

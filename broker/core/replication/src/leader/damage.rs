@@ -30,7 +30,7 @@ impl ReplicatedGroup {
     }
 
     /// Records which messages of a segment no member can read, so that snapshots do not wait for
-    /// their repair. The data version must be at least 6.
+    /// their repair.
     pub fn note_lost(&self, segment: u32, lost: &[Unreadable]) {
         let live: BTreeSet<u32> = self.inspect_replica(|replica| {
             let levels = replica.queues().flat_map(|(_, state)| &state.levels);

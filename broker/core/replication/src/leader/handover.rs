@@ -1,5 +1,5 @@
 //! The leader's part in a planned change of leader: it finishes its dead letters, freezes, and
-//! commits its queues' notes. Below data version 8 it commits only its delivery counts.
+//! commits its queues' notes.
 //!
 //! A frozen leader never serves again in its era, so the notes stay exact. The sessions resend to
 //! the next leader whatever it has ignored.
@@ -72,10 +72,7 @@ impl ReplicatedGroup {
 
     /// Freezes the group's leader, which may be replaced once the result is drained. Returns `None`
     /// if this node does not lead.
-    pub fn begin_handover(&self) -> Option<DeliveryPause> {
-        if !self.store.keeps_notes() {
-            return DeliveryPause::begin(self);
-        }
+    pub fn begin_handover(&self) -> Option<Handover> {
         let mut guard = self.state.lock_for("become_leader");
         let leading = guard.leading.as_mut()?;
         let now_ms = leading.began.0 + leading.began.1.age().as_millis() as u64;
@@ -88,13 +85,10 @@ impl ReplicatedGroup {
             now_ms,
         );
         self.unlock_and_flush(guard, now_ms);
-        Some(DeliveryPause {
-            _token: Arc::default(),
-            barrier,
-        })
+        Some(Handover { barrier })
     }
 
-    /// Freezes the leader, and adds the notes of all queues to its entries. Needs data version 8.
+    /// Freezes the leader, and adds the notes of all queues to its entries.
     /// Returns `None` if the era has ended between two slices.
     pub(super) fn hand_over<'a>(
         &self,
@@ -205,41 +199,15 @@ impl DeadLetterPause {
     }
 }
 
-/// Keeps a leader's queues with a delivery limit from delivering until it is dropped.
+/// The commit of a frozen leader's notes.
 #[derive(Debug)]
-pub struct DeliveryPause {
-    _token: Arc<()>,
-    /// Shared with the leader until the last delivery count has committed.
+pub struct Handover {
+    /// Shared with the leader until the notes have committed.
     barrier: Arc<()>,
 }
 
-impl DeliveryPause {
-    /// Returns `None` if this node does not lead the group.
-    pub fn begin(group: &ReplicatedGroup) -> Option<DeliveryPause> {
-        let mut state = group.state.lock();
-        let leading = state.leading.as_mut()?;
-        let barrier = Arc::default();
-        let has_limit = leading
-            .machine
-            .queues()
-            .any(|queue| queue.settings().delivery_limit.is_some());
-        if has_limit {
-            let release = AfterCommit::Release(Arc::clone(&barrier));
-            // A batch with the count of a delivery is always due at once.
-            if !leading.batch.is_empty() && leading.due_ms == 0 {
-                leading.after_batch.push((SessionId::LEADER, release));
-            } else if leading.proposals > 0 {
-                let step = (leading.proposals, SessionId::LEADER, release);
-                leading.after_proposed.push(step);
-            }
-        }
-        Some(DeliveryPause {
-            _token: leading.effects.pause_counted_deliveries(),
-            barrier,
-        })
-    }
-
-    /// Whether all delivery counts are committed, or this node has stopped leading.
+impl Handover {
+    /// Whether the notes are committed, or this node has stopped leading.
     pub fn is_drained(&self) -> bool {
         Arc::strong_count(&self.barrier) == 1
     }

@@ -55,7 +55,7 @@ mod views;
 mod window;
 
 pub use self::change::PendingChange;
-pub use handover::{DeadLetterPause, DeliveryPause};
+pub use handover::{DeadLetterPause, Handover};
 pub use lookup::{Lookup, LookupState};
 pub use pending_delete::DeleteStep;
 pub use repair::Copies;

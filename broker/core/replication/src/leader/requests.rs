@@ -294,9 +294,7 @@ impl ReplicatedGroup {
                     return self.await_past_delete(leading, (session, request), queue);
                 }
                 if touch {
-                    if store.has_feature(leveret_bytes::DataFeature::ForgottenUse) {
-                        leading.machine.forget_use(queue, &mut leading.effects);
-                    }
+                    leading.machine.forget_use(queue, &mut leading.effects);
                     leading.machine.touch(queue, now_ms);
                 }
                 let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |q| {

@@ -27,12 +27,9 @@ struct Proposer {
 }
 
 impl Proposer {
-    fn new(is_batching: bool) -> Proposer {
+    fn new() -> Proposer {
         let entries = Arc::new(Entries::default());
         let proposals = Proposals::new(SESSION, entries.clone());
-        if is_batching {
-            proposals.allow_batches();
-        }
         let proposer = Proposer { proposals, entries };
         proposer.elect(1);
         proposer
@@ -67,7 +64,7 @@ impl Proposer {
 
 #[test]
 fn commands_behind_a_full_window_share_bounded_entries() {
-    let proposer = Proposer::new(true);
+    let proposer = Proposer::new();
     proposer.propose(600);
     assert_eq!(proposer.sent(), [(1, 1), (2, 2)]);
     proposer.apply(1);
@@ -82,16 +79,8 @@ fn commands_behind_a_full_window_share_bounded_entries() {
 }
 
 #[test]
-fn each_command_has_its_own_entry_until_batches_are_allowed() {
-    let proposer = Proposer::new(false);
-    proposer.propose(3);
-    assert_eq!(proposer.chain(&no_op(), 10), 1);
-    assert_eq!(proposer.sent(), [(1, 1), (2, 2), (3, 3), (4, 4)]);
-}
-
-#[test]
 fn chain_stays_in_one_entry_when_it_is_resent() {
-    let proposer = Proposer::new(true);
+    let proposer = Proposer::new();
     proposer.propose(300);
     assert_eq!(proposer.chain(&no_op(), 300), 300);
     proposer.propose(1);
@@ -107,7 +96,7 @@ fn chain_is_cut_to_the_size_of_an_entry() {
         let (name, value) = ("p".into(), "x".repeat(bytes).into());
         Command::SetGlobalParameter(SetGlobalParameter { name, value })
     };
-    let proposer = Proposer::new(true);
+    let proposer = Proposer::new();
     assert_eq!(proposer.chain(&no_op(), 1000), BATCH_COMMANDS_MAX);
     assert_eq!(proposer.chain(&of_size(BATCH_BYTES_MAX / 3), 5), 2);
     assert_eq!(proposer.chain(&of_size(BATCH_BYTES_MAX), 5), 1);
@@ -119,7 +108,7 @@ fn chain_is_cut_to_the_size_of_an_entry() {
 
 #[test]
 fn snapshot_opens_the_window() {
-    let proposer = Proposer::new(true);
+    let proposer = Proposer::new();
     proposer.propose(5);
     proposer.sent();
     proposer.proposals.snapshot_installed(9, 2);

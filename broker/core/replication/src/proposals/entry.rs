@@ -35,8 +35,7 @@ pub struct EncodedCommand<'a> {
     pub json: &'a [u8],
 }
 
-/// Encodes commands that have consecutive numbers. One command is written in the format that every
-/// release reads.
+/// Encodes commands that have consecutive numbers.
 pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Bytes {
     let kind = if commands.len() == 1 { SINGLE } else { BATCH };
     let bytes: usize = commands.iter().map(|command| 5 + command.json.len()).sum();

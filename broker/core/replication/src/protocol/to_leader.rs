@@ -41,7 +41,7 @@ pub enum BatchContent {
     Empty,
     /// Published messages, as a queue entry without sequence numbers.
     Publishes(Bytes),
-    /// A consumer's annotations. They need cluster version 7.
+    /// A consumer's annotations.
     Annotations(Box<Annotations>),
 }
 
@@ -103,7 +103,7 @@ pub enum ConsumerEvent {
 pub enum InitialCredit {
     /// The consumer has this many bytes to itself, which must be less than 2 GiB.
     Bytes(u32),
-    /// The consumer shares the credit pool of its connection. This needs cluster version 6.
+    /// The consumer shares the credit pool of its connection.
     Pooled {
         /// The pool's number in its session. Only the lower 30 bits are encoded.
         pool: u32,
@@ -143,7 +143,7 @@ pub struct Attach {
     pub is_mover: bool,
     /// The offset at which a stream consumer starts or resumes; `None` for other queue types.
     pub start: Option<Start>,
-    /// The consumer's place in a consumer group of a stream. It needs cluster version 8.
+    /// The consumer's place in a consumer group of a stream.
     pub membership: Option<Membership>,
 }
 
@@ -186,8 +186,7 @@ pub enum ToLeader {
         /// The publishes or annotations.
         content: BatchContent,
     },
-    /// A copy of the acks in a later batch. It may overtake batches, and may be lost. It needs
-    /// cluster version 6.
+    /// A copy of the acks in a later batch. It may overtake batches, and may be lost.
     EarlyAcks {
         /// The settles of the later batch.
         acks: Vec<Settlement>,
@@ -259,7 +258,7 @@ pub enum ToLeader {
         holder: Option<ConsumerKey>,
     },
     /// Asks how many messages a consumer could get. The reply is [`FromLeader::Counts`], or
-    /// [`FromLeader::Empty`] if the consumer is gone. It needs cluster version 6.
+    /// [`FromLeader::Empty`] if the consumer is gone.
     Backlog {
         /// The request id.
         request: u64,
@@ -326,7 +325,7 @@ pub enum ToLeader {
         /// The consumer and the acked messages.
         settle: Settlement,
     },
-    /// A request to a stream. The reply is [`FromLeader::StreamAnswer`]. It needs cluster version 8.
+    /// A request to a stream. The reply is [`FromLeader::StreamAnswer`].
     StreamQuery {
         /// The request id.
         request: u64,

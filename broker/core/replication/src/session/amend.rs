@@ -8,8 +8,7 @@ use super::state::Batch;
 use crate::protocol::{Annotations, BatchContent, ConsumerEvent, ToLeader};
 
 impl Session {
-    /// Sends the annotations of an unacked delivery, ahead of its settlement. Needs cluster
-    /// version 7.
+    /// Sends the annotations of an unacked delivery, ahead of its settlement.
     pub fn annotate(&self, slot: ConsumerSlot, number: u64, encoded: &[u8]) {
         self.with_holder(slot.key(), |session, mut inner| {
             if let Some(consumer) = inner.consumer(slot.key())

@@ -55,7 +55,7 @@ pub(super) struct Consumer {
     pub(super) owed: u32,
     /// The connection resumes the consumer when it has drained, which returns `owed`.
     pub(super) is_stalled: bool,
-    /// The number of its connection's [pool](crate::credit), if the cluster has pools.
+    /// The number of its connection's [pool](crate::credit). A passive consumer has none.
     pub(super) pool: Option<u32>,
     /// The number of acks that were sent with a delay and are not known to be committed.
     pub(super) delayed: usize,

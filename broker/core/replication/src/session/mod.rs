@@ -282,7 +282,6 @@ impl Session {
             && inner
                 .leader
                 .is_some_and(|leader| leader.node != self.id.node)
-            && self.transport.takes_early_acks()
             && let Some(connection) = &notify
         {
             inner.send_early(&settles, connection);
@@ -358,9 +357,8 @@ impl Session {
         let generation = key_generation(self.forwarding.next_serial(), is_mover);
         let index = inner.free_cell();
         let key = (index as u64) << 32 | u64::from(generation);
-        let has_pool = self.transport.has_credit_pools() && !spec.passive;
         let consumer = Consumer {
-            pool: has_pool.then(|| inner.pools.join(&spec.link)),
+            pool: (!spec.passive).then(|| inner.pools.join(&spec.link)),
             is_stalled: false,
             is_mover,
             key,

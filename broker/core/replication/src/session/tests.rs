@@ -4,7 +4,7 @@ use std::sync::{OnceLock, Weak};
 
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
-    EntryBuf, Message, NamedPublish, NewMessage, Settle, Start, UnackedRange, Waiter,
+    EntryBuf, Message, NewMessage, Predecessor, Settle, Start, UnackedRange, Waiter,
 };
 
 use super::credit::CREDIT_MIN_BYTES;
@@ -87,10 +87,6 @@ impl Transport for Sent {
 
     fn now_ms(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
-    }
-
-    fn takes_early_acks(&self) -> bool {
-        true
     }
 
     fn send(&self, _: Leader, _: GroupId, _: SessionId, msg: ToLeader) {
@@ -316,12 +312,7 @@ fn abandoned_batch_is_resent_unless_its_publisher_is_named() {
         let (session, sent) = with_leader();
         let mut entry = EntryBuilder::default();
         if is_named {
-            let publish = NamedPublish {
-                id: 1,
-                after: None,
-                messages: 1,
-            };
-            entry.begin_named_publish(QUEUE, b"writer", publish);
+            entry.begin_named_chunk(QUEUE, b"writer", &Default::default(), Predecessor::Id(None));
         }
         entry.enqueue(&[QUEUE], &with_body(&[b"body"]), true);
         let refused = Refused::default();
@@ -399,7 +390,9 @@ fn oversized_delivery_does_not_inflate_credit_after_reattach() {
     let credit = |msg: &ToLeader| match msg {
         ToLeader::Reattach { claims, .. } => match claims[0].attach.credit {
             InitialCredit::Bytes(bytes) => bytes,
-            pooled => panic!("{pooled:?}"),
+            InitialCredit::Pooled { is_stalled, .. } => {
+                u32::from(!is_stalled) * CONSUMER_CREDIT_BYTES
+            }
         },
         ToLeader::Credit { bytes, .. } => *bytes,
         _ => 0,

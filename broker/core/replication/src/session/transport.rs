@@ -21,14 +21,6 @@ pub trait Transport: Send + Sync {
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
         self.send(to, group, from, msg);
     }
-    /// Whether every node that may lead can limit the credit of a connection's consumers together.
-    fn has_credit_pools(&self) -> bool {
-        false
-    }
-    /// Whether every node that may lead applies [`ToLeader::EarlyAcks`].
-    fn takes_early_acks(&self) -> bool {
-        false
-    }
     /// The latest period of the delivery lease for the groups that a node leads. `None` if the
     /// transport has no leases. Called with the session's lock held.
     fn lease_period(&self, _node: u64) -> Option<LeasePeriod> {

@@ -51,7 +51,7 @@ pub(crate) async fn run(
         source.cluster_name(),
     );
     let mut changes = link.bindings.subscribe();
-    let local = link.connect_downstream(node).await;
+    let local = link.connect_downstream().await;
     let mut local = local.map_err(Failure::Destination)?;
     let prepared = setup::prepare(link, node, exchange, &route, uri, source).await;
     let (mut source, mut bound) = prepared.map_err(Failure::Source)?;

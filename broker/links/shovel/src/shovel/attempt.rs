@@ -45,7 +45,7 @@ impl Shovel {
         if src_uri.host.is_none() {
             source.carry_originals();
         }
-        if dest_uri.host.is_none() && self.host.stores_originals() {
+        if dest_uri.host.is_none() {
             destination.carry_originals();
         }
         let at_source = Declared::run(&mut source, &definition.src_declarations).await;
@@ -68,14 +68,7 @@ impl Shovel {
                 (queue.name, length.map_err(Failure::Source)?)
             }
             Source::Exchange(exchange, key) => {
-                let name = bind(
-                    definition,
-                    &mut source,
-                    self.buffer_name().filter(|_| stored.is_some()),
-                    exchange,
-                    key,
-                )
-                .await;
+                let name = bind(definition, &mut source, self.buffer_name(), exchange, key).await;
                 (name.map_err(Failure::Source)?, 0)
             }
         };

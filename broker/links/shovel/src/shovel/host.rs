@@ -10,10 +10,8 @@ pub trait Host: Send + Sync + 'static {
     fn cluster_name(&self) -> String;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
-    /// The stored position of a shovel, or null. `None` if the host stores no positions.
-    fn position(&self, _vhost: &str, _name: &str) -> Option<serde_json::Value> {
-        None
-    }
+    /// The stored position of a shovel, if it has one.
+    fn position(&self, vhost: &str, name: &str) -> Option<serde_json::Value>;
     /// Stores the position of a shovel, and returns whether that worked. Blocks.
     fn store_position(&self, _vhost: &str, _name: &str, _value: serde_json::Value) -> bool {
         true
@@ -35,16 +33,8 @@ pub trait Host: Send + Sync + 'static {
     fn verifies_bare_uris(&self) -> bool {
         true
     }
-    /// Whether every node can store the originals of AMQP 1.0 messages.
-    fn stores_originals(&self) -> bool {
-        false
-    }
     /// Whether the shovels of every node keep a message that matches no binding.
     fn keeps_unroutable(&self) -> bool {
         true
-    }
-    /// Whether every node can store the annotations that a shovel adds to a message.
-    fn stores_annotations(&self) -> bool {
-        false
     }
 }

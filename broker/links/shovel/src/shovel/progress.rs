@@ -32,7 +32,7 @@ impl Watch for Watching<'_> {
             now_ms: self.shovel.host.now_ms(),
         };
         let definition = &self.shovel.definition;
-        definition.forward_to_host(delivery, &way, self.shovel.host.stores_annotations())
+        definition.forward(delivery, &way)
     }
 
     fn skips(&mut self, delivery: &Delivery) -> bool {

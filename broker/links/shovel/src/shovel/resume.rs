@@ -42,9 +42,7 @@ impl Shovel {
             next: None,
             last: None,
             passed: Vec::new(),
-            is_queue: stored.is_none()
-                || self.buffer_name().is_some()
-                || uri.host.is_none() && stream_id.is_none(),
+            is_queue: self.buffer_name().is_some() || uri.host.is_none() && stream_id.is_none(),
         };
         let stored = stored.and_then(|it| serde_json::from_value::<Position>(it).ok());
         let Some(mut position) = stored.filter(|it| it.source == fresh.source && !fresh.is_queue)

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::View;
-use crate::call::{Call, Context, Outcome, Verdict};
+use crate::call::{Call, Context, Outcome};
 use crate::rates::RECENT_MS;
-use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, Stall, rank};
+use crate::report::{LISTED_MAX, Metrics, NodeReport, NodeRow, rank};
 use crate::table::Row;
 use crate::troubles::{NodeTroubles, TroubledCall};
 
@@ -57,7 +57,7 @@ impl View {
             wait: row.wait.sketch(),
             service: row.service.sketch(),
             last_problem: row.last_problem.as_ref().map(|call| call.report(&context)),
-            rates: Some(row.rates.read(now_us)),
+            rates: row.rates.read(now_us),
         };
         NodeReport {
             since_ms: wall_ms(self.started_us / 1000),
@@ -117,25 +117,5 @@ impl View {
             calls: found.iter().map(describe).collect(),
             rates: rates.collect(),
         }
-    }
-
-    /// The queues whose consumers took calls that have timed out within the last `window_us`.
-    pub fn stalls(&self, window_us: u64, now_us: u64) -> Vec<Stall> {
-        let unanswered = self
-            .calls
-            .values()
-            .filter(|call| call.progress.verdict == Some(Verdict::Unanswered));
-        Stall::by_queue(unanswered.filter_map(|call| {
-            let age_us = now_us.saturating_sub(call.deadline_us()?);
-            let consumer = call.timely_consumer().filter(|_| age_us <= window_us)?;
-            Some(Stall {
-                queue: call.name.queue.clone(),
-                calls: 1,
-                late_replies: call.progress.reply.is_some().into(),
-                method: call.name.method.clone(),
-                consumer: consumer.clone(),
-                age_us,
-            })
-        }))
     }
 }

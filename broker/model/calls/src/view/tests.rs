@@ -10,7 +10,7 @@ use crate::observation::{Client, Destination};
 use crate::reader::tests::{Encoded, envelope, message, properties};
 use crate::report::Summary;
 use crate::table::{ROWS_MAX, SERIES_MAX};
-use crate::troubles::{ServiceTrouble, TroublesAnswer};
+use crate::troubles::{NodeTroubles, ServiceTrouble};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -184,12 +184,6 @@ fn each_cause_of_a_timeout_is_named() {
         expected
     );
     assert_eq!(cluster.counts(), [4, 2, 3, 0]);
-    let stalls = cluster.views[0].stalls(10 * SECOND, cluster.now_us);
-    assert_eq!(
-        (stalls.len(), stalls[0].calls, stalls[0].late_replies),
-        (1, 2, 1)
-    );
-    assert!(cluster.views[0].stalls(SECOND, cluster.now_us).is_empty());
 }
 
 #[test]
@@ -447,9 +441,7 @@ fn chain(calls: &[&str]) -> Vec<String> {
     let parts = views.map(|mut view| {
         view.tick(&[], false, now_us);
         let json = serde_json::to_string(&view.troubles(10 * SECOND, 0, now_us)).unwrap();
-        serde_json::from_str::<TroublesAnswer>(&json)
-            .unwrap()
-            .into()
+        serde_json::from_str::<NodeTroubles>(&json).unwrap()
     });
     let troubles = ServiceTrouble::of(parts.into(), 10 * SECOND).into_iter();
     troubles
@@ -475,18 +467,4 @@ fn request_id_leads_to_the_service_at_the_end_of_a_chain() {
     );
     // A further call of the same caller is no part of the chain.
     assert_eq!(chain(&["api compute", "api conductor"]), ["compute "]);
-}
-
-#[test]
-fn stalls_of_an_earlier_release_are_troubles() {
-    let mut cluster = Cluster::new();
-    cluster.call(&request("1"));
-    cluster.pass(62);
-    let stalls = cluster.views[0].stalls(10 * SECOND, cluster.now_us);
-    let answer: TroublesAnswer = serde_json::from_value(json!(stalls)).unwrap();
-    let troubles = ServiceTrouble::of(vec![answer.into()], 10 * SECOND);
-    assert_eq!(
-        (&*troubles[0].queue, troubles[0].unanswered),
-        ("service", 1)
-    );
 }

@@ -37,7 +37,7 @@ fn put_all<const N: usize>(out: &mut Vec<u8>, values: [u64; N]) {
     values.into_iter().for_each(|value| varint::put(out, value));
 }
 
-pub(super) fn encode_state(state: &QueueState, locate: Locate<'_>, out: &mut Vec<u8>) {
+pub(crate) fn encode_state(state: &QueueState, locate: Locate<'_>, out: &mut Vec<u8>) {
     put_all(out, [state.next_seq, state.delivered_end, state.bytes]);
     varint::put(out, state.levels.len() as u64);
     for level in &state.levels {

@@ -66,7 +66,7 @@ fn append(tag: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     }
 }
 
-/// Appends the keys of journaled messages to the output of [`super::encode_as`].
+/// Appends the keys of journaled messages to the output of [`super::encode_with`].
 pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
     append(KEYS, out, |out| keys.encode(out));
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
-use crate::checkpoint::{self, Format};
+use crate::checkpoint;
 use crate::entry::EntryReader;
 use crate::{
     BatchBuilder, Budgets, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine,
@@ -138,7 +138,7 @@ impl Standalone {
     }
 
     fn checkpoint(&self) -> Vec<u8> {
-        let mut bytes = checkpoint::encode_as(&self.machine.snapshot(), Format::SELF_CONTAINED);
+        let mut bytes = checkpoint::encode(&self.machine.snapshot());
         checkpoint::append_keys(&self.machine.seen_keys(), &mut bytes);
         bytes
     }
@@ -363,8 +363,7 @@ fn purge_keeps_the_key_of_an_unacknowledged_message() {
 #[test]
 fn checkpoint_without_keys_has_no_section_and_a_truncated_section_is_an_error() {
     let mut node = Standalone::new(durable());
-    let plain =
-        |node: &Standalone| checkpoint::encode_as(&node.machine.snapshot(), Format::SELF_CONTAINED);
+    let plain = |node: &Standalone| checkpoint::encode(&node.machine.snapshot());
     assert_eq!(node.checkpoint(), plain(&node));
     node.publish(&[id(1), queued(1)]);
     let bytes = node.checkpoint();
@@ -457,7 +456,7 @@ fn replica_has_the_leaders_keys_and_passes_them_on_in_a_snapshot() {
     assert_eq!(keys.count(), 4);
     assert_eq!(encoded(replica.seen_keys()), encoded(&keys));
 
-    let mut copy = Replica::decode(&replica.encode_as(Format::SELF_CONTAINED)).unwrap();
+    let mut copy = Replica::decode(&replica.encode()).unwrap();
     assert_eq!(copy.digest(), replica.digest());
     let mut next = Leader::new(&copy);
     let resent = next.propose(3, 1, &[id(1), queued(2), cached(3), queued(1), cached(1)]);

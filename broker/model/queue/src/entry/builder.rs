@@ -84,8 +84,6 @@ pub struct EntryBuilder {
     /// The end of the first op, which is not in `buf` and does not count in the op's length yet. See
     /// [`EntryBuilder::reopen_shared`].
     omitted: Option<bytes::Bytes>,
-    /// Where the op with the reference of the last tracking command begins.
-    reference_at: u32,
 }
 
 /// The maximum number of queues in an entry. The caller splits a wider fanout across entries.
@@ -131,7 +129,6 @@ impl EntryBuilder {
             chunk_messages: 0,
             ahead_ms: None,
             omitted: None,
-            reference_at: 0,
         }
     }
 
@@ -282,7 +279,6 @@ impl EntryBuilder {
     }
 
     /// Makes `queue` check a key of the message that was added last, which must be for that queue.
-    /// Needs cluster version 5.
     pub fn check_key(&mut self, queue: QueueId, check: &KeyCheck, is_persistent: bool) {
         let slot = self.slot(queue);
         self.keys.push(KeyRecord {

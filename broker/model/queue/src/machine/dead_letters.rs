@@ -9,7 +9,7 @@ use crate::{Obstacle, QueueId, Seq, Store, TargetFilter};
 
 impl Machine {
     /// Takes back a dead letter that has met `obstacles`, to retry it. `done` are the queues that
-    /// have it. The log records `lacking`, which must be the default below cluster version 6.
+    /// have it. The log records `lacking`.
     ///
     /// Returns the number of stuck letters that the queue has dropped for its length limit.
     pub fn dead_stuck(
@@ -109,13 +109,6 @@ impl Effects {
     pub fn pause_dead_letters(&mut self) -> Arc<()> {
         let token = self.dead_letter_pause.upgrade().unwrap_or_default();
         self.dead_letter_pause = Arc::downgrade(&token);
-        token
-    }
-
-    /// Keeps queues with a delivery limit from delivering until all returned tokens are dropped.
-    pub fn pause_counted_deliveries(&mut self) -> Arc<()> {
-        let token = self.delivery_pause.upgrade().unwrap_or_default();
-        self.delivery_pause = Arc::downgrade(&token);
         token
     }
 }

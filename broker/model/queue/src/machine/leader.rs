@@ -52,7 +52,7 @@ impl Machine {
     }
 
     /// Undoes [`Machine::note_use`] for a queue that the following [`Machine::touch`] keeps, so that
-    /// later leaders keep it too. Needs data version 7.
+    /// later leaders keep it too.
     pub fn forget_use(&mut self, id: QueueId, effects: &mut Effects) {
         let queue = self.queues.get_mut(&id);
         if let Some(queue) = queue.filter(|queue| queue.is_left() && queue.is_ending()) {

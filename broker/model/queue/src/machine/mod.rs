@@ -129,8 +129,6 @@ pub struct Effects {
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
     pub(crate) dead_letter_pause: std::sync::Weak<()>,
-    /// See [`Effects::pause_counted_deliveries`].
-    pub(crate) delivery_pause: std::sync::Weak<()>,
 }
 
 /// The maximum length of [`Effects::gone`]. Further removals are not reported.

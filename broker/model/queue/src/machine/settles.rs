@@ -127,7 +127,7 @@ impl Machine {
                         // The delivery of a claimable message was already counted as lost. That of
                         // a mover was not, so its count can end one too low.
                         for hot in taken.iter_mut().skip(held) {
-                            queue.uncount_delivery(hot, ctx);
+                            queue.uncount_delivery(hot);
                         }
                     }
                     if let Err(error) = result {

@@ -4,7 +4,6 @@
 //! record that raises its publisher's sequence, so a replica has both or neither.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use super::{Lead, Machine, Outcome};
 use crate::account::Reason;
@@ -73,12 +72,6 @@ impl Publishes {
     fn last_id(&self) -> u64 {
         self.runs.last().map_or(0, IdRun::last)
     }
-
-    /// The ops of the first `messages`, which follow the op with the reference.
-    fn ops(&self, reference_op: u32, messages: u32) -> Range<u32> {
-        let first = reference_op.saturating_add(1);
-        first..first.saturating_add(if self.is_chunk { 1 } else { messages })
-    }
 }
 
 impl Machine {
@@ -111,6 +104,8 @@ impl Machine {
                     [None, Some(change)]
                 }
                 CommandKind::Publishes(publishes) => {
+                    // The chunk follows the op with the reference.
+                    let chunk_op = command.op.saturating_add(1);
                     let count = publishes.messages_up_to(Some(u64::MAX));
                     let all = stream.tracking.as_deref();
                     let reached = all.and_then(|all| all.sequences.get(name));
@@ -124,17 +119,16 @@ impl Machine {
                         || was_skipped && !publishes.has_one_id()
                         || raise.is_refused(queue.id, &stream.tracking, full_tables)
                     {
-                        verdicts.push((publishes.ops(command.op, count), Verdict::Refuse));
+                        verdicts.push((chunk_op, Verdict::Refuse));
                         continue;
                     }
                     let duplicates = publishes.messages_up_to(reached.filter(|_| !was_skipped));
                     if duplicates > 0 {
-                        let ops = publishes.ops(command.op, duplicates);
-                        if publishes.is_chunk && duplicates < count {
+                        if duplicates < count {
                             queue.tally.refuse(Reason::Duplicate, duplicates.into());
-                            partly_repeated.push((ops.start, duplicates as u16));
+                            partly_repeated.push((chunk_op, duplicates as u16));
                         } else {
-                            verdicts.push((ops, Verdict::Duplicate));
+                            verdicts.push((chunk_op, Verdict::Duplicate));
                         }
                         // An original in the same entry commits with its duplicate.
                         if self.lead != Lead::Local && !raised.contains(&(command.slot, name)) {
@@ -155,7 +149,7 @@ impl Machine {
                 }
             };
             for change in changes.into_iter().flatten() {
-                let records = change.admit(&mut stream.tracking, full_tables);
+                let records = change.admit(&mut stream.tracking);
                 tracked.notes.entry(queue.id).or_default().extend(records);
             }
         }
@@ -173,14 +167,14 @@ impl Machine {
     fn apply_verdicts(
         &mut self,
         entry: &mut EntryBuilder,
-        verdicts: &[(Range<u32>, Verdict)],
+        verdicts: &[(u32, Verdict)],
         outcome: &mut Outcome,
     ) {
         let ids = Vec::from_iter(entry.queues());
         entry.judge(|op, _, slot, offer| {
-            let next = verdicts.get(verdicts.partition_point(|(ops, _)| ops.end <= op));
+            let next = verdicts.get(verdicts.partition_point(|(judged, _)| *judged < op));
             let Some(((_, verdict), id)) =
-                next.filter(|(ops, _)| ops.contains(&op)).zip(ids.get(slot))
+                next.filter(|(judged, _)| *judged == op).zip(ids.get(slot))
             else {
                 return Verdict::Take;
             };

@@ -391,7 +391,7 @@ impl Queue {
                 let mut hot = got.next_if(|hot| hot.seq == *seq);
                 match &mut hot {
                     Some(hot) if is_mover => self.cap_count(hot),
-                    Some(hot) => self.uncount_delivery(hot, ctx),
+                    Some(hot) => self.uncount_delivery(hot),
                     None => {}
                 }
                 numbers.push(hot.and_then(|hot| self.hold_again(slot, hot)));

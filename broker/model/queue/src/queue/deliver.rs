@@ -120,10 +120,7 @@ impl Queue {
         {
             return Ok(true);
         }
-        if self.consumers.awaits_predecessor()
-            || self.pauses_for_letters(ctx)
-            || self.pauses_for_handover(ctx)
-        {
+        if self.consumers.awaits_predecessor() || self.pauses_for_letters(ctx) {
             return Ok(true);
         }
         let turn = self.turn;

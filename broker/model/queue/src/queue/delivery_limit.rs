@@ -4,17 +4,13 @@
 //! with a limit therefore logs the next count when it delivers. The next leader, or the restarted
 //! node, reads that count for each message, and takes it back if the consumer still holds the
 //! message. The delivery does not wait for the log, so a crash right after it can miss its count.
-//! A planned change of leader misses none, because deliveries pause before it.
-//! A cluster does this only once its upgrade is finalized.
+//! A planned change of leader misses none, because the leader freezes before it.
 //!
 //! A delivery to a mover is not logged, because the loss of a mover never counts.
 
 use super::dead::marked;
 use super::{Ctx, Queue};
 use crate::ready::Hot;
-
-/// How often a queue checks whether a pause of its deliveries has ended.
-const PAUSE_POLL_MS: u64 = 20;
 
 impl Queue {
     /// The count that a held message has if its consumer and this leader are both lost.
@@ -23,28 +19,10 @@ impl Queue {
         hot.returns.saturating_add(u32::from(is_limited))
     }
 
-    #[inline]
-    fn counts_ahead(&self, ctx: &Ctx<'_>) -> bool {
-        self.settings.delivery_limit.is_some() && ctx.store.counts_deliveries_ahead()
-    }
-
-    /// Whether ready messages wait, because the leader hands over and could not commit their
-    /// counts. It then sets the timer to check again, since the transfer may fail.
-    #[inline]
-    pub(super) fn pauses_for_handover(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let pauses = self.settings.delivery_limit.is_some()
-            && ctx.effects.delivery_pause.strong_count() > 0
-            && !self.ready.is_empty();
-        if pauses {
-            self.ring(ctx.now_ms.saturating_add(PAUSE_POLL_MS), ctx);
-        }
-        pauses
-    }
-
     /// Logs a delivery in a queue with a limit. `holder` is the index of its consumer.
     #[inline(always)]
     pub fn log_delivery(&mut self, hot: &Hot, holder: Option<u32>, ctx: &mut Ctx<'_>) {
-        if self.counts_ahead(ctx) && hot.location.is_journaled() {
+        if self.settings.delivery_limit.is_some() && hot.location.is_journaled() {
             self.log_count_ahead((hot.seq, self.returns_if_lost(hot)), holder, ctx);
         }
     }
@@ -77,7 +55,7 @@ impl Queue {
     #[cold]
     pub(super) fn log_held_counts(&mut self, ctx: &mut Ctx<'_>) {
         self.has_stale_counts = false;
-        if !ctx.is_mirrored || self.stream.is_some() || !ctx.store.counts_deliveries_ahead() {
+        if !ctx.is_mirrored || self.stream.is_some() {
             return;
         }
         let is_limited = self.settings.delivery_limit.is_some();
@@ -110,13 +88,13 @@ impl Queue {
     }
 
     /// Takes back the logged count of a message whose consumer has reattached or resent its requeue.
-    pub fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
-        if self.counts_ahead(ctx) && marked(hot.returns).is_none() {
+    pub fn uncount_delivery(&self, hot: &mut Hot) {
+        if self.settings.delivery_limit.is_some() && marked(hot.returns).is_none() {
             hot.returns = hot.returns.saturating_sub(1);
         }
     }
 
-    /// Keeps a message that a mover has reclaimed within the limit. A leader of an earlier release
+    /// Keeps a message that a mover has reclaimed within the limit. The log of an earlier release
     /// has counted its delivery.
     pub(super) fn cap_count(&self, hot: &mut Hot) {
         if let (Some(limit), None) = (self.settings.delivery_limit, marked(hot.returns)) {

@@ -604,7 +604,7 @@ impl Queue {
                 Err(error) if error.is_deferred() => false,
                 loaded => loaded?,
             };
-        if !is_at_front || self.pauses_for_handover(ctx) {
+        if !is_at_front {
             ctx.effects.is_unfinished = true;
             // Continue a requeue, and send pending dead letters meanwhile.
             ctx.effects.requeues = RequeueBudget::default();

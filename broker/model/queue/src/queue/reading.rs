@@ -136,14 +136,6 @@ impl Store for Bounded<'_> {
         self.store.release(location, count);
     }
 
-    fn counts_deliveries_ahead(&self) -> bool {
-        self.store.counts_deliveries_ahead()
-    }
-
-    fn was_delayed(&self, properties: &[u8]) -> bool {
-        self.store.was_delayed(properties)
-    }
-
     fn keeps_amendments(&self) -> bool {
         self.store.keeps_amendments()
     }

@@ -3,7 +3,7 @@
 use leveret_bytes::ByteReader;
 
 use super::{Mirrored, Replica};
-use crate::checkpoint::{Format, Load, Sections, StateReader};
+use crate::checkpoint::{COMPACT_VERSION, Load, Locate, Sections, StateReader, encode_state};
 use crate::handover::Notes;
 use crate::{EntryError, Location, QueueId, RunSet, SessionId};
 
@@ -89,22 +89,22 @@ impl Replica {
 
     /// The bytes of a checkpoint. Little-endian:
     /// ```text
-    /// magic u32 = "LVRP" | version u32 = 1 | sessions u32 | queues u32
+    /// magic u32 = "LVRP" | version u32 = 3 | sessions u32 | queues u32
     /// sessions × { node u64, incarnation u64, last u64 }                     ascending
     /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
     /// sections                                                               see crate::checkpoint
     /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) if-empty, 8 records of notes follow the state
     /// ```
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(Format::Plain)
+        self.encode_with(&|_| None)
     }
 
-    /// Like [`Replica::encode`], with the version and the states of `format`.
-    pub fn encode_as(&self, format: Format<'_>) -> Vec<u8> {
+    /// Like [`Replica::encode`], without the blocks for which `locate` has an address.
+    pub fn encode_with(&self, locate: Locate<'_>) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.queues.len() * 80);
         for word in [
             MAGIC,
-            format.version(),
+            COMPACT_VERSION,
             self.sessions.len() as u32,
             self.queues.len() as u32,
         ] {
@@ -119,7 +119,7 @@ impl Replica {
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(&u32::from(queue.max_priority).to_le_bytes());
             out.extend_from_slice(&queue.flags().to_le_bytes());
-            format.encode_state(&queue.state, &mut out);
+            encode_state(&queue.state, locate, &mut out);
             if let Some(notes) = &queue.notes {
                 notes.encode(&mut out);
             }
@@ -137,7 +137,7 @@ impl Replica {
         Replica::decode_with(bytes, &mut |_| None)
     }
 
-    /// Decodes what [`Replica::encode_as`] wrote. `load` supplies the blocks that are not embedded.
+    /// Decodes what [`Replica::encode_with`] wrote. `load` supplies the blocks that are not embedded.
     ///
     /// # Errors
     /// An unknown version, lengths that do not add up, or a missing block.

@@ -1,4 +1,4 @@
-//! The state that a stream keeps for clients of the stream protocol. It needs cluster version 8, and
+//! The state that a stream keeps for clients of the stream protocol.
 //! `docs/internals/streams.md` has the design.
 //!
 //! `tracking`: stored offsets and publisher sequences; `skipped`: the ids below a sequence that are

@@ -128,20 +128,11 @@ pub struct RefusedReference {
 /// The part of [`Effects`] that concerns full tables.
 #[derive(Debug, Default)]
 pub(crate) struct FullTables {
-    /// Every node that may read the log knows [`Change::BoundByBytes`].
-    may_grow: bool,
     /// The first reference that was refused since the driver last asked, and the number of all.
     refused: Option<(RefusedReference, u64)>,
 }
 
 impl Effects {
-    /// Lets a stream keep more than 10,000 references, from the first call at which `has_feature`
-    /// holds.
-    #[inline]
-    pub fn allow_many_references(&mut self, has_feature: impl FnOnce() -> bool) {
-        self.full_tables.may_grow = self.full_tables.may_grow || has_feature();
-    }
-
     /// Takes the first reference that a stream has refused, and the number of all.
     #[inline]
     pub fn take_refused_references(&mut self) -> Option<(RefusedReference, u64)> {
@@ -165,10 +156,10 @@ pub(crate) type SharedTracking = Option<Arc<Tracking>>;
 
 impl Change<'_> {
     /// Applies a change on the stream's leader, and returns the records that repeat it on a replica.
-    pub fn admit(self, tracking: &mut SharedTracking, full: &FullTables) -> Vec<u8> {
+    pub fn admit(self, tracking: &mut SharedTracking) -> Vec<u8> {
         let mut logged = Vec::new();
         // This cannot wait for a full table: replicas apply a restored piece before the leader does.
-        if full.may_grow && !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes()) {
+        if !tracking.as_ref().is_some_and(|all| all.is_bound_by_bytes()) {
             Change::BoundByBytes.apply(tracking);
             logged = records::tracking(Change::BoundByBytes);
         }
@@ -187,7 +178,7 @@ impl Change<'_> {
         full: &mut FullTables,
     ) -> bool {
         let all = tracking.as_deref();
-        let Some(all) = all.filter(|all| all.is_bound_by_bytes() || !full.may_grow) else {
+        let Some(all) = all.filter(|all| all.is_bound_by_bytes()) else {
             return false;
         };
         let (kind, name, table) = match self {

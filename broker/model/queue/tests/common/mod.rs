@@ -43,8 +43,6 @@ struct Disk {
 pub struct FakeStore {
     disk: Mutex<Disk>,
     pub tight: AtomicBool,
-    /// A node of release 0.1.0 may lead next.
-    pub has_old_peers: AtomicBool,
     pub fail_read: AtomicBool,
     pub fail_page: AtomicBool,
     /// The number of records scanned.
@@ -304,14 +302,6 @@ impl Store for FakeStore {
 
     fn key_indexes_are_full(&self) -> bool {
         self.has_full_indexes.load(Ordering::SeqCst)
-    }
-
-    fn was_delayed(&self, properties: &[u8]) -> bool {
-        properties == b"delayed"
-    }
-
-    fn counts_deliveries_ahead(&self) -> bool {
-        !self.has_old_peers.load(Ordering::SeqCst)
     }
 
     fn memory_tight(&self) -> bool {

@@ -29,7 +29,7 @@ fn offer(sender: &mut Sender, hand_on: Option<HandOn>) -> bool {
     !outcome.refused.is_empty()
 }
 
-/// Release 0.3.0 learns of a refusal only from a refused slot.
+/// A session learns of a refusal from a refused slot.
 #[test]
 fn passed_on_publish_has_a_refused_slot() {
     let mut sender = Sender::new([Q], passing_on(1));
@@ -95,10 +95,9 @@ fn unmarked_dead_letters_are_passed_on_up_to_the_bound() {
     assert_eq!(sender.node.machine.queue(Q).unwrap().dead_letters(), 32);
 }
 
-/// A source does not retry what it has sent below cluster version 7, even after the finalize.
 #[test]
-fn closed_queue_passes_on_only_unmarked_dead_letters_and_due_messages() {
-    for (properties, deaths, is_old) in [("", 0, false), ("", 1, true), ("delayed", 0, true)] {
+fn closed_queue_passes_on_only_unmarked_dead_letters() {
+    for (deaths, is_letter) in [(0, false), (1, true)] {
         let expiring = Settings {
             expires_ms: Some(1000),
             ..passing_on(0)
@@ -108,18 +107,13 @@ fn closed_queue_passes_on_only_unmarked_dead_letters_and_due_messages() {
         assert!(sender.has_ended);
         assert!(offer(&mut sender, Some(HandOn::WhenRoom)));
         let (mut entry, body) = (EntryBuilder::default(), body_of(0, 8));
-        let unmarked = leveret_queue::NewMessage {
-            properties: properties.as_bytes(),
-            body: &[&body],
-            ..message(&[])
-        };
-        entry.enqueue(&[Q], &unmarked, true);
+        entry.enqueue(&[Q], &message(&[&body]), true);
         entry.set_deaths(deaths);
         let (_, effects, _) = sender.node.submit(entry);
         sender.take(effects);
-        assert_eq!(sender.under_way.len(), usize::from(is_old));
+        assert_eq!(sender.under_way.len(), usize::from(is_letter));
         let may_delete = |it: &mut Sender| it.node.call(|m, now, s, e| m.close(Q, now, s, e)).0;
-        if is_old {
+        if is_letter {
             assert!(!may_delete(&mut sender));
             sender.arrive();
         }

@@ -82,12 +82,7 @@ impl Mirror {
 
     /// Restarts from a checkpoint. Only truncations after the first replayed entry are remembered.
     pub fn restart(&mut self) -> Result<(), String> {
-        let encoded = self.replica.encode();
-        let again = Replica::decode(&encoded).map_err(|e| e.to_string())?;
-        if again.encode() != encoded || again.digest() != self.replica.digest() {
-            return Err("a checkpoint does not hold what it was made of".into());
-        }
-        self.replica = again;
+        self.replica = leveret_queue::fuzzing::reloaded(&self.replica);
         let from = match self.log.get(self.applied) {
             Some(entry) => entry.location,
             None => self.store.end(),

@@ -5,15 +5,15 @@ use std::ops::Range;
 
 use leveret_queue::dispatch::Rules;
 use leveret_queue::{
-    BatchBuilder, EntryBuilder, Location, NamedPublish, Predecessor, SessionId, Settings, Start,
-    StreamAnswer, StreamQuery, select_queues,
+    BatchBuilder, EntryBuilder, Location, Predecessor, SessionId, Settings, Start, StreamAnswer,
+    StreamQuery, select_queues,
 };
 use leveret_stream_codec::{Batch, Compression, Entry, NewChunk, Published};
 
 use super::KINDS;
 use super::broker::{Broker, Kind, Q};
+use crate::common::durable;
 use crate::common::rng::{Rng, seeds};
-use crate::common::{durable, message};
 
 type Table = BTreeMap<String, u64>;
 
@@ -49,25 +49,40 @@ fn length(broker: &Broker) -> u64 {
     broker.machine.queue(Q).unwrap().depth().ready
 }
 
-fn add(entry: &mut EntryBuilder, name: &str, publish: NamedPublish) {
-    entry.begin_named_publish(Q, name.as_bytes(), publish);
-    for _ in 0..publish.messages {
-        entry.enqueue(&[Q], &message(&[b"body"]), true);
-    }
+/// One publishing id of a named publisher.
+#[derive(Clone, Copy)]
+struct NamedPublish {
+    id: u64,
+    /// The id that the publisher has sent before.
+    after: Option<u64>,
+    messages: u32,
 }
 
-/// Adds one chunk in which each id has a batch of this many messages.
+fn add(entry: &mut EntryBuilder, name: &str, publish: NamedPublish) {
+    add_chunk(entry, name, &[publish]);
+}
+
+/// Adds one chunk with these ids.
 fn add_chunk(entry: &mut EntryBuilder, name: &str, publishes: &[NamedPublish]) {
     let (mut chunk, mut buffers) = (NewChunk::default(), vec![Vec::new(); publishes.len()]);
     for (publish, buffer) in publishes.iter().zip(&mut buffers) {
         let messages = vec![b"body"; publish.messages as usize];
+        let entry = match publish.messages {
+            1 => Entry::Message(b"body"),
+            _ => Entry::Batch(Batch::pack(Compression::LZ4, messages, buffer).unwrap()),
+        };
         chunk.push(Published {
             id: publish.id,
             filter: None,
-            entry: Entry::Batch(Batch::pack(Compression::LZ4, messages, buffer).unwrap()),
+            entry,
         });
     }
-    entry.begin_named_chunk(Q, name.as_bytes(), &chunk, Predecessor::Id(None));
+    entry.begin_named_chunk(
+        Q,
+        name.as_bytes(),
+        &chunk,
+        Predecessor::Id(publishes[0].after),
+    );
     entry.enqueue_chunk(Q, b"stream", &chunk, 0);
 }
 
@@ -90,7 +105,6 @@ fn publishes(ids: Range<u64>) -> EntryBuilder {
 
 fn restored(source: &Broker, kind: Kind) -> Broker {
     let mut target = stream(kind);
-    target.effects.allow_many_references(|| true);
     for piece in source.machine.backup_pieces(Q) {
         assert!(piece.len() <= 64 << 10);
         assert!(target.submit(EntryBuilder::restore_rates(Q, &piece).unwrap()));
@@ -231,33 +245,26 @@ fn short(numbers: Range<u64>) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn stream_keeps_10_000_references_until_every_node_can_keep_more() {
+fn full_stream_refuses_a_new_publisher_and_serves_a_known_one() {
+    const FITTING: u64 = (16 << 20) / (255 + 128);
+    let long = |numbers: Range<u64>| numbers.map(|number| format!("{number:0255}"));
     let mut broker = stream(Kind::Move);
-    write(&mut broker, short(0..10_000), 0);
-    write(&mut broker, short(0..1), 1);
-    broker.hand_over(Kind::Move);
-    assert!(!broker.submit(writes(short(10_000..10_001), 0)));
-    let (first, count) = broker.effects.take_refused_references().unwrap();
-    assert_eq!((first.name.as_str(), count), ("10000", 2));
-    for table in tables(&mut broker) {
-        assert_eq!(
-            (table.len(), table.get("1"), table.get("10000")),
-            (10_000, Some(&0), None)
-        );
+    for first in (0..FITTING).step_by(10_000) {
+        write(&mut broker, long(first..FITTING.min(first + 10_000)), 0);
     }
-    let query = StreamQuery::Publisher("new".into());
+    assert!(!broker.submit(writes(long(FITTING..FITTING + 1), 0)));
+    assert_eq!(broker.effects.take_refused_references().unwrap().1, 2);
+    let query = StreamQuery::Publisher("n".repeat(255).as_str().into());
     let (store, effects) = (&broker.store, &mut broker.effects);
     let answer = broker.machine.query_stream(Q, &query, 0, store, effects);
     assert_eq!(answer, StreamAnswer::Found(false));
-    // A known name may continue.
-    write(&mut broker, short(1..2), 1);
+    write(&mut broker, long(1..2), 1);
 }
 
 #[test]
 fn more_than_10_000_references_survive_every_handover_and_a_restore() {
     for kind in KINDS {
         let mut broker = stream(kind);
-        broker.effects.allow_many_references(|| true);
         write(&mut broker, short(0..10_010), 0);
         assert!(broker.effects.take_refused_references().is_none());
         broker.hand_over(kind);
@@ -273,7 +280,6 @@ fn table_of_16_mib_reports_the_reference_that_it_refuses() {
     const FITTING: u64 = (16 << 20) / (255 + 128);
     let name = |number: u64| format!("{number:0255}");
     let mut broker = stream(Kind::Move);
-    broker.effects.allow_many_references(|| true);
     let store = |broker: &mut Broker, numbers: Range<u64>| {
         let mut entry = EntryBuilder::default();
         numbers.for_each(|number| entry.store_offset(Q, name(number).as_bytes(), 7));

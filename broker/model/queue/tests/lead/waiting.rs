@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::{ConsumerSlot, EntryBuilder, Limiter, Overflow, Settings, Settle, Waiter};
+use leveret_queue::{ConsumerSlot, EntryBuilder, Limiter, Overflow, Settings, Settle};
 
 use super::{Group, Q, seen, windowed};
 use crate::common::{FakeLink, limited, message, spec};
@@ -182,27 +182,6 @@ fn message_that_expires_while_unacked_is_not_delivered_again() {
     group.wait(200);
     group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
     assert_eq!((seen(&link).len(), group.depth()), (1, (0, 0)));
-}
-
-#[test]
-fn handover_pauses_counted_deliveries_and_drops_nothing() {
-    for settings in [with_ttl(0), with_limit(2, Overflow::DropHead)] {
-        let mut group = Group::new(Settings {
-            delivery_limit: Some(5),
-            ..settings
-        });
-        let link = narrow_link();
-        group.consume(spec(&link, 1));
-        group.publish(1..11);
-        link.capacity.store(1 << 20, Ordering::SeqCst);
-        let waiter: Waiter = link.drain()[0];
-        group.call(|m, now, s, e| {
-            let _pause = e.pause_counted_deliveries();
-            m.resume(waiter, now, s, e);
-            m.tick(now + 5000, 10, s, e);
-        });
-        assert_eq!(group.depth(), (9, 1));
-    }
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Command {
     }
 
     /// Replaces the [`Given`] of the [declared queue](Command::declared_queue), if there is one.
-    pub fn set_given(&mut self, given: Option<Given>) {
+    pub fn set_given(&mut self, given: Given) {
         let (arguments, slot) = match self {
             Command::DeclareQueue(new) => (&mut new.declare.arguments, &mut new.choices.given),
             Command::DeclareExchange(new) if new.own_queue().is_some() => {
@@ -123,7 +123,7 @@ impl Command {
             _ => return,
         };
         Given::remove_from(arguments);
-        *slot = given;
+        *slot = Some(given);
     }
 }
 

@@ -46,20 +46,12 @@ impl Topology {
         }
         check_binding_arguments(exchange.info.kind, bind)?;
         if exchange.info.plugin_type() == Some(PluginType::JmsTopic) {
-            // A standalone node has no version in its metadata, and checks before it proposes.
+            // A standalone node has no version in its metadata.
             let may_be_long = self.nodes.is_empty() || ClusterFeature::LongSelectors.is_on(self);
             check_selector(&bind.arguments, may_be_long)?;
         }
         vhost.check_destination_access(bind)?;
         Ok(vhost.binding(&bind.id()).is_some())
-    }
-
-    /// Whether a bind has a JMS selector that only cluster version 9 accepts.
-    pub fn has_long_selector(&self, bind: &ChangeBinding) -> bool {
-        let source = self.expect_exchange(&bind.vhost, &bind.source);
-        source.is_ok_and(|source| source.plugin_type() == Some(PluginType::JmsTopic))
-            && check_selector(&bind.arguments, false).is_err()
-            && check_selector(&bind.arguments, true).is_ok()
     }
 
     /// Validates an unbind without applying it. Returns whether the binding exists. A missing

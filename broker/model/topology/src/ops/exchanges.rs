@@ -27,7 +27,7 @@ pub const LOG_EXCHANGE: &str = "amq.rabbitmq.log";
 
 impl Topology {
     /// Whether the broker itself changes the event exchange or the log exchange. A standalone node has
-    /// no version in its metadata, and checks it before it proposes.
+    /// no version in its metadata.
     fn switches_events(&self, exchange: &str, actor: Option<&Actor<'_>>) -> bool {
         let feature = match exchange {
             EVENT_EXCHANGE => ClusterFeature::EventExchange,

@@ -10,7 +10,7 @@ use crate::state::Topology;
 impl Command {
     /// The first pattern of this command that is valid only as PCRE, and so needs cluster
     /// version 2.
-    pub fn pcre_pattern(&self) -> Option<&str> {
+    fn pcre_pattern(&self) -> Option<&str> {
         match self {
             Command::SetPolicy(set) => first_pcre(&[&set.pattern]),
             Command::SetPermissions(set) => first_pcre(&[&set.configure, &set.write, &set.read]),
@@ -30,7 +30,7 @@ impl Topology {
     /// Refuses a command that a replica of release 0.1.0 refuses for its pattern. That release
     /// proposes a pattern without checking it, so the check must be part of applying the command.
     ///
-    /// A standalone node has no version in its metadata, and checks before it proposes.
+    /// A standalone node has no version in its metadata.
     pub(super) fn check_pattern_version(&self, command: &Command) -> Result<(), Refusal> {
         if self.nodes.is_empty() || ClusterFeature::PcrePatterns.is_on(self) {
             return Ok(());

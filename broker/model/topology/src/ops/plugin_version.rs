@@ -34,7 +34,7 @@ impl Command {
     ///
     /// # Errors
     /// Refuses with the reply code of earlier releases: 503 for a type, and 406 for a key.
-    pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
+    pub(crate) fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
         let needs = |needed| needs_version(needed, version);
         match self {
             Command::DeclareExchange(declare) => {
@@ -78,8 +78,7 @@ impl Command {
 
 impl Topology {
     /// Refuses a command that the replicas of earlier releases refuse, because such a release may
-    /// propose it unchecked. A standalone node has no version in its metadata, and checks before it
-    /// proposes.
+    /// propose it unchecked. A standalone node has no version in its metadata.
     pub(super) fn check_plugin_version(&self, command: &Command) -> Result<(), Refusal> {
         match self.nodes.is_empty() {
             true => Ok(()),

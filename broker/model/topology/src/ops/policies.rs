@@ -64,7 +64,7 @@ impl Topology {
     }
 
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
-        // A standalone node has no version in its metadata, and checks before it proposes.
+        // A standalone node has no version in its metadata.
         let version = match self.nodes.is_empty() {
             true => ClusterFeature::ManyPolicies.since(),
             false => self.cluster_version(),

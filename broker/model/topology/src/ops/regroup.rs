@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
-
 use crate::model::QueueInfo;
 use crate::state::Topology;
 
@@ -13,16 +11,11 @@ impl Topology {
     pub fn regroup(&mut self, mut group_of: impl FnMut(&QueueInfo) -> u32) {
         let mut queues: Vec<Arc<QueueInfo>> = self.queues().cloned().collect();
         queues.sort_unstable_by_key(|queue| queue.id);
-        // Below this version, the members of a cluster derive all settings from the policies.
-        let keeps_priorities = ClusterFeature::GivenSettings.is_on(self);
         for before in queues {
             let Some(vhost) = self.vhosts.get_mut(&before.vhost) else {
                 continue;
             };
-            let mut after = match keeps_priorities {
-                true => QueueInfo::clone(&before),
-                false => vhost.with_policies(&before),
-            };
+            let mut after = QueueInfo::clone(&before);
             after.group = group_of(&before);
             let after = Arc::new(after);
             if let Some(slot) = vhost.queues.get_mut(&before.name) {

@@ -88,7 +88,7 @@ impl Topology {
         node: u64,
         default_replicas: Option<u8>,
     ) -> Vec<(u64, u32)> {
-        if !ClusterFeature::GivenSettings.is_on(self) || !self.nodes.is_empty() {
+        if !self.nodes.is_empty() {
             return Vec::new();
         }
         // The node is listed only for the choice. It announces itself when it starts as a member.

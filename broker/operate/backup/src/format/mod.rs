@@ -16,10 +16,10 @@ const MAGIC: &[u8; 8] = b"LVRTBKUP";
 /// The newest version that this release writes and reads.
 /// There is no version 3: no checksum covers the number, so any two must differ in two bits.
 pub(crate) const VERSION: u32 = 4;
-/// The version without chunks, which is written below cluster version 9 and without streams.
+/// The version without chunks, which is written for a backup without streams.
 pub(crate) const VERSION_2: u32 = 2;
-/// The version without states, notes and pauses, which is written below cluster version 8.
-pub(crate) const VERSION_1: u32 = 1;
+/// The version without states, notes and pauses, which is only read.
+const VERSION_1: u32 = 1;
 /// Limit on a record's payload: the largest journal record, and room for the list of places.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 288 << 20;
 

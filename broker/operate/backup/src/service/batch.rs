@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_amqp10_codec::without_hidden_keys;
 use leveret_bytes::ByteReader;
-use leveret_cluster::ClusterFeature;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
@@ -51,13 +49,9 @@ pub(super) fn entries(
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
-    let keeps_originals = ClusterFeature::Originals.is_on(node.base());
-    let keeps_hidden_keys = ClusterFeature::HiddenRoutingKeys.is_on(node.base());
-    let keeps_states = ClusterFeature::RestoredState.is_on(node.base());
     let mut full = Vec::new();
     // Messages that keep the size of their bodies have entries of their own, which go first.
     let mut open: BTreeMap<(GroupId, bool), EntryBuilder> = BTreeMap::new();
-    let keeps_chunks = ClusterFeature::StreamChunks.is_on(node.base());
     let is_stream = |place: &Place| {
         let queue = queues.get(place.queue as usize);
         queue.is_some_and(|queue| queue.kind == QueueType::Stream)
@@ -65,9 +59,6 @@ pub(super) fn entries(
     let mut batch = ByteReader::new(batch);
     let mut add_record = |mut record: MessageRecord<'_>| {
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
-        if !keeps_states && record.places.iter().any(Place::has_state) {
-            return None;
-        }
         if append.is_some_and(|append| append.had_messages) {
             // The times in a stream must not fall.
             record.time_ms = now_ms;
@@ -79,19 +70,12 @@ pub(super) fn entries(
         if chunk.is_some() {
             record.places.truncate(1);
         }
-        let plain = if keeps_hidden_keys {
-            None
-        } else if keeps_originals {
-            without_hidden_keys(record.properties)
-        } else {
-            PropertiesRef::new(record.properties).without_original()
-        };
         let copies = copies(&record, queues, overhead_from, now_ms, append.is_some())?;
         for (sharing, positions) in copies {
             let message = NewMessage {
                 exchange: record.exchange,
                 routing_key: record.routing_key,
-                properties: plain.as_deref().unwrap_or(record.properties),
+                properties: record.properties,
                 body: &[record.body],
                 // A restart must leave a prefix of each durable queue, or a resume could not tell
                 // from its length which messages are missing. The properties stay as they are.
@@ -160,7 +144,7 @@ pub(super) fn entries(
         let record = MessageRecord::decode(payload)?;
         match record.chunk() {
             Some(chunk) if !chunk.is_valid() => return None,
-            Some(chunk) if !keeps_chunks || !is_stream(&record.places[0]) => {
+            Some(chunk) if !is_stream(&record.places[0]) => {
                 for (view, place) in chunk.views().zip(&record.places) {
                     add_record(unpacked(&view, *place))?;
                 }

@@ -79,7 +79,9 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
             target::run(node, &id, step, data)?
         }
         Step::CheckVersion => {
-            target::require_states(node)?;
+            node.metadata()
+                .await_current_metadata()
+                .map_err(temporary)?;
             Done::default()
         }
         Step::RestoreQueue(id, step) => {

@@ -61,7 +61,9 @@ pub(super) fn run(
     step: QueueStep,
     data: Vec<u8>,
 ) -> Result<Done, Failure> {
-    target::require_states(node)?;
+    node.metadata()
+        .await_current_metadata()
+        .map_err(temporary)?;
     check_not_held(&node.topology(), &id.vhost).map_err(|refusal| refused(refusal.text))?;
     let task_name = format!(
         "{TASK_PREFIX}{}",

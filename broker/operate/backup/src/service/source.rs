@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
@@ -15,14 +14,12 @@ use super::holders::Holder;
 use super::part::{Activity, CHUNK_BYTES, is_saved};
 use super::{neighbours, refused, temporary};
 use crate::definitions::{Definitions, retain_vhost};
-use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_1, VERSION_2, Writer};
+use crate::format::{Kind, QueueRecord, Start, VERSION, VERSION_2, Writer};
 use crate::protocol::{CapturedQueue, Done, IS_NOTE, PartStep, malformed};
 
 /// A backup in progress.
 pub(super) struct Source {
     writer: Writer,
-    /// The file has states, notes and pauses.
-    with_state: bool,
     definitions: VecDeque<Command>,
     queues: VecDeque<QueueRecord>,
     /// The parts that have messages left.
@@ -41,6 +38,11 @@ impl Source {
         lease: Duration,
         format: Option<u32>,
     ) -> Result<Source, Failure> {
+        if format < Some(VERSION_2) {
+            return Err(refused(
+                "this command is from a release before 0.5.0. Use the node's release for a backup",
+            ));
+        }
         let is_wanted = |name: &str| vhost.as_deref().is_none_or(|wanted| wanted == name);
         let positions = crate::positions::capture(&node.topology());
         let captured = Holder::capture_all(node, vhost.as_deref(), lease)?;
@@ -55,11 +57,6 @@ impl Source {
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
         };
-        let with_given = ClusterFeature::GivenSettings.is_on(node.base());
-        let with_state =
-            format >= Some(VERSION_2) && ClusterFeature::RestoredState.is_on(node.base());
-        let knows_chunks =
-            format >= Some(VERSION) && ClusterFeature::StreamChunks.is_on(node.base());
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;
@@ -71,21 +68,17 @@ impl Source {
                 held.name().as_str()
             )));
         }
-        let definitions = Definitions::of(&topology, with_given);
+        let definitions = Definitions::of(&topology);
         let sessions = crate::sessions::capture(&topology);
-        let pauses = Vec::from_iter(topology.paused_links().filter(|_| with_state));
+        let pauses = Vec::from_iter(topology.paused_links());
         drop(topology);
 
         let is_stream = |info: &QueueInfo| info.kind == QueueType::Stream && is_wanted(&info.vhost);
-        let with_chunks = knows_chunks && definitions.queues().iter().any(|info| is_stream(info));
-        let version = match (with_chunks, with_state) {
-            (true, _) => VERSION,
-            (false, true) => VERSION_2,
-            (false, false) => VERSION_1,
-        };
+        let with_chunks =
+            format >= Some(VERSION) && definitions.queues().iter().any(|info| is_stream(info));
+        let version = if with_chunks { VERSION } else { VERSION_2 };
         let mut source = Source {
             writer: Writer::new(version, &start),
-            with_state,
             definitions: VecDeque::new(),
             queues: VecDeque::new(),
             holders: VecDeque::new(),
@@ -109,7 +102,7 @@ impl Source {
                 queues: queues.iter().filter_map(add).collect(),
                 created_ms: captured_ms,
                 wall_offset_ms: start.created_ms.wrapping_sub(captured_ms).cast_signed(),
-                with_state,
+                with_state: true,
                 with_chunks,
             };
             holder.run(node, select)?;
@@ -155,7 +148,7 @@ impl Source {
             name: info.name.to_string(),
             messages: queue.messages,
             next_offset: is_stream.then(|| queue.next_seq.saturating_sub(1)),
-            paused: self.with_state && info.is_paused(),
+            paused: info.is_paused(),
             overhead_from: queue.overhead_from,
         });
         (queue.id, number, is_stream)

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
@@ -56,11 +55,6 @@ pub(super) fn run(
     node.metadata()
         .await_current_metadata()
         .map_err(temporary)?;
-    // A node of version 1 would ignore the hold and the positions of restored messages.
-    let allowed = node
-        .base()
-        .require_version(ClusterFeature::Restore.since(), "restoring a backup");
-    allowed.map_err(|refusal| refused(refusal.text))?;
     let ours = marker(&node.topology()).filter(|marker| marker.restore == *id);
     let is_filled = ours.map(|marker| marker.is_filled);
     let mut done = Done::default();
@@ -93,13 +87,11 @@ pub(super) fn run(
             write(node, token, &queues, &overhead_from, data, None)?
         }
         (RestoreStep::Note(name), _) => {
-            require_states(node)?;
             for queue in held_queues(node, &[name])? {
                 notes::restore(node, &queue, &data)?;
             }
         }
         (RestoreStep::Pause(name), _) => {
-            require_states(node)?;
             for queue in held_queues(node, &[name])? {
                 pause(node, &queue)?;
             }
@@ -115,18 +107,6 @@ pub(super) fn await_durable(node: &Node) -> Result<(), Failure> {
     let journal = node.store().journal();
     let synced = journal.wait_durable(journal.end());
     synced.map(drop).map_err(|error| refused(error.to_string()))
-}
-
-/// Waits for the current metadata, and checks the cluster version.
-pub(super) fn require_states(node: &Node) -> Result<(), Failure> {
-    node.metadata()
-        .await_current_metadata()
-        .map_err(temporary)?;
-    let feature = "restoring one queue, a pause or the state of a queue";
-    let allowed = node
-        .base()
-        .require_version(ClusterFeature::RestoredState.since(), feature);
-    allowed.map_err(|refusal| refused(refusal.text))
 }
 
 pub(super) fn pause(node: &Node, queue: &QueueInfo) -> Result<(), Failure> {
@@ -214,10 +194,6 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     let neighbours: &Neighbours = node.extension();
     for mut command in commands {
         let mut origin = None;
-        // An earlier release would store the settings as an argument.
-        if !ClusterFeature::GivenSettings.is_on(node.base()) {
-            command.set_given(None);
-        }
         match &mut command {
             Command::PutVhost(put) => {
                 let vhost = put.name.clone();
@@ -393,12 +369,8 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
     }
     for command in commands {
         expect_phase(command, Phase::Late)?;
-        if matches!(command, Command::PauseLink(_)) {
-            require_states(node)?;
-        }
         let imports = crate::definitions::restored_imports(command, &node.topology());
         if let Some(record) = imports {
-            require_states(node)?;
             apply(node, &record)?;
             continue;
         }

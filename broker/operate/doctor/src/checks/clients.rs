@@ -86,8 +86,8 @@ fn why_uncontained(facts: &Facts, node: &Node) -> Option<String> {
     Some(if healthy * 2 <= members {
         format!("Nodes that run without an alarm: {healthy} of {members}, which is no majority.")
     } else {
-        "The other nodes cannot go on without it: cluster.alarm_scope is cluster, an upgrade is \
-         not finalized, or publishers have overrun the queues that need this node."
+        "The other nodes cannot go on without it: cluster.alarm_scope is cluster, or \
+         publishers have overrun the queues that need this node."
             .to_owned()
     })
 }

@@ -18,7 +18,6 @@ mod policy;
 mod queues;
 mod refusals;
 mod resources;
-mod stored_sizes;
 
 use crate::diagnosis::Finding;
 use crate::facts::{Facts, MoreFacts, Presence, Scope};
@@ -44,7 +43,6 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     calls::check(facts, more, scope, &mut findings);
     federation::check_shovels(more, scope, &mut findings);
     limits::check(more, scope, &mut findings);
-    stored_sizes::check(&more.later, scope, &mut findings);
     refusals::check(facts, more, scope, &mut findings);
     findings
 }
@@ -78,12 +76,12 @@ pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Strin
     }
     if scope.nodes {
         let nodes = facts.nodes.iter();
-        let old = nodes.filter(|node| node.presence == Presence::Running && node.probe.is_none());
-        let old = some_of(old.map(|node| node.name.clone()));
-        if !old.is_empty() {
+        let silent =
+            nodes.filter(|node| node.presence == Presence::Running && node.probe.is_none());
+        let silent = some_of(silent.map(|node| node.name.clone()));
+        if !silent.is_empty() {
             notes.push(format!(
-                "disk latency, certificates and guest access on {old}. A node reports these from \
-                 release 0.2.0 on."
+                "disk latency, certificates and guest access on {silent}, which did not report them."
             ));
         }
     }
@@ -96,17 +94,9 @@ pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Strin
         let silent = some_of(silent.map(|node| node.name.clone()));
         if !silent.is_empty() {
             notes.push(format!(
-                "refused, waiting and stuck clients on {silent}. Releases up to 0.2.0 do not \
-                 report these."
+                "refused, waiting and stuck clients on {silent}, which did not report them."
             ));
         }
-    }
-    if more.later.lacks_peer_symptoms {
-        notes.push(
-            "discards and departed agents of the queues that other nodes lead, until the upgrade \
-             is finalized."
-                .to_owned(),
-        );
     }
     if facts.channels_skipped {
         notes.push(

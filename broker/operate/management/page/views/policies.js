@@ -9,8 +9,6 @@ import { administers, inVhost, refresh as again, session } from "../main.js";
 import { vhostField } from "./exchanges.js";
 import { effectView, needsConsent } from "./policy_effect.js";
 
-/** The first cluster version whose nodes have dry runs. */
-const DRY_RUN_VERSION = 9;
 /** Keys that RabbitMQ's page offers, with a value where there are few. */
 const KNOWN = [
   ["Queues", { "max-length": "", "max-length-bytes": "", overflow: "reject-publish", "message-ttl": "", expires: "", "dead-letter-exchange": "", "dead-letter-routing-key": "" }],
@@ -28,10 +26,7 @@ const KNOWN_TO_OPERATORS = [
 ];
 
 /** Sends a change as a dry run. Resolves to its effect, or to the error of a cluster that cannot tell it now. */
-async function dryRun(send) {
-  // A load balancer may choose a node of an earlier release, which would carry out the change.
-  const { cluster_version: version, nodes } = await get("cluster-version");
-  if (version < DRY_RUN_VERSION && !nodes.every((n) => n.newest_version >= DRY_RUN_VERSION)) return new Error("A preview needs all nodes to be upgraded.");
+function dryRun(send) {
   return send("?dry_run=true").catch((error) => {
     if (error.status >= 500) return error;
     throw error;

@@ -113,9 +113,7 @@ pub fn overview(call: &Call) -> Result {
     if call.caller.is_monitor() && has_stats {
         set("listeners", listeners(&nodes));
         set("contexts", contexts(&nodes, &details));
-        if let Some(account) = api.messages.account(None) {
-            set("message_account", json!(account));
-        }
+        set("message_account", json!(api.messages.account(None)));
     }
     // The totals cover only the virtual hosts that the user can see.
     let topology = call.topology();
@@ -325,7 +323,7 @@ fn node_value(
         })
         .collect();
     set("raft_groups", groups);
-    // A node of an earlier release gives no details. Typed clients require the fields, and the
+    // A node may have given no details. Typed clients require the fields, and the
     // nodes of a cluster are configured alike.
     let own = details.get(call.api.node.name());
     let known = details.get(&node.name).cloned().unwrap_or_else(|| {

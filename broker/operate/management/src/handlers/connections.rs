@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_stats::{
     ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
     Samples, Window,
@@ -365,9 +364,7 @@ fn consumer_value(
     let own = arguments.get("x-consumer-timeout");
     let own_ms =
         own.and_then(|timeout| timeout.as_u64().or_else(|| timeout.as_str()?.parse().ok()));
-    let own_ms = own_ms.filter(|ms| {
-        *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(api.cluster.versions().cluster_version)
-    });
+    let own_ms = own_ms.filter(|ms| *ms > 0);
     let mode = Compatibility::of_version(api.settings.rabbitmq_version());
     let timeout_ms = match &queue {
         // As for a node without a timeout.

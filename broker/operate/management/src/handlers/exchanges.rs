@@ -100,10 +100,7 @@ fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, 
         return FxHashMap::default();
     }
     let rows = call.api.queues.rows(&ids);
-    let reports = rows
-        .into_iter()
-        .flatten()
-        .map(|row| (row.report.id, row.report));
+    let reports = rows.into_iter().map(|row| (row.report.id, row.report));
     // The query for all queues waits for a missing leader.
     Some(FxHashMap::from_iter(reports))
         .filter(|reports| reports.len() == ids.len())

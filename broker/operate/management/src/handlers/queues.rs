@@ -376,7 +376,7 @@ impl Items {
     /// waits for its next leader.
     fn fetch_page(&mut self, page: &[Arc<QueueInfo>]) -> bool {
         let ids = Vec::from_iter(page.iter().map(|queue| queue.id.0));
-        for row in self.api.queues.rows(&ids).unwrap_or_default() {
+        for row in self.api.queues.rows(&ids) {
             let id = row.report.id;
             self.reports.insert(id, row.report);
             self.details.queues.insert(id, row.details);
@@ -465,7 +465,7 @@ pub fn get(call: &Call) -> Result {
         set(&mut item, "deliveries", deliveries);
         dedup::put(&mut item, call, |set| set.queue == *queue.name);
         // Without the leader's part, the queue would seem to be empty.
-        if let Some(account) = report.and_then(|_| call.api.messages.account(Some(&queue))) {
+        if let Some(account) = report.map(|_| call.api.messages.account(Some(&queue))) {
             set(&mut item, "message_account", json!(account));
         }
     }

@@ -137,7 +137,6 @@ impl Connection {
             );
             return Err(Error::connection(INVALID_FIELD, text));
         }
-        self.client.require_v6("AMQP 1.0")?;
         let (config, settings) = (self.client.configuration(), &self.client.protocols().amqp10);
         let vhost = hostname.text().and_then(|it| it.strip_prefix("vhost:"));
         let vhost = Name::from(
@@ -171,7 +170,6 @@ impl Connection {
             send_ms: idle_ms / 2,
             timeout_ms: u64::from(negotiated.heartbeat_s) * 2000,
         };
-        self.wire.counts_failures = self.client.keeps_amendments();
         self.wire.has_sent_times = self.client.configuration().stamps_deliveries;
         self.send_open();
         self.phase = Phase::Running;

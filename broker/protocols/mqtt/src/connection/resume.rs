@@ -9,7 +9,7 @@ use super::Connection;
 use super::steps::Step;
 use super::subscribe::{Change, Request};
 use crate::failure::{Failure, Reason};
-use crate::note::{self, DECLARED, Note, Summary};
+use crate::note::{self, Note, Summary};
 use crate::packet::{Options, Version};
 use crate::subscriptions::Source;
 use crate::topic::{self, Filter};
@@ -152,10 +152,10 @@ impl Connection {
         if index == 1 {
             note.replays = self.sender.deliveries.replays.unfinished().to_vec();
         }
-        Some(match self.subscribing.is_consuming[index] {
-            false => String::new(),
-            true if self.client.may_store_long_notes() => note.encode(),
-            true => DECLARED.to_owned(),
+        Some(if self.subscribing.is_consuming[index] {
+            note.encode()
+        } else {
+            String::new()
         })
     }
 

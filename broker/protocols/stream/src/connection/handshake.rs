@@ -193,7 +193,6 @@ impl Connection {
     ) -> std::result::Result<(), Fault> {
         // The request is repeated after this step if the channel has to wait.
         if !self.client.is_open() {
-            self.client.require_stream_protocol()?;
             let given = &self.handshake.client_properties;
             let json = given.is_object().then(|| given.to_string());
             let negotiated = Negotiated {

@@ -61,8 +61,8 @@ pub struct Alarms {
     others: Mutex<LiteMap<u64, (bool, bool)>>,
     /// `others` is not empty.
     any_peer: AtomicBool,
-    /// `None` where alarms are never contained: on a standalone node, before cluster version 3, and
-    /// with `cluster.alarm_scope = cluster`. Locked before `others`.
+    /// `None` where alarms are never contained: on a standalone node, before a member has the
+    /// metadata, and with `cluster.alarm_scope = cluster`. Locked before `others`.
     quorum: Mutex<Option<Quorum>>,
     contained: AtomicBool,
     pub(crate) groups: GroupAlarms,

@@ -29,7 +29,7 @@ pub(super) struct Reading {
 /// The evidence for a node's queue time, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Basis {
-    /// Only the host's clock. Releases up to 0.2.0 have nothing else.
+    /// Only the host's clock.
     HostClock = 0,
     /// A saved time, and the host's clock for the downtime.
     Estimated = 1,

@@ -11,7 +11,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::bootstrap::Answer;
 use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
@@ -216,9 +215,6 @@ impl Membership {
     /// Gives each durable queue to the group that has its messages. This must precede the first
     /// eras, which remove the queues that the metadata place in other groups.
     async fn find_moved_queues(&self) -> Result<(), MembershipError> {
-        if !ClusterFeature::QueueMoves.is_on(&*self.base) {
-            return Ok(());
-        }
         let (mut stored, until) = (Vec::new(), leveret_host::now() + REPLAY_TIMEOUT);
         for mirrored in Vec::from_iter(self.groups.all_groups()) {
             let group = mirrored.group.id();

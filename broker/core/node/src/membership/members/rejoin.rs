@@ -14,10 +14,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::address_book;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::repair::Standing;
+use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::wire::hello::random;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
@@ -153,9 +153,7 @@ impl Order {
             };
             address_book::write(&RealDisk, &dir, &peers_of(cluster))?;
             identity.write(&RealDisk, &dir)?;
-            Ok(base
-                .store()
-                .raise_data_version(DataFeature::Rosters.since())?)
+            Ok(base.store().raise_data_version(OLDEST_SERVED)?)
         };
         adopt().map_err(|error| failed(data_dir, error))
     }

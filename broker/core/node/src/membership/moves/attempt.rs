@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_replication::Bundle;
 use leveret_topology::{
-    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, MoveTarget, Moves, QueueId,
-    QueueInfo, RestoreHold, SHARING_QUEUES_MAX, Topology,
+    MOVE_QUEUES_MAX, MoveChange, MoveDestination, MoveObstacle, Moves, QueueId, QueueInfo,
+    RestoreHold, SHARING_QUEUES_MAX, Topology,
 };
 
 use super::QueueMover;
@@ -58,8 +57,7 @@ impl Attempt<'_> {
         let mut all = by_destination(&topology, misplaced.into_iter().map(|queue| &**queue));
         drop(topology);
         if !met.is_empty() {
-            // The start of a move ends the wishes that are met already.
-            return self.start_unplanned(self.source, met, &[]);
+            return self.end_wishes(met);
         }
         let first = self.token as usize % all.len().max(1);
         all.rotate_left(first);
@@ -110,32 +108,14 @@ impl Attempt<'_> {
             decision = decide(self.sample(split_weak(&bundles)));
             measured = bundles;
         }
-        let is_planned = ClusterFeature::PlannedMoves.is_on(&mover.base);
-        if is_planned {
-            self.record(&decision.blocked);
-        }
+        self.record(&decision.blocked);
         let Some((plan, bundles)) = decision.start else {
             if decision.blocked.len() < queues.len() {
                 return Ending::Deferred;
             }
-            if is_planned {
-                return Ending::Blocked;
-            }
-            // Below that version, the state machine chooses, and only an abort records an obstacle.
-            let is_alike = |id: &&GroupId| {
-                leveret_cluster::is_durable(**id) == leveret_cluster::is_durable(source)
-            };
-            let base = base_groups.iter().find(is_alike).copied();
-            return self.start_unplanned(base.unwrap_or(source), queues, &measured);
+            return Ending::Blocked;
         };
         let queues = queues_of(&bundles);
-        if !is_planned {
-            let base = match plan.target {
-                MoveTarget::Group(group) if *destination == MoveDestination::Everywhere => group,
-                MoveTarget::Group(_) | MoveTarget::New(_) => source,
-            };
-            return self.start_unplanned(base, queues, &measured);
-        }
         let planned_at = plan.revision;
         let bytes = plan.bytes;
         let start = MoveChange::Start {
@@ -162,30 +142,24 @@ impl Attempt<'_> {
         bundles
     }
 
-    /// Starts a move whose target the state machine chooses.
-    fn start_unplanned(
-        &self,
-        base: GroupId,
-        mut queues: Vec<QueueId>,
-        measured: &[Bundle],
-    ) -> Ending {
-        queues.truncate(MOVE_QUEUES_MAX);
+    /// Ends wishes that are met already, by the start of a move without a plan.
+    fn end_wishes(&self, queues: Vec<QueueId>) -> Ending {
         let topology = self.mover.base.topology();
         let first = queues.first().and_then(|id| topology.queue_by_id(*id));
         if first.is_none_or(|queue| {
-            topology.is_misplaced(queue) && !topology.can_start_move(queue, base)
+            topology.is_misplaced(queue) && !topology.can_start_move(queue, self.source)
         }) {
             return Ending::Deferred;
         }
         drop(topology);
         let start = MoveChange::Start {
             source: self.source,
-            base,
+            base: self.source,
             token: self.token,
             queues,
             plan: None,
         };
-        let ending = self.mover.drive(start, self.token, measured, None);
+        let ending = self.mover.drive(start, self.token, &[], None);
         ending.unwrap_or(Ending::Failed)
     }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_replication::{Bundle, Outgoing, Step};
 use leveret_topology::{Command, MoveChange, MoveObstacle, Moves, OpenMove};
@@ -322,9 +321,7 @@ impl<'a> Driver<'a> {
     /// Waits until the target's reachable nodes have stored a large copy. The reservation ends with
     /// the move, and the next planner would take their space for free.
     fn await_followers(&self) {
-        if self.sent_bytes < self.check_interval_bytes()
-            || !ClusterFeature::PlannedMoves.is_on(&self.mover.base)
-        {
+        if self.sent_bytes < self.check_interval_bytes() {
             return;
         }
         let mover = self.mover;

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_replication::Bundle;
@@ -79,13 +78,9 @@ impl QueueMover {
         space
     }
 
-    /// Measures queues on the leader of their group. Returns `None` if that does not answer, or
-    /// is a peer that cannot be asked at this cluster version.
+    /// Measures queues on the leader of their group. Returns `None` if that does not answer.
     pub(crate) fn measure(&self, group: GroupId, queues: &[QueueId]) -> Option<Vec<Bundle>> {
         let leader = self.groups.session(group)?.leader()?.node;
-        if leader != self.groups.id() && !ClusterFeature::PlannedMoves.is_on(&self.base) {
-            return None;
-        }
         let mut bundles = Vec::new();
         for part in queues.chunks(SHARING_QUEUES_MAX) {
             let ids = Vec::from_iter(part.iter().map(|id| id.0));

@@ -21,7 +21,6 @@ mod voters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::{PlacementChange, Refusal};
 use parking_lot::Mutex;
 
@@ -91,12 +90,10 @@ impl Placement {
     /// Commits an operator's change of the group table. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
-    /// The cluster version is too low, the table refuses the change, or no majority commits it.
+    /// The table refuses the change, or no majority commits it.
     pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
         let not_running = || Refusal::precondition("this node is not running");
         self.rpc.runtime().ok_or_else(not_running)?;
-        self.base
-            .require_version(ClusterFeature::Placement.since(), "placing replicas")?;
         if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }

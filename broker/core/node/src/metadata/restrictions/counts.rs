@@ -27,7 +27,7 @@ impl Rules {
         command: &Command,
         pending: usize,
     ) -> Result<(), Refusal> {
-        // The state machine lacks this check until the upgrade to cluster version 9 is finalized.
+        // A standalone node's state machine lacks this check.
         if matches!(command, Command::DeclareQueue(_)) {
             base.topology().check_ending_queues(command)?;
         }

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, QueueId,
@@ -31,8 +30,6 @@ pub(crate) struct Attempt {
     /// The message does not wait for a group that has stalled or has no leader.
     pub(super) is_admitted: bool,
     pub(super) hand_on: HandOn,
-    /// Entries carry `hand_on`, so a target reports no refusal of a message that it passes on.
-    marks_entries: bool,
     may_be_repeat: bool,
     /// The obstacles at which older letters of the source wait, sorted.
     ahead: Vec<Obstacle>,
@@ -69,9 +66,6 @@ pub(super) struct Target {
 pub(super) enum OnRefusal {
     End,
     Wait,
-    /// The refusal means a duplicate or a passed-on message, unless a queue has begun to reject
-    /// publishes while the entry was in flight.
-    WaitIfRejecting,
 }
 
 /// The result of an attempt after which the message stays in its source.
@@ -151,7 +145,6 @@ impl Attempt {
         done.dedup();
         Attempt {
             hand_on: hand_on(&source, dead),
-            marks_entries: ClusterFeature::HandOnFlags.is_on(&groups.base),
             source,
             seq: dead.seq,
             reason: dead.reason,
@@ -196,7 +189,7 @@ impl Attempt {
                 return (Vec::new(), None);
             }
             if !self.must_route_again(groups, &routing.queues) {
-                let checks = DuplicateChecks::of(&groups.base, routing.rules);
+                let checks = DuplicateChecks::of(routing.rules);
                 return (routing.queues, checks);
             }
         }
@@ -261,9 +254,8 @@ impl Attempt {
             HandOn::AtLeastOnce => {
                 refuses() || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
             }
-            // Such a queue refuses a marked message only while it cannot pass it on. It reports an
-            // unmarked one as refused in any case, and would pass it on at each retry.
-            _ if passes_on(queue) => self.marks_entries && refuses(),
+            // Such a queue refuses a message only while it cannot pass it on.
+            _ if passes_on(queue) => refuses(),
             HandOn::WhenRoom => refuses(),
             HandOn::AtMostOnce => false,
         }
@@ -272,7 +264,7 @@ impl Attempt {
     /// Whether `queue` takes over the message if it has no room for it.
     fn is_passed_on_by(&self, queue: &QueueInfo) -> bool {
         let is_strong_enough = queue.durable || self.hand_on == HandOn::AtMostOnce;
-        self.marks_entries && passes_on(queue) && is_strong_enough
+        passes_on(queue) && is_strong_enough
     }
 
     /// Builds the entries for the queues of `route` that lack the message and can get it now.
@@ -304,13 +296,6 @@ impl Attempt {
         let mut limited: Vec<_> = route
             .extract_if(.., |queue| self.waits_for(queue, checks))
             .collect();
-        if self.hand_on == HandOn::WhenRoom && !self.marks_entries {
-            // Without the mark, these queues report a duplicate or a passed-on message as refused.
-            let ending = Vec::from_iter(route.extract_if(.., |queue| {
-                passes_on(queue) || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
-            }));
-            self.build(&ending, checks, message, deaths, OnRefusal::WaitIfRejecting);
-        }
         // Any queue can get a length limit while the entry is in flight.
         let on_refusal = match self.hand_on {
             HandOn::AtMostOnce => OnRefusal::End,
@@ -382,9 +367,7 @@ impl Attempt {
         enqueue_route(&mut entries, route, checks, message);
         for (group, queues, mut entry) in entries.0 {
             entry.set_deaths(deaths);
-            if self.marks_entries {
-                entry.set_hand_on(self.hand_on);
-            }
+            entry.set_hand_on(self.hand_on);
             if self.may_be_repeat {
                 entry.may_be_again();
             }
@@ -404,19 +387,9 @@ impl Attempt {
     }
 
     /// Records that an entry was applied or committed.
-    pub(super) fn answered(&mut self, groups: &Queues, target: &Target, refused: &[u32]) {
-        let is_refused = !refused.is_empty();
-        let is_rejecting = |id: &QueueId| {
-            let topology = groups.base.topology();
-            let queue = topology.queue_by_id(leveret_topology::QueueId(*id));
-            queue.is_some_and(|queue| refuses_at_limit(queue) && !passes_on(queue))
-        };
-        let waits = || match target.on_refusal {
-            OnRefusal::End => false,
-            OnRefusal::Wait => true,
-            OnRefusal::WaitIfRejecting => target.queues.iter().any(is_rejecting),
-        };
-        match target.queues.first().filter(|_| is_refused && waits()) {
+    pub(super) fn answered(&mut self, target: &Target, refused: &[u32]) {
+        let waits = !refused.is_empty() && target.on_refusal == OnRefusal::Wait;
+        match target.queues.first().filter(|_| waits) {
             Some(queue) => {
                 self.postpone(Obstacle::Refused(*queue), &target.queues);
                 if target.queues.len() > 1 || refused.contains(&OUTCOME_UNKNOWN) {
@@ -441,7 +414,7 @@ impl Attempt {
         self.charge = None;
         self.passes = Passes::default();
         let mut lacking = TargetFilter::default();
-        if self.has_reached_a_target() && ClusterFeature::DeadLetterTargets.is_on(&groups.base) {
+        if self.has_reached_a_target() {
             let topology = groups.base.topology();
             let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
             for queue in self.missed.iter().filter_map(queue) {

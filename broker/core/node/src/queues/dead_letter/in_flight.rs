@@ -184,7 +184,7 @@ impl Notify for Pending {
         };
         for sent in sent {
             let refused = sent.refused.map(|ops| ops.lock().clone());
-            attempt.answered(&queues, &sent.target, &refused.unwrap_or_default());
+            attempt.answered(&sent.target, &refused.unwrap_or_default());
         }
         let Some(source) = queues.replicated_group(attempt.source.group) else {
             return;

@@ -1,6 +1,5 @@
 //! Sends a dead letter to the consumers of direct replies that its routing keys name.
 
-use leveret_bytes::ClusterFeature;
 use leveret_queue::{EntryBuilder, NewMessage};
 
 use crate::clients::reply_routes::{ADDRESSES_MAX, home_of, tokens};
@@ -9,7 +8,7 @@ use crate::{Queues, Taken};
 /// Returns whether a local consumer has taken the message, or another node has been sent it.
 pub(super) fn send(queues: &Queues, keys: &[&[u8]], message: &NewMessage<'_>) -> bool {
     let tokens = tokens(message.exchange, keys.iter().copied());
-    if tokens.is_empty() || !ClusterFeature::HiddenRoutingKeys.is_on(&queues.base) {
+    if tokens.is_empty() {
         return false;
     }
     let Some(single) = EntryBuilder::single(message) else {

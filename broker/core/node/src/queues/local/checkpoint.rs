@@ -48,8 +48,8 @@ impl Reclaim for QueueGroup {
         }
         self.store.add_pinned(&mut live);
         let states = queues.iter().map(|(_, queue)| queue);
-        let state = self.store.index().encode(self.id, states, |format| {
-            let mut state = leveret_queue::checkpoint::encode_as(&queues, format);
+        let state = self.store.index().encode(self.id, states, |locate| {
+            let mut state = leveret_queue::checkpoint::encode_with(&queues, locate);
             leveret_queue::checkpoint::append_keys(&keys, &mut state);
             leveret_queue::checkpoint::append_amendments(&amendments, &mut state);
             if let Some(notes) = &notes {

@@ -1,6 +1,5 @@
 //! The numbers of keys and duplicates, for operators.
 
-use leveret_bytes::ClusterFeature;
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
@@ -59,8 +58,7 @@ impl QueueReports {
             .topology()
             .vhost(vhost)
             .is_some_and(VHost::deduplicates);
-        // Older builds do not know the request.
-        if !is_used || !ClusterFeature::Deduplication.is_on(&self.base) {
+        if !is_used {
             return Vec::new();
         }
         let mut reports = self.own_dedup_reports(vhost);

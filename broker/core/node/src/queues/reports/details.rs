@@ -17,29 +17,18 @@ use crate::queues::GroupHandle;
 const SLICE_MESSAGES: u64 = 64 * 1024;
 const QUEUE_COST: u64 = 32;
 
-/// The facts that the details take from a queue's first messages.
-#[derive(Clone, Copy)]
-struct Head {
-    /// The property `timestamp`.
-    timestamp: Option<u64>,
-    overhead: u32,
-}
-
-/// The number and the facts of a message that had to be read from the disk.
-type ColdHead = (Seq, Head);
+/// The number and the timestamp of a message that had to be read from the disk.
+type ColdHead = (Seq, Option<u64>);
 
 /// The next ready and the oldest unacknowledged message of each queue, where they are cold.
 #[derive(Default)]
 pub(super) struct ColdHeads(Mutex<FxHashMap<(QueueId, usize), ColdHead>>);
 
-fn head_of(message: &Message) -> Head {
+fn timestamp_of(message: &Message) -> Option<u64> {
     // A listing does not unpack a large chunk of a stream.
     let readable = Some(message).filter(|message| !message.is_slow_to_unpack());
     let properties = readable.map(|message| PropertiesRef::new(message.properties()));
-    Head {
-        timestamp: properties.and_then(|properties| properties.timestamp()),
-        overhead: message.overhead(),
-    }
+    properties.and_then(|properties| properties.timestamp())
 }
 
 /// Measures some of `queues`, and removes those from the list. Each also comes with its disk reads
@@ -80,7 +69,6 @@ impl QueueReports {
         only: Option<&[QueueId]>,
     ) -> FxHashMap<QueueId, QueueDetails> {
         let (mut all, mut reading) = (FxHashMap::default(), Duration::ZERO);
-        let counts_overhead = self.base.bodies.counts_overhead();
         for group in self.queues.group_handles() {
             let ids = group.with_machine(|machine| super::selected::ids_in(machine, only));
             let mut ids = ids.unwrap_or_default();
@@ -91,10 +79,9 @@ impl QueueReports {
                 for (id, measured, disk, stored_bytes) in slice {
                     let mut details = self.details_of(&measured, now_ms);
                     (details.disk_reads, details.disk_writes) = disk;
-                    let heads = self.heads_of(group, id, &measured, &mut reading);
-                    details.head_timestamp = heads.iter().filter_map(|head| head.timestamp).min();
-                    let sample = heads.first().filter(|_| !counts_overhead);
-                    details.set_sizes(stored_bytes, sample.map(|head| head.overhead));
+                    details.head_timestamp =
+                        self.head_timestamp(group, id, &measured, &mut reading);
+                    details.set_stored_bytes(stored_bytes);
                     all.insert(id, details);
                 }
             }
@@ -127,13 +114,13 @@ impl QueueReports {
     }
 
     /// Reads cold messages until `reading` has reached [`READ_TIME`]. The next query continues.
-    fn heads_of(
+    fn head_timestamp(
         &self,
         group: GroupHandle<'_>,
         id: QueueId,
         measured: &Measurements,
         reading: &mut Duration,
-    ) -> Vec<Head> {
+    ) -> Option<u64> {
         let cold = measured.cold_heads.into_iter().enumerate();
         let cold = cold.filter_map(|(which, seq)| {
             let (seq, cached) = (seq?, self.heads.0.lock().get(&(id, which)).copied());
@@ -144,13 +131,13 @@ impl QueueReports {
                 return None;
             }
             let started = leveret_host::now();
-            let head = self.read_message(group, id, seq, head_of);
+            let head = self.read_message(group, id, seq, timestamp_of);
             *reading += started.age();
             self.heads.0.lock().insert((id, which), head?);
             Some(head?.1)
         });
-        let loaded = measured.heads.iter().flatten().map(head_of);
-        loaded.chain(cold).collect()
+        let loaded = measured.heads.iter().flatten().map(timestamp_of);
+        loaded.chain(cold).flatten().min()
     }
 
     /// The messages that this node's queues have read from disk, and have written, since its start.

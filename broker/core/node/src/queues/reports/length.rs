@@ -13,9 +13,8 @@ impl QueueReports {
         group.with_machine(|machine| Some(machine.queue(id)?.length()))?
     }
 
-    /// A queue's length in messages and bytes, or `None` if its leader does not answer. Below
-    /// cluster version 7, another node reports only the ready messages. Blocks, so runtime threads
-    /// must not call it.
+    /// A queue's length in messages and bytes, or `None` if its leader does not answer. Blocks, so
+    /// runtime threads must not call it.
     pub(crate) fn length_everywhere(&self, queue: &QueueInfo) -> Option<(u64, u64)> {
         let (group, id) = (queue.group, queue.id.0);
         self.queues.ask_leader(queue, ELECTION_TIMEOUT, |peer| {
@@ -23,10 +22,6 @@ impl QueueReports {
                 return self.length(group, id);
             };
             let query = QueueQuery::Length { group, queue: id };
-            if !self.peers_understand(query) {
-                let depth = self.view_everywhere(queue)?.depth;
-                return Some((depth.ready, depth.ready_bytes));
-            }
             self.ask_peer(peer, query, LEADER_TIMEOUT)
         })
     }

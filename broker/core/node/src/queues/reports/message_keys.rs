@@ -131,7 +131,7 @@ impl QueueReports {
     }
 
     /// The `limit` largest and the `limit` longest blocked keys, or `None` if no leader answers.
-    /// Needs cluster version 7. Blocks, so runtime threads must not call it.
+    /// Blocks, so runtime threads must not call it.
     pub(crate) fn key_listing(&self, info: &QueueInfo, limit: usize) -> Option<KeyListing> {
         let queue = info.id.0;
         let query = QueueQuery::KeyListing { queue, limit };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_topology::QueueInfo;
 
 use super::codec::Answer;
@@ -16,23 +15,6 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl QueueReports {
-    /// Whether the peers may be sent a query. An earlier release would answer it with its views.
-    pub(super) fn peers_understand(&self, query: QueueQuery) -> bool {
-        let feature = match query {
-            QueueQuery::Views | QueueQuery::View { .. } | QueueQuery::ReplicaLengths => {
-                return true;
-            }
-            QueueQuery::Length { .. } => ClusterFeature::QueueLengths,
-            QueueQuery::Retries => ClusterFeature::DelayedRetries,
-            QueueQuery::Stuck => ClusterFeature::StuckReports,
-            QueueQuery::OldestAges { .. } => ClusterFeature::MessageAges,
-            QueueQuery::KeyListing { .. } | QueueQuery::KeyProblems { .. } => {
-                ClusterFeature::MessageKeys
-            }
-        };
-        feature.is_on(&self.base)
-    }
-
     /// Answers a peer. Returns `None` if this node cannot report on the query's queue.
     pub(crate) fn answer(&self, query: QueueQuery) -> Option<Vec<u8>> {
         Some(match query {
@@ -58,11 +40,7 @@ impl QueueReports {
 
     /// The decodable answers of the peers, of which a standalone node has none.
     pub(super) fn ask_peers<A: Answer>(&self, query: QueueQuery) -> Vec<A> {
-        let Some(cluster) = self
-            .queues
-            .cluster()
-            .filter(|_| self.peers_understand(query))
-        else {
+        let Some(cluster) = self.queues.cluster() else {
             return Vec::new();
         };
         let answers = cluster.rpc.ask_all(&PeerRequest::Queues(query));

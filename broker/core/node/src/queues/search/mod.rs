@@ -11,7 +11,6 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;
@@ -127,7 +126,6 @@ impl Finder {
     fn run(&self, queue: &QueueInfo, step: &Step) -> Result<Page, Refusal> {
         /// Exceeds a failover, and the reservation of a job whose node has failed.
         const TIMEOUT: Duration = Duration::from_secs(30);
-        self.check_version()?;
         let outcome = self.queues.ask_leader(queue, TIMEOUT, |peer| {
             let Some(peer) = peer else {
                 return self.run_here(queue, step);
@@ -146,17 +144,6 @@ impl Finder {
                 "{} has no leader that answers; try again",
                 queue.resource()
             ))),
-        }
-    }
-
-    /// Refuses in a cluster that may have nodes without the message tools.
-    pub fn check_version(&self) -> Result<(), Refusal> {
-        match self.queues.is_replicated() {
-            true => self.base.require_version(
-                ClusterFeature::MessageTools.since(),
-                "searching and moving messages",
-            ),
-            false => Ok(()),
         }
     }
 

@@ -6,11 +6,10 @@ use leveret_cluster::GroupId;
 
 use super::account::{Figure, Figures};
 
-/// A pair with this group has the id of a drained queue of the group before it. Release 0.4.0 skips
-/// the pair as that of an unknown group.
+/// A pair with this group has the id of a drained queue of the group before it.
 const DRAINED: GroupId = GroupId::MAX;
 /// A pair with this group has the overhead of the group before it. It follows that group's drained
-/// queues, and is left out while it is 0, as it is below data version 9.
+/// queues, and is left out while it is 0.
 const OVERHEAD: GroupId = GroupId::MAX - 1;
 
 pub(super) fn encode(vhost: &str, figures: &Figures) -> Vec<u8> {

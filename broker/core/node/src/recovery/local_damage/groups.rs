@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::GroupId;
 use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, Run, Seq, Store};
 use leveret_replication::damage::{Unreadable, Unseen};
@@ -63,9 +62,7 @@ impl Scrubber {
 
     /// Lets the snapshots of a replicated group continue without the bodies of `lost`.
     pub(super) fn note_lost(&self, id: GroupId, segment: u32, lost: &[Unreadable]) {
-        if DataFeature::Placeholders.is_on(&self.base)
-            && let Some(group) = self.replicas().find(|group| group.id() == id)
-        {
+        if let Some(group) = self.replicas().find(|group| group.id() == id) {
             group.note_lost(segment, lost);
         }
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
@@ -148,8 +147,7 @@ impl Repair {
         }
         others.retain(|peer| peer.node != self.groups.id());
         let members = others.len();
-        let may_ask = DataFeature::PeerRepair.is_on(&self.base);
-        let Some(peers) = self.rpc.peers().filter(|_| may_ask) else {
+        let Some(peers) = self.rpc.peers() else {
             return (Vec::new(), members == 0);
         };
         others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);

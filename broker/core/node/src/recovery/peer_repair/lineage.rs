@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{AppliedMembers, Standing};
@@ -24,7 +23,7 @@ impl Repair {
         state.standing.set_logged_membership(logged);
         if state.is_forced {
             state.standing.replace_applied(AppliedMembers::default());
-        } else if DataFeature::AppliedMembers.is_on(&self.base) {
+        } else {
             state.standing.require_stored_membership(committed);
         }
     }
@@ -54,9 +53,7 @@ impl Repair {
         let Some(State { standing, .. }) = &self.state else {
             return AppliedMembers::default();
         };
-        if DataFeature::AppliedMembers.is_on(&self.base)
-            && let Some(applied) = self.read_applied(&standing.applied()).await
-        {
+        if let Some(applied) = self.read_applied(&standing.applied()).await {
             standing.advance_applied(applied);
         }
         standing.applied()

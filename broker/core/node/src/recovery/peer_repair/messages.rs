@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::GroupId;
 use leveret_replication::damage::Unreadable;
 
@@ -36,16 +35,6 @@ impl CopySource for Repair {
                     .lost
                     .extend(parts.filter(|part| !part.seqs.is_empty()));
             }
-        }
-        // Before an upgrade is finalized no peer supplies copies, but one can serve the queue
-        // itself.
-        if !DataFeature::PeerRepair.is_on(&self.base)
-            && outcome.lost.is_empty()
-            && let Some(member) = self.groups.mirrored(group)
-            && member.group.leader_term() > 0
-        {
-            let why = "a message is damaged, and its repair needs `leveret ctl finalize_upgrade`";
-            member.group.mark_unreadable(why);
         }
         outcome
     }

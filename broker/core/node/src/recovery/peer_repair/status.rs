@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use leveret_bytes::DataFeature;
 use leveret_cluster::peers::{Link, Peers};
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;
@@ -102,38 +101,35 @@ impl Repair {
                 true => STATUS_INTERVAL,
                 false => SHORT_INTERVAL,
             };
-            // From this data version on, every peer knows the request.
-            if DataFeature::PeerRepair.is_on(&self.base) {
-                asking.retain(|peer, _| others.contains(peer));
-                for &peer in &others {
-                    interval = interval.min(interval_for(peer));
-                    let asked = asking.entry(peer).or_default();
-                    if asked.is_due(interval_for(peer))
-                        && let Some(link) = peers.link(peer, Purpose::Raft)
-                        && let Some(request) = standing.request(peer, self.base.store().journal())
-                    {
-                        asked.run(leveret_host::spawn(
-                            Arc::clone(&self).ask_status(link, request),
-                        ));
+            asking.retain(|peer, _| others.contains(peer));
+            for &peer in &others {
+                interval = interval.min(interval_for(peer));
+                let asked = asking.entry(peer).or_default();
+                if asked.is_due(interval_for(peer))
+                    && let Some(link) = peers.link(peer, Purpose::Raft)
+                    && let Some(request) = standing.request(peer, self.base.store().journal())
+                {
+                    asked.run(leveret_host::spawn(
+                        Arc::clone(&self).ask_status(link, request),
+                    ));
+                }
+            }
+            let unsaved = standing.unsaved();
+            if unsaved.is_some() {
+                interval = interval.min(SHORT_INTERVAL);
+            }
+            let is_awaited = (standing.has_unsaved_boot() && !self.groups.is_ready())
+                || (was_recovering && !standing.is_recovering());
+            let pause = match is_awaited {
+                true => CONNECT_POLL_INTERVAL,
+                false => STATUS_INTERVAL,
+            };
+            if let Some(unsaved) = unsaved.filter(|_| saving.is_due(pause)) {
+                saving.run(leveret_host::spawn_blocking(move || {
+                    if let Err(error) = unsaved.save() {
+                        tracing::debug!(%error, "cannot save the peers' progress; retrying");
                     }
-                }
-                let unsaved = standing.unsaved();
-                if unsaved.is_some() {
-                    interval = interval.min(SHORT_INTERVAL);
-                }
-                let is_awaited = (standing.has_unsaved_boot() && !self.groups.is_ready())
-                    || (was_recovering && !standing.is_recovering());
-                let pause = match is_awaited {
-                    true => CONNECT_POLL_INTERVAL,
-                    false => STATUS_INTERVAL,
-                };
-                if let Some(unsaved) = unsaved.filter(|_| saving.is_due(pause)) {
-                    saving.run(leveret_host::spawn_blocking(move || {
-                        if let Err(error) = unsaved.save() {
-                            tracing::debug!(%error, "cannot save the peers' progress; retrying");
-                        }
-                    }));
-                }
+                }));
             }
             let _ =
                 tokio::time::timeout_at(beat_within(interval), state.review_due.notified()).await;

@@ -3,9 +3,6 @@
 //! A node with a resource alarm hands over its leaderships, and the leaders pause replication to it
 //! (`pausing`). A node whose disk or link is slow only hands over its leaderships (`latency`).
 //! [`policy`] and [`slow`] hold the decisions as pure functions.
-//!
-//! All of this needs cluster version 3: a node of release 0.1.0 neither pauses replication nor
-//! knows the frames.
 
 mod disk_watchdog;
 mod group_alarms;
@@ -18,7 +15,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
@@ -126,8 +122,9 @@ impl DegradedNodes {
                     sampled_at = line;
                 }
             }
+            // A node that has yet to receive the metadata does not know who holds the replicas.
             if !(is_sample_due || self.base.alarms().is_raised())
-                || !ClusterFeature::PausedReplicas.is_on(&self.base)
+                || !self.base.topology().has_placement()
             {
                 continue;
             }
@@ -162,11 +159,7 @@ impl DegradedNodes {
     /// that stay need a majority of their own.
     fn quorum(&self) -> Quorum {
         // The metadata group is never paused, and may lack some of the base groups' voters.
-        let has_placement = self.base.topology().has_placement();
-        let voters = match has_placement {
-            true => self.holders.voters_of(MIRRORED_DURABLE),
-            false => self.groups.voters(),
-        };
+        let voters = self.holders.voters_of(MIRRORED_DURABLE);
         let mut staying = voters.clone();
         for info in self.base.topology().nodes() {
             if info.state == NodeState::Leaving {

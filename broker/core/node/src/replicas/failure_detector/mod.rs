@@ -24,8 +24,8 @@ pub(crate) use relay::RelaySelector;
 pub(crate) const CUT_OFF_TIMEOUT: Duration = Duration::from_millis(2000);
 /// Flag on a node id in a reachability report: the node is reached through a relay.
 pub(crate) const RELAYED: u64 = 1 << 63;
-/// Flags on a node id in a reachability report, from cluster version 6: the node has not timed out,
-/// but there is no `session` connection to it. It may still hold a metadata lease.
+/// Flags on a node id in a reachability report: the node has not timed out, but there is no
+/// `session` connection to it. It may still hold a metadata lease.
 pub(crate) const RECONNECTING: u64 = RELAYED | (1 << 62);
 
 /// This node's view of which nodes are reachable.

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -43,13 +42,11 @@ impl Progress {
 
 #[derive(Serialize, Deserialize)]
 struct Answer {
-    /// The replicas that can vote. `None` from a release without surveys.
-    replicas: Option<BTreeMap<GroupId, Progress>>,
-    /// The node is waiting in `prepare_stop`. Earlier releases omit and ignore this field.
-    #[serde(default)]
+    /// The replicas that can vote.
+    replicas: BTreeMap<GroupId, Progress>,
+    /// The node is waiting in `prepare_stop`.
     is_stopping: bool,
-    /// The node stops if its peers do. Earlier releases omit and ignore this field.
-    #[serde(default)]
+    /// The node stops if its peers do.
     is_ready_to_stop: bool,
 }
 
@@ -78,19 +75,17 @@ impl Survey {
     /// The most advanced replica of a group.
     fn foremost(&self, group: GroupId) -> Option<&Progress> {
         let answers = self.answers.values();
-        let replicas = answers.filter_map(|answer| answer.replicas.as_ref()?.get(&group));
+        let replicas = answers.filter_map(|answer| answer.replicas.get(&group));
         replicas.max_by_key(|replica| replica.position())
     }
 
-    /// Whether a member has reached its group's mark. `None` if its release cannot tell.
-    fn is_current(&self, group: GroupId, member: MemberId) -> Option<bool> {
-        let Some(answer) = self.answers.get(&node_of(member)) else {
-            return Some(false);
-        };
-        let replica = answer.replicas.as_ref()?.get(&group);
-        Some(replica.is_some_and(|replica| {
+    /// Whether a member has reached its group's mark.
+    fn is_current(&self, group: GroupId, member: MemberId) -> bool {
+        let answer = self.answers.get(&node_of(member));
+        let replica = answer.and_then(|answer| answer.replicas.get(&group));
+        replica.is_some_and(|replica| {
             replica.member == member && Some(&replica.position()) >= self.marks.get(&group)
-        }))
+        })
     }
 }
 
@@ -146,11 +141,10 @@ fn configs_of(raft: &NodeGroup) -> Vec<BTreeSet<MemberId>> {
 
 impl Majorities {
     /// Whether this node has lost data, and has yet to record that it has caught up. Until then,
-    /// it needs all other nodes after a restart. Older data versions have no such record.
+    /// it needs all other nodes after a restart.
     pub(crate) fn is_recovering(&self) -> bool {
         let raft = self.groups.metadata_raft();
         raft.is_some_and(|raft| raft.would_restart_recovering())
-            && DataFeature::PeerRepair.is_on(&self.base)
     }
 
     fn can_vote(&self) -> bool {
@@ -168,7 +162,7 @@ impl Majorities {
             (raft.group(), progress)
         });
         Answer {
-            replicas: Some(replicas.collect()),
+            replicas: replicas.collect(),
             is_stopping: self.stopping.is_waiting(),
             is_ready_to_stop: self.stopping.is_ready(),
         }
@@ -213,7 +207,7 @@ impl Majorities {
             let views = self.views(Some(&survey));
             // Outdated metadata may lack a drain or a removal.
             let own = self.groups.own_member(METADATA_GROUP, 0);
-            let is_outdated = survey.is_current(METADATA_GROUP, own) == Some(false)
+            let is_outdated = !survey.is_current(METADATA_GROUP, own)
                 && self.can_vote()
                 && self.detector.has_majority();
             let is_over = begun.age() >= timeout || self.base.stop().is_exiting();
@@ -257,7 +251,7 @@ impl Majorities {
                     continue;
                 };
                 let (lags, is_back) = (self.is_lagging(id, voter), self.has_just_returned(node));
-                let proof = survey.and_then(|survey| survey.is_current(id, voter));
+                let proof = survey.map(|survey| survey.is_current(id, voter));
                 // A node that lost a log in a power cut votes again under a new member id.
                 let has_log = member(&topology, id, info) == voter;
                 let is_current = has_log && proof.unwrap_or(!lags && !is_back);

@@ -10,7 +10,7 @@ use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
 
-/// The most voters that the metadata group keeps, from cluster version 4.
+/// The most voters that the metadata group keeps.
 pub const METADATA_VOTERS_MAX: usize = 5;
 
 /// A group's generation according to the local metadata.

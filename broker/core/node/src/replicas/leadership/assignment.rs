@@ -5,7 +5,6 @@
 //! Each node decides from its own view, so during a failover a job may briefly run on two nodes or
 //! on none.
 
-use leveret_bytes::ClusterFeature;
 use sha2::{Digest, Sha256};
 
 use crate::replicas::leadership::Leadership;
@@ -29,18 +28,13 @@ pub(crate) fn serves_jobs(base: &Base, leadership: Option<&Leadership>) -> bool 
 }
 
 impl Assignment {
-    /// The current assignment. Before cluster version 5 the metadata leader runs all jobs, as older
-    /// builds expect.
+    /// The current assignment.
     pub(crate) fn current(base: &Base, leadership: Option<&Leadership>) -> Assignment {
         if !serves_jobs(base, leadership) {
             return Assignment::default();
         }
         let own = leadership.map_or(0, |it| it.groups.id());
-        let available = match leadership {
-            None => vec![own],
-            Some(it) if ClusterFeature::SpreadLinks.is_on(base) => it.available_nodes(),
-            Some(it) => Vec::from_iter(it.groups.proposals().leader().map(|leader| leader.node)),
-        };
+        let available = leadership.map_or_else(|| vec![own], Leadership::available_nodes);
         Assignment { own, available }
     }
 

@@ -8,7 +8,7 @@ use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
-use leveret_replication::leader::{DeadLetterPause, DeliveryPause};
+use leveret_replication::leader::{DeadLetterPause, Handover};
 
 use crate::replicas::groups::Mirrored;
 use crate::replicas::leadership::Leadership;
@@ -35,12 +35,12 @@ pub(crate) async fn transfer(
         return raft.transfer_leader(to).await;
     };
     let (raft, term) = (Arc::clone(raft), group.leader_term());
-    // Deliveries pause last, because dead letters can take seconds.
-    let mut deliveries = match pause.outstanding() {
+    // The leader freezes last, because dead letters can take seconds.
+    let mut handover = match pause.outstanding() {
         0 => group.begin_handover(),
         _ => None,
     };
-    let is_drained = deliveries.as_ref().is_some_and(DeliveryPause::is_drained);
+    let is_drained = handover.as_ref().is_some_and(Handover::is_drained);
     if is_drained {
         raft.transfer_leader(to)
             .await
@@ -49,10 +49,10 @@ pub(crate) async fn transfer(
     leveret_host::spawn(async move {
         if !is_drained {
             drain(std::slice::from_mut(&mut pause), || ()).await;
-            if deliveries.is_none() && group.leader_term() == term {
-                deliveries = group.begin_handover();
+            if handover.is_none() && group.leader_term() == term {
+                handover = group.begin_handover();
             }
-            commit_notes(deliveries.as_slice(), || true).await;
+            commit_notes(handover.as_slice(), || true).await;
             if group.leader_term() == term
                 && let Err(error) = raft.transfer_leader(to).await
             {
@@ -69,8 +69,8 @@ pub(crate) async fn transfer(
     Ok(())
 }
 
-/// Holds back the dead letters and deliveries of a node that stops.
-pub(crate) type Pauses = (Vec<DeadLetterPause>, Vec<DeliveryPause>);
+/// Holds back the dead letters of a node that stops.
+pub(crate) type Pauses = Vec<DeadLetterPause>;
 
 /// Finishes the dead letters of a node that stops, and commits its queues' notes.
 pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
@@ -91,20 +91,20 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    let pause = |mirrored: &Mirrored| mirrored.group.begin_handover();
-    let deliveries: Vec<_> = groups.all_groups().filter_map(pause).collect();
-    commit_notes(&deliveries, || {
+    let freeze = |mirrored: &Mirrored| mirrored.group.begin_handover();
+    let handovers: Vec<_> = groups.all_groups().filter_map(freeze).collect();
+    commit_notes(&handovers, || {
         propose();
         detector.has_majority()
     })
     .await;
-    (pauses, deliveries)
+    pauses
 }
 
-/// Waits until the paused groups have committed their notes, or `poll` returns `false`.
-async fn commit_notes(pauses: &[DeliveryPause], poll: impl Fn() -> bool) {
+/// Waits until the frozen groups have committed their notes, or `poll` returns `false`.
+async fn commit_notes(handovers: &[Handover], poll: impl Fn() -> bool) {
     let start = leveret_host::now();
-    while !pauses.iter().all(DeliveryPause::is_drained) && start.age() < NOTES_TIMEOUT && poll() {
+    while !handovers.iter().all(Handover::is_drained) && start.age() < NOTES_TIMEOUT && poll() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

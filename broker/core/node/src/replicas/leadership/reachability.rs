@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
@@ -103,12 +102,9 @@ impl Leadership {
             false => node | RELAYED,
         };
         let mut report: Vec<u64> = up.iter().map(id).collect();
-        if DataFeature::ReconnectingPeers.is_on(&self.base) {
-            let mut peers = self.rpc.others();
-            peers
-                .retain(|node| !up.contains(node) && self.rpc.proven_state(*node) == PeerState::Up);
-            report.extend(peers.iter().map(|node| node | RECONNECTING));
-        }
+        let mut peers = self.rpc.others();
+        peers.retain(|node| !up.contains(node) && self.rpc.proven_state(*node) == PeerState::Up);
+        report.extend(peers.iter().map(|node| node | RECONNECTING));
         report
     }
 }

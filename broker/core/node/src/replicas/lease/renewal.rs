@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::{LEADER_LEASE, METADATA_LEASE};
@@ -137,9 +136,6 @@ impl Leases {
     /// lease. If it has restarted, it has no other way to know them.
     fn record_poll(&self, from: u64) {
         let has_returned = self.polls.lock().record(from, self.base.now_ms());
-        if !DataFeature::ReportedPolls.is_on(&self.base) {
-            return;
-        }
         let report = |to: u64, node: u64| {
             self.rpc
                 .push_urgently(to, kind::POLLED, node.to_le_bytes().to_vec());

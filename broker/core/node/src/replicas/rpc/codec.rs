@@ -40,9 +40,7 @@ const KEYS: &[u8] = b"keys";
 const LENGTH: &[u8] = b"length";
 const SEARCH_STEP: &[u8] = b"search\n";
 const TOOL_QUERY: &[u8] = b"messages\n";
-/// Release 0.4.0 answers this with its views, which are not JSON and are ignored.
 const REPLICA_LENGTHS: &[u8] = b"replica lengths";
-/// Release 0.4.0 takes this for a comparison of no groups, and answers `{}`.
 const SURVEY: &[u8] =
     br#"{"id":{"node":0,"incarnation":0,"number":0},"groups":[],"within_ms":0,"survey":1}"#;
 
@@ -98,12 +96,10 @@ impl<'a> PeerRequest<'a> {
     pub(super) fn encode(&self) -> Option<EncodedRequest<'a>> {
         let empty = |code| EncodedRequest::new(code, Vec::new());
         Some(match self {
-            Self::LeasePoll => empty(LEASE),
             Self::Beat { offers } => EncodedRequest::new(LEASE, [BEAT, offers].concat()),
             Self::Clock => empty(CLOCK),
             Self::InUse { user, vhost } => EncodedRequest::new(IN_USE, json(&(user, vhost))),
             Self::IsOpen(owner) => EncodedRequest::new(OWNER, owner.0.to_le_bytes().to_vec()),
-            Self::Barrier => empty(OWNER),
             Self::HasReplyConsumer { token } => EncodedRequest::new(REPLY, token.as_bytes()),
             Self::DeliverReply { token, message } => {
                 let (head, message) = encode_reply(token, message)?;
@@ -133,16 +129,14 @@ impl<'a> PeerRequest<'a> {
     /// stands for one that does not exist.
     pub(crate) fn decode(code: u8, body: &'a Bytes) -> Option<Self> {
         Some(match code {
-            LEASE => match body.strip_prefix(BEAT) {
-                Some(offers) => Self::Beat { offers },
-                None => Self::LeasePoll,
+            LEASE => Self::Beat {
+                offers: body.strip_prefix(BEAT)?,
             },
             CLOCK => Self::Clock,
             IN_USE => {
                 let (user, vhost) = serde_json::from_slice(body).unwrap_or_default();
                 Self::InUse { user, vhost }
             }
-            OWNER if body.is_empty() => Self::Barrier,
             OWNER => {
                 let id = body.first_chunk().copied();
                 Self::IsOpen(OwnerId(id.map_or(u128::MAX, u128::from_le_bytes)))
@@ -266,7 +260,6 @@ impl QuietClients {
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         Some(match u64::from_le_bytes(*body.first_chunk()?) {
             0 => Self::Poll,
-            // Release 0.3.0 sends the client's wait in milliseconds.
             _ => Self::Present,
         })
     }

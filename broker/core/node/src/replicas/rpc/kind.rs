@@ -20,9 +20,9 @@ pub const LACKS_LOG: u8 = 8;
 pub const LEADS_MAJORITY: u8 = 9;
 /// A member of a group that the sender leads lags far behind: `member u64`.
 pub const IS_LAGGING: u8 = 10;
-/// The sender answers a lease poll of `node u64`, from cluster version 6 on.
+/// The sender answers a lease poll of `node u64`.
 pub const POLLED: u8 = 11;
-/// Leader to session, from cluster version 7 on: `term u64, era u64, boot u64, id u64`, then packed
+/// Leader to session: `term u64, era u64, boot u64, id u64`, then packed
 /// deliveries. If they have references, `id` is that of a request, whose response is present if the
 /// receiver has found them all. Otherwise it is 0.
 pub(crate) const PACKED: u8 = 16;
@@ -30,11 +30,11 @@ pub(crate) const PACKED: u8 = 16;
 pub(crate) const BODIES: u8 = 17;
 /// Revokes the tokens of `PACKED` frames up to `token u64`.
 pub(crate) const REVOKE: u8 = 18;
-/// The sender's disk latency and what is slow on it, from cluster version 3 on: `sync_us u64,
-/// slow u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
+/// The sender's disk latency and what is slow on it: `sync_us u64, slow u64`. Bit 0 of `slow` is
+/// the disk, and bit 1 the link.
 pub const LATENCY: u8 = 24;
-/// The replica of a sender that has an alarm, from cluster version 3 on: `applied_index u64,
-/// messages u64, bytes u64, free_bytes u64`.
+/// The replica of a sender that has an alarm: `applied_index u64, messages u64, bytes u64,
+/// free_bytes u64`.
 pub const REPLICA: u8 = 25;
 /// A request: `id u64, code u8`, then its body.
 pub const REQUEST: u8 = 32;
@@ -44,15 +44,14 @@ pub const RESPONSE: u8 = 33;
 pub const ALARMS: u8 = 34;
 /// A direct reply: `length u8, token`, then the message.
 pub const REPLY: u8 = 35;
-/// Pauses or resumes a queue's bulk publishers, from cluster version 6 on: `queue u64, pause_ms u8`.
+/// Pauses or resumes a queue's bulk publishers: `queue u64, pause_ms u8`.
 pub const THROTTLE: u8 = 36;
-/// A `QuietClients` notice, from data version 6 on.
+/// A `QuietClients` notice.
 pub const QUIET_DELAY: u8 = 37;
-/// The body bytes of a virtual host in the groups that the sender leads, from cluster version 7 on.
+/// The body bytes of a virtual host in the groups that the sender leads.
 /// `queues/vhost_bytes/codec.rs` has the layout.
 pub(crate) const VHOST_BYTES: u8 = 38;
-/// The sender's stream listeners in JSON, from data version 9 on. `session/stream_addresses` has the
-/// fields.
+/// The sender's stream listeners in JSON. `session/stream_addresses` has the fields.
 pub(crate) const STREAM_ENDPOINT: u8 = 48;
 /// The sender's disk is short, so the frame's group is to drop this share of its expendable dead
 /// letters: `thousandths u16`. From data version 10 on.

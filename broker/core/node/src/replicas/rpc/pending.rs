@@ -7,7 +7,7 @@ use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::wire::hello::NodeId;
-use leveret_cluster::wire::sender::{BARRIER_GROUP, Lane};
+use leveret_cluster::wire::sender::Lane;
 use parking_lot::Mutex;
 
 use crate::replicas::ids::RequestId;
@@ -232,12 +232,6 @@ impl PeerRpc {
     pub(crate) fn respond_later(&self, to: NodeId, id: RequestId) {
         let body = vec![[&id.0.to_le_bytes()[..], &[1]].concat().into()];
         self.push_in_sequence(to, kind::RESPONSE, (METADATA_GROUP, None), body, true);
-    }
-
-    /// Sends a response that follows the queued frames of all groups.
-    pub(crate) fn respond_last(&self, to: NodeId, id: RequestId) {
-        let body = [&id.0.to_le_bytes()[..], &[1, 0]].concat();
-        self.push(to, kind::RESPONSE, BARRIER_GROUP.into(), body, None);
     }
 
     /// Sends a response that overtakes queued publishes.

@@ -14,9 +14,7 @@ use serde::{Deserialize, Serialize};
 /// A request to a peer. The response to a yes-or-no question is one byte, which is 1 for yes.
 #[cfg_attr(test, derive(Debug))]
 pub(crate) enum PeerRequest<'a> {
-    /// Polls for the metadata lease.
-    LeasePoll,
-    /// A lease poll that also asks for the clock, and has the lease offers of idle groups.
+    /// Polls for the metadata lease and the clock, and has the lease offers of idle groups.
     Beat { offers: &'a [u8] },
     /// Asks for the node's clocks.
     Clock,
@@ -27,8 +25,6 @@ pub(crate) enum PeerRequest<'a> {
     },
     /// Asks whether a connection is open.
     IsOpen(OwnerId),
-    /// Asks for a response behind all frames that the node has queued. Releases up to 0.4.0 send it.
-    Barrier,
     /// Asks whether a direct reply-to consumer exists.
     HasReplyConsumer { token: &'a str },
     /// A direct reply whose publisher needs the outcome. Returns one byte, a `Taken`.
@@ -36,8 +32,8 @@ pub(crate) enum PeerRequest<'a> {
         token: &'a str,
         message: Cow<'a, Message>,
     },
-    /// Holds back the node's publishes to a history queue, which exists from cluster version 8 on.
-    /// The response follows the commit of those in flight.
+    /// Holds back the node's publishes to a history queue. The response follows the commit of
+    /// those in flight.
     PauseHistory { queue: QueueId, bind: OwnerId },
     /// Ends that pause.
     ResumeHistory { queue: QueueId, bind: OwnerId },
@@ -118,7 +114,7 @@ pub enum NodeQuery {
         /// The virtual host of the queues.
         vhost: String,
     },
-    /// A query of the view of calls, from cluster version 8 on.
+    /// A query of the view of calls.
     Calls(CallQuery),
     /// Returns the node's `AccountReport`.
     TotalAccount,
@@ -142,14 +138,13 @@ pub enum CallQuery {
         /// The message id or request id to look up.
         id: Option<String>,
     },
-    /// Returns a list of `Stall`.
+    /// Returns the node's `NodeTroubles`.
     Stalls {
         /// The virtual host.
         vhost: Name,
         /// The age of the oldest timeout that counts.
         window_s: u64,
-        /// Asks for `NodeTroubles` instead. A node of release 0.5.0 ignores this.
-        #[serde(default)]
+        /// Always true. A node at version 9 needs it to answer in this form.
         lists_calls: bool,
     },
 }

@@ -268,7 +268,7 @@ impl SessionChannel {
         let priority = priority(request.arguments);
         let failover = cancel_on_failover(request.arguments);
         let start = match inbox {
-            Some(inbox) => check_stream(client, &queue).map(|()| Some(inbox.start))?,
+            Some(inbox) => check_stream(&queue).map(|()| Some(inbox.start))?,
             None => self.start(&queue, request, client.base.queue_time(), credit.is_some())?,
         };
         let member = inbox.and_then(|inbox| inbox.member.clone());

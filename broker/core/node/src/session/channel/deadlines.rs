@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 use leveret_queue::{QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
@@ -21,8 +20,6 @@ use crate::session::{ClientSession, Fault};
 const MARGIN_MS: u64 = 1100;
 /// The number of timeouts of ended consumers at which a check is scheduled to drop them.
 const ENDED_MAX: usize = 1024;
-/// The interval of the checks while a consumer's own timeout waits for cluster version 7.
-const FINALIZE_POLL_MS: u64 = 5000;
 
 /// A queue, and the key of the consumer slot that holds deliveries there.
 pub(super) type Holder = (QueueId, u64);
@@ -82,7 +79,6 @@ impl Deadlines {
     /// longer (RabbitMQ 4.3). Only the configured one applies after the queue is deleted.
     fn timeout_ms(&self, client: &ClientSession, holder: Holder) -> Option<u64> {
         let own_ms = self.own_ms.get(&holder).copied();
-        let own_ms = own_ms.filter(|_| !self.awaits_finalize(client));
         let topology = client.base.topology();
         let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
         let mode = client.base.compatibility();
@@ -92,19 +88,6 @@ impl Deadlines {
         }
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
         timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
-    }
-
-    /// Whether there are consumers' own timeouts that do not apply yet.
-    fn awaits_finalize(&self, client: &ClientSession) -> bool {
-        !self.own_ms.is_empty() && !ClusterFeature::OwnConsumerTimeouts.is_on(&client.base)
-    }
-
-    /// Schedules a check for this uptime, or an earlier one that notices the finalize.
-    fn schedule_check(&self, client: &mut ClientSession, mut uptime_ms: u64) {
-        if self.awaits_finalize(client) {
-            uptime_ms = uptime_ms.min(client.uptime_ms() + FINALIZE_POLL_MS);
-        }
-        client.schedule_check(uptime_ms);
     }
 }
 
@@ -127,7 +110,7 @@ impl SessionChannel {
             false => self.deadlines.timeout_ms(client, holder),
         };
         let next_ms = deadline_ms(client.uptime_s, timeout_ms);
-        self.deadlines.schedule_check(client, next_ms);
+        client.schedule_check(next_ms);
     }
 
     /// Returns the late deliveries, and schedules the next check.
@@ -157,7 +140,7 @@ impl SessionChannel {
         });
         (self.deadlines.own_ms).retain(|holder, _| timeouts.contains_key(holder));
         self.late.retain(|holder| timeouts.contains_key(holder));
-        self.deadlines.schedule_check(client, next_ms);
+        client.schedule_check(next_ms);
 
         let describe = |(holder, tags): (Holder, _)| {
             let topology = client.base.topology();

@@ -73,7 +73,6 @@ impl SessionChannel {
         let queue = client.authorized(|client| {
             queue_to_consume(&client.base, &client.session, client.id, &name.into())
         })?;
-        client.parts.finder.check_version()?;
         let id = queue.id.0;
         let from = if self.peeked.0 == id {
             self.peeked.1

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_amqp10_codec::{hidden_keys, without_hidden_keys};
+use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
@@ -81,8 +81,6 @@ struct Special {
     edited: Option<Vec<u8>>,
     /// Routing keys from the CC and BCC headers.
     extra_keys: Vec<Vec<u8>>,
-    /// How many of the first `extra_keys` are stored with the message.
-    stored_keys: usize,
 }
 
 /// Largest `expiration` in milliseconds: ten years, as in RabbitMQ.
@@ -109,7 +107,7 @@ impl SessionChannel {
     }
 
     /// Like [`SessionChannel::publish`], but each queue drops the message if it has had its
-    /// `message-id` within `window_ms`. The message must have headers. Needs cluster version 5.
+    /// `message-id` within `window_ms`. The message must have headers.
     pub fn publish_once(
         &mut self,
         client: &mut ClientSession,
@@ -346,16 +344,7 @@ impl SessionChannel {
             self.next_mark(client, mode);
             return Ok(());
         }
-        let unstored = keys.get(special.stored_keys..).unwrap_or_default();
-        let split = || {
-            Delayed::split(
-                &client.base,
-                &route,
-                message.properties,
-                unstored,
-                mode.is_mandatory,
-            )
-        };
+        let split = || Delayed::split(&client.base, &route, message.properties, mode.is_mandatory);
         if may_delay && let Some(delayed) = split() {
             let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, mode, out);
             return run_blocking(publish.body.len(), enqueue);
@@ -401,11 +390,9 @@ impl SessionChannel {
             .decode()
             .map_err(|e| Fault::hard(ReplyCode::SyntaxError, e.to_string()))?;
         collect_routing_keys(&table, "CC", &mut special.extra_keys)?;
-        special.stored_keys = special.extra_keys.len();
         collect_routing_keys(&table, "BCC", &mut special.extra_keys)?;
         let so_far = special.edited.as_deref().unwrap_or(properties.as_bytes());
-        if let Some(hidden) = hide_bcc(&client.base, so_far) {
-            special.stored_keys += hidden_keys(&hidden).count();
+        if let Some(hidden) = hide_bcc(so_far) {
             special.edited = Some(hidden);
         }
         Ok(special)

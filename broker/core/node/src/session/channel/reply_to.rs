@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, Message, NewMessage};
 use leveret_topology::{Name, Permission, Refusal, Resource};
@@ -91,13 +90,9 @@ pub(super) fn send_copies(
         return Ok(Vec::new());
     }
     let keys = extra_keys.iter().copied().chain([publish.routing_key]);
-    let mut tokens = tokens(publish.exchange, keys);
+    let tokens = tokens(publish.exchange, keys);
     if tokens.is_empty() {
         return Ok(Vec::new());
-    }
-    if !ClusterFeature::HiddenRoutingKeys.is_on(&client.base) {
-        // Release 0.5.0 finds the consumer by the routing key, and would drop the other copies.
-        tokens = Vec::from_iter(token(publish.exchange, publish.routing_key));
     }
     if tokens.len() > ADDRESSES_MAX {
         return Err(Fault::precondition(format!(

@@ -153,8 +153,7 @@ impl SessionChannel {
         Ok(())
     }
 
-    /// Requeues or dead-letters a delivery, outside any transaction. Needs cluster version 6; the
-    /// annotations are kept from version 7 on.
+    /// Requeues or dead-letters a delivery, outside any transaction.
     pub fn modify(
         &mut self,
         client: &mut ClientSession,
@@ -166,20 +165,17 @@ impl SessionChannel {
             return self.check_late(tag);
         };
         if !outcome.annotations.is_empty()
-            && client.keeps_amendments()
             && let Some(group) = client.parts.queues.group_handle(unacked.group)
         {
             let delivery = (unacked.slot, unacked.number);
             group.annotate(unacked.queue, delivery, outcome.annotations, client.now_ms);
         }
-        let settlement = match outcome.is_undeliverable {
-            // Without amendments, a queue takes every dropped delivery for a failed one.
-            true => Settlement::new(
-                Settle::Drop,
-                outcome.has_failed || !client.keeps_amendments(),
-            ),
-            false => Settlement::new(Settle::Requeue, outcome.has_failed),
+        let how = if outcome.is_undeliverable {
+            Settle::Drop
+        } else {
+            Settle::Requeue
         };
+        let settlement = Settlement::new(how, outcome.has_failed);
         add_to_batch(client, &mut self.flow, self.number, settlement, &unacked);
         Ok(())
     }

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_config::StreamSettings;
 use leveret_queue::SessionId;
@@ -132,9 +131,6 @@ impl Sessions {
         let Some((own, cluster)) = own.as_ref().zip(self.queues.cluster()) else {
             return;
         };
-        if !DataFeature::StreamAddresses.is_on(&self.base) {
-            return;
-        }
         for peer in cluster.rpc.others() {
             let connection = cluster.rpc.outbound(peer);
             if announced.get(&peer) != Some(&connection)

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -125,15 +124,8 @@ impl ClusterFiles {
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
         let process = (identity.node, identity.incarnation, peers.me().boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
-        let standing = Standing::open(disk, &self.dir, process, end, has_all_groups);
-        if recovered.has_raft(METADATA_GROUP) {
-            let peers = peers.clone();
-            standing.await_finalized(move |peer| {
-                let release = peers.release(peer);
-                release.is_some_and(|release| DataFeature::PeerRepair.is_in(release.versions.min))
-            });
-        }
-        standing
+        let has_run = recovered.has_raft(METADATA_GROUP);
+        Standing::open(disk, &self.dir, process, end, has_run, has_all_groups)
     }
 
     /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a

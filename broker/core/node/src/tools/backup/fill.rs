@@ -100,7 +100,7 @@ impl Backup {
         let exchange = || String::from_utf8_lossy(message.exchange);
         let rules = vhost.map(|vhost| vhost.dedup_rules(&exchange(), queue));
         drop(topology);
-        if let Some(checks) = DuplicateChecks::of(&self.base, rules.unwrap_or_default()) {
+        if let Some(checks) = DuplicateChecks::of(rules.unwrap_or_default()) {
             checks.add_to(entry, &[queue.id.0], message);
         }
     }

@@ -64,18 +64,15 @@ impl Backup {
     ) -> Result<BTreeMap<u64, Vec<GroupId>>, BackupError> {
         let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
         self.metadata.await_current_metadata()?;
-        let (groups, has_placement) = {
+        let groups = {
             let topology = self.base.topology();
             let queues = topology.queues().filter(|queue| wanted(queue));
             let groups: BTreeSet<GroupId> = queues.map(|queue| queue.group).collect();
-            (&groups - captured, topology.has_placement())
+            &groups - captured
         };
         let mut plan: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
-            let node = match has_placement {
-                true => self.choose_holder(cluster, group, &plan)?,
-                false => cluster.groups.id(),
-            };
+            let node = self.choose_holder(cluster, group, &plan)?;
             plan.entry(node).or_default().push(group);
         }
         Ok(plan)

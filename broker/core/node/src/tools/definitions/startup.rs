@@ -223,12 +223,6 @@ impl Definitions {
         self.record(Vec::from_iter(digests), hash)
     }
 
-    /// Whether a start stores the hash of the files, and skips them if it is the same.
-    fn keeps_hash(&self) -> bool {
-        self.base.config.definitions.skip_if_unchanged
-            || !ClusterFeature::ResumedJobs.is_on(&self.base)
-    }
-
     fn name_in_record(&self) -> &str {
         if self.queues.is_replicated() {
             self.base.name()
@@ -243,7 +237,7 @@ impl Definitions {
     /// is in effect, such a release has imported them, and the differences are later changes.
     fn were_imported(&self, path: &Path, plans: &[ImportPlan], hash: &str) -> bool {
         let is_upgrading = !ClusterFeature::ImportedDefinitions.is_on(&self.base);
-        let keeps_hash = self.keeps_hash();
+        let keeps_hash = self.base.config.definitions.skip_if_unchanged;
         let topology = self.base.topology();
         let has_record = !Record::of(&topology).is_empty();
         if let Some(imported) = topology
@@ -273,17 +267,13 @@ impl Definitions {
         were_imported
     }
 
-    /// Stores what this start has imported. Below cluster version 8, that is only the files' hash.
+    /// Stores what this start has imported.
     fn record(&self, mut digests: Vec<u64>, hash: String) -> Result<(), StartError> {
-        let has_tasks = ClusterFeature::ResumedJobs.is_on(&self.base);
         let is_new = self.base.topology().imported_hash() != Some(hash.as_str());
-        if is_new && self.keeps_hash() {
+        if is_new && self.base.config.definitions.skip_if_unchanged {
             self.metadata
                 .submit_and_wait(&Command::SetImportedHash(hash))
                 .map_err(StartError::Metadata)?;
-        }
-        if !has_tasks {
-            return Ok(());
         }
         digests.sort_unstable();
         let mut stored = Ok(());

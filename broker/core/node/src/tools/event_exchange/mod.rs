@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_bytes::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
     Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, LOG_EXCHANGE, Name,
@@ -65,10 +64,8 @@ impl EventExchange {
     /// that must be durable before success is reported.
     ///
     /// # Errors
-    /// The cluster version is below 6, or the metadata cannot be changed.
+    /// The metadata cannot be changed.
     pub fn enable(&self) -> Result<Option<Location>, Refusal> {
-        self.base
-            .require_version(ClusterFeature::EventExchange.since(), "the event exchange")?;
         self.declare(&self.base.events.vhost, EVENT_EXCHANGE)
     }
 
@@ -122,8 +119,6 @@ impl EventExchange {
 
     fn declare_log_if_due(&self) -> Result<(), Refusal> {
         if self.is_log_due.load(Ordering::Relaxed) && !self.definitions.needs_default_content() {
-            let version = ClusterFeature::LogExchange.since();
-            self.base.require_version(version, "the log exchange")?;
             let vhost = self.base.config.access.default_vhost.as_str();
             if self.base.topology().exchange(vhost, LOG_EXCHANGE).is_none() {
                 self.declare(&vhost.into(), LOG_EXCHANGE)?;
@@ -157,7 +152,7 @@ impl EventExchange {
         }
     }
 
-    /// Retries the start's attempt to enable the exchange, for example until an upgrade is finalized.
+    /// Retries the start's attempt to enable the exchange.
     pub async fn enable_when_possible(self: Arc<Self>) {
         while self.is_due.load(Ordering::Relaxed) || self.is_log_due.load(Ordering::Relaxed) {
             let this = Arc::clone(&self);

@@ -41,14 +41,10 @@ fn add(entries: &mut OwnEntries, base: &Base, event: &Event) -> usize {
         attributes: &attributes,
     };
     let (route, checks) = own.route(base).unwrap_or_default();
-    // An AMQP 1.0 event keeps only its 0-9-1 form until every node can store its original.
-    let plain = properties
-        .without_original()
-        .filter(|_| !base.stores_all_originals());
     let message = NewMessage {
         exchange: exchange.as_bytes(),
         routing_key: key,
-        properties: plain.as_deref().unwrap_or(&event.properties),
+        properties: &event.properties,
         body: &[event.log_line.as_deref().unwrap_or_default()],
         persistent: properties.is_persistent(),
         expiration_ms: None,

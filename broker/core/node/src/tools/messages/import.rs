@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
@@ -130,10 +129,6 @@ impl Messages {
             return Err(Refusal::access(
                 "only an administrator or impersonator may import the field 'original'",
             ));
-        }
-        if plain.is_some() {
-            self.base
-                .require_version(ClusterFeature::Originals.since(), "the field 'original'")?;
         }
         let properties = plain.as_deref().unwrap_or(&content.properties);
         if frame_max > 0 && properties.len() + HEADER_FRAME_BYTES > frame_max as usize {

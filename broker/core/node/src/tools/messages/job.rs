@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Pending};
-use leveret_bytes::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{Receipt, Seq};
@@ -180,7 +179,7 @@ impl Job {
         // A delete must be able to free a full disk.
         let frees_disk = self.plan.destination.is_none() && base.alarms().disk();
         let needs_none = self.task.get().is_some() || self.plan.order.dry_run || frees_disk;
-        if needs_none || !ClusterFeature::ResumedJobs.is_on(&**base) {
+        if needs_none {
             return Ok(());
         }
         self.write_task(0, progress)?;

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_bytes::ClusterFeature;
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
@@ -65,8 +64,6 @@ impl Messages {
     }
 
     pub(super) fn list_keys(&self, queue: &QueueInfo, query: &Query) -> Result {
-        self.base
-            .require_version(ClusterFeature::MessageKeys.since(), "listing message keys")?;
         let limit = query.limit_or(20).min(ITEMS_MAX) as usize;
         let rules = self.base.topology().dispatch(queue);
         let listing = match rules.message_key {

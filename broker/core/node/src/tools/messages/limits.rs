@@ -60,7 +60,7 @@ impl<'a> LimitCheck<'a> {
     pub fn add_copy(&mut self, copy: &Routed, size: u32) -> Result<()> {
         for queue in &copy.queues {
             let mut bytes = u64::from(size);
-            if queue.kind == QueueType::Stream && self.tools.base.bodies.counts_overhead() {
+            if queue.kind == QueueType::Stream {
                 bytes += u64::from(copy.overhead());
             }
             self.add(queue, Load { messages: 1, bytes })?;

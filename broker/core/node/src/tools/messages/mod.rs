@@ -24,7 +24,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
@@ -48,13 +47,8 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// A question about one queue that every node answers for itself.
 #[derive(Serialize, Deserialize)]
 enum PeerQuery {
-    Jobs {
-        cancel: Option<String>,
-    },
-    Unacked {
-        limit: usize,
-    },
-    /// Needs cluster version 7.
+    Jobs { cancel: Option<String> },
+    Unacked { limit: usize },
     Holders(BTreeSet<Holder>),
 }
 
@@ -190,7 +184,6 @@ impl Messages {
         name: &str,
         operation: &str,
     ) -> Result<Arc<QueueInfo>> {
-        self.finder.check_version()?;
         self.await_metadata()?;
         if self.base.topology().vhost(vhost).is_none() {
             return Err(Refusal::new(
@@ -247,8 +240,6 @@ impl Messages {
     }
 
     fn set_paused(&self, caller: &Caller, queue: &QueueInfo, is_paused: bool) -> Result {
-        self.base
-            .require_version(ClusterFeature::PausedQueues.since(), "pausing a queue")?;
         caller.check_not_exclusive(queue)?;
         if queue.delayed_exchange().is_some() {
             return Err(Refusal::precondition(

@@ -120,7 +120,7 @@ impl Batch {
             priority: properties.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        let delayed = Delayed::split(base, &routed.queues, message.properties, &[], true);
+        let delayed = Delayed::split(base, &routed.queues, message.properties, true);
         if let Some(delayed) = &delayed {
             enqueue_route(
                 self,
@@ -220,7 +220,7 @@ impl Publisher<'_> {
             content.properties = without_mandatory_mark(&content.properties).into();
         }
         // An import and a delay queue may have this header, which no consumer may see.
-        if let Some(hidden) = hide_bcc(&tools.base, &content.properties) {
+        if let Some(hidden) = hide_bcc(&content.properties) {
             content.properties = hidden.into();
         }
         let mut keys = vec![key.to_vec()];
@@ -272,7 +272,7 @@ impl Publisher<'_> {
             .map(crate::session::SessionChannel::expiration);
         Ok(Routed {
             queues,
-            checks: DuplicateChecks::of(&tools.base, rules),
+            checks: DuplicateChecks::of(rules),
             content,
             // Streams and quorum queues keep every message on disk, whatever its delivery mode.
             is_persistent: properties.is_persistent() || self.source.kind != QueueType::Classic,

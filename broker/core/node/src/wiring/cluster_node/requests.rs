@@ -25,21 +25,21 @@ pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body:
         leveret_host::spawn_blocking_on(runtime, move || rpc.respond(from, id, answer()));
     };
     let yes_or_no = |answer: bool| respond(Some(vec![answer.into()]));
-    let lease = || parts.leases.encode_lease_response(from);
     let Some(request) = PeerRequest::decode(code, &body) else {
         return respond(None);
     };
     match request {
         // Without a connection for the response, the poll grants no lease that changes must await.
-        PeerRequest::LeasePoll | PeerRequest::Beat { .. } if rpc.link(from).is_none() => {}
-        PeerRequest::LeasePoll => urgently(lease()),
-        PeerRequest::Beat { offers } => urgently(parts.beats.answer(offers, &lease())),
+        PeerRequest::Beat { .. } if rpc.link(from).is_none() => {}
+        PeerRequest::Beat { offers } => {
+            let lease = parts.leases.encode_lease_response(from);
+            urgently(parts.beats.answer(offers, &lease));
+        }
         PeerRequest::Clock => urgently(parts.clocks.encode_clock()),
         PeerRequest::InUse { user, vhost } => {
             urgently(serde_json::to_vec(&connections.in_use(&user, &vhost)).unwrap_or_default());
         }
         PeerRequest::IsOpen(owner) => yes_or_no(connections.is_open(owner)),
-        PeerRequest::Barrier => rpc.respond_last(from, id),
         PeerRequest::HasReplyConsumer { token } => yes_or_no(replies.find(token).is_some()),
         PeerRequest::DeliverReply { token, message } => {
             // Deliver inline, so that replies keep their order.

@@ -9,7 +9,6 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Link, Me, Nobody, Peer, Peers, PeersConfig,
 };
-use leveret_cluster::version::V6;
 use leveret_cluster::wire::frame::{Frame, Header};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::sender::Lane;
@@ -169,8 +168,6 @@ fn peer(node: u64, port: u16) -> Peer {
 #[tokio::test]
 async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
     let (reporter, reader) = (cluster(), cluster());
-    let store = reporter.parts().base.store();
-    store.raise_data_version(V6).expect("a writable folder");
     let [here, there] = [1, 2].map(|node| Peers::new(config(node), Handlers::default()));
     for (node, listens, dials) in [(1, &here, &there), (2, &there, &here)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

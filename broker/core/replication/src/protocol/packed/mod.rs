@@ -1,5 +1,4 @@
-//! Packed deliveries, which leave out the messages that the receiving node already has. They need
-//! cluster version 7.
+//! Packed deliveries, which leave out the messages that the receiving node already has.
 //!
 //! A [`Packer`] and an [`Unpacker`] are the two ends of one connection. A message that several
 //! consumers may get has a *token*, under which both ends keep it until the sender revokes the token.

@@ -99,7 +99,6 @@ impl EntryBuilder {
             chunk_messages: 0,
             ahead_ms: None,
             omitted: None,
-            reference_at: 0,
         })
     }
 
@@ -237,7 +236,7 @@ impl EntryBuilder {
     }
 
     /// Marks all its messages as coming from a queue. A target that passes one on does not report it
-    /// as refused. Needs cluster version 7.
+    /// as refused.
     pub fn set_hand_on(&mut self, hand_on: HandOn) {
         self.each_message(|head| head[1] = head[1] & !FLAGS_HAND_ON | hand_on as u8);
     }
@@ -247,35 +246,10 @@ impl EntryBuilder {
         HandOn::of(*self.buf.get(HEADER + 1)?)
     }
 
-    /// Whether its messages are dead letters. This is known at every cluster version.
+    /// Whether its messages are dead letters.
     pub(crate) fn has_deaths(&self) -> bool {
         let head = self.buf.get(HEADER..HEADER + MESSAGE_HEADER);
         head.is_some_and(|head| head[0] == KIND_ENQUEUE && head[19] > 0)
-    }
-
-    /// The properties of the first op, or nothing if that is not a message.
-    #[cold]
-    pub(crate) fn first_properties(&self) -> Vec<u8> {
-        let read = || {
-            let op = self.buf.get(HEADER..)?;
-            let head = op
-                .get(..MESSAGE_HEADER)
-                .filter(|it| it[0] == KIND_ENQUEUE)?;
-            let names = usize::from(head[16]) + usize::from(head[17]);
-            let start = MESSAGE_HEADER + 2 * usize::from(u16_at(head, 2)?) + names;
-            let bytes = op
-                .iter()
-                .take(u32_at(head, 4)? as usize)
-                .chain(self.omitted());
-            Some(
-                bytes
-                    .skip(start)
-                    .take(u32_at(head, 12)? as usize)
-                    .copied()
-                    .collect(),
-            )
-        };
-        read().unwrap_or_default()
     }
 
     /// Records which messages are passed on, as the last step of admission. `passed_on` has their

@@ -114,7 +114,6 @@ mod tests {
             let mut shared = EntryBuilder::reopen_shared(sent).unwrap();
             assert!(shared.buf.len() <= 64 && shared.len() == whole.len());
             for entry in [&mut whole, &mut shared] {
-                assert_eq!(entry.first_properties(), [0, 0]);
                 entry.date(9);
                 entry.refuse_where(|_, _, slot, _| slot == 1);
                 if passes_on {

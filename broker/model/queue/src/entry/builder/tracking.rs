@@ -4,10 +4,8 @@
 //! whose routing key is the reference. Admission replaces the commands by records of notes.
 //!
 //! ```text
-//! PUBLISHES  capacity: the number of consecutive publishing ids; their messages follow the op
-//!            key: the first id, and the messages of each id
+//! CHUNK      the next op is a chunk; capacity: 1 for `Predecessor::MayBeRefused`
 //!            time_ms: the id that the stream must have reached; all ones: none
-//! CHUNK      the next op is a chunk; time_ms: as above; capacity: 1 for `Predecessor::MayBeRefused`
 //!            the body has runs of its ascending ids: first id u64, ids u32, messages of each u32
 //! OFFSET     key: the offset, 0
 //! ```
@@ -33,22 +31,11 @@ const NO_PREDECESSOR: u64 = u64::MAX;
 /// The offset of the routing key's length in an Enqueue op.
 const KEY_LENGTH_AT: usize = 17;
 
-/// One publishing id of a named publisher.
-#[derive(Clone, Copy, Debug)]
-pub struct NamedPublish {
-    /// The publishing id.
-    pub id: u64,
-    /// The lower id that the publisher has sent before. The stream refuses the publish if it lacks
-    /// that id, because a retry of it would then count as a duplicate.
-    pub after: Option<u64>,
-    /// The number of messages.
-    pub messages: u32,
-}
-
 /// What a publisher has sent before a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Predecessor {
-    /// See [`NamedPublish::after`].
+    /// The lower id that the publisher has sent before. The stream refuses the chunk if it lacks
+    /// that id, because a retry of it would then count as a duplicate.
     Id(Option<u64>),
     /// The ids between the publisher's sequence and the chunk may have been refused, so the stream
     /// records them as skipped. Needs cluster version 10.
@@ -58,8 +45,7 @@ pub enum Predecessor {
 impl EntryReader<'_> {
     /// Whether a session's entry has messages of a named publisher, which its stream may refuse.
     pub fn has_named_publishes(&self) -> bool {
-        self.keys()
-            .any(|record| matches!(record.scope, PUBLISHES | CHUNK))
+        self.keys().any(|record| record.scope == CHUNK)
     }
 }
 
@@ -88,12 +74,10 @@ pub(crate) struct IdRun {
 /// The ascending ids of a command.
 pub(crate) struct Publishes {
     pub runs: Vec<IdRun>,
-    /// See [`NamedPublish::after`].
+    /// See [`Predecessor::Id`].
     pub after: Option<u64>,
     /// See [`Predecessor::MayBeRefused`].
     pub may_skip: bool,
-    /// One chunk op has all messages. Otherwise each has an op.
-    pub is_chunk: bool,
 }
 
 pub(crate) enum CommandKind {
@@ -116,34 +100,6 @@ impl Command {
 }
 
 impl EntryBuilder {
-    /// Assigns the next ops to a publishing id. They must be its messages, for `stream` alone.
-    #[inline]
-    pub fn begin_named_publish(
-        &mut self,
-        stream: QueueId,
-        reference: &[u8],
-        publish: NamedPublish,
-    ) {
-        let (slot, messages) = (self.slot(stream), u64::from(publish.messages));
-        if let Some(run) = self.keys.last_mut()
-            && (run.scope, run.slot, run.key.0[1]) == (PUBLISHES, slot, messages)
-            && run.key.0[0].checked_add(run.capacity.into()) == Some(publish.id)
-            && run.number + 1 + u64::from(run.capacity) * messages == u64::from(self.ops)
-            && reference_at(&self.buf, self.reference_at as usize) == Some(reference)
-        {
-            run.capacity += 1;
-            return;
-        }
-        let record = KeyRecord {
-            scope: PUBLISHES,
-            capacity: 1,
-            key: Key([publish.id, messages]),
-            time_ms: publish.after.unwrap_or(NO_PREDECESSOR),
-            ..KeyRecord::default()
-        };
-        self.add_command(stream, reference, &[], record);
-    }
-
     /// Assigns the next op, which must be `chunk` for `stream`, to its ascending publishing ids.
     pub fn begin_named_chunk(
         &mut self,
@@ -199,7 +155,6 @@ impl EntryBuilder {
             priority: 0,
             time_ms: 0,
         };
-        self.reference_at = self.buf.len() as u32;
         let (slot, op) = (self.slot(stream), self.enqueue(&[], &placeholder, true));
         self.keys.push(KeyRecord {
             slot,
@@ -211,43 +166,29 @@ impl EntryBuilder {
     /// Removes the commands, and returns them in the order of their ops.
     pub(crate) fn take_commands(&mut self) -> Vec<Command> {
         let (mut op, mut at) = (0, HEADER);
-        let records = self.keys.extract_if(.., |record| {
-            matches!(record.scope, PUBLISHES | CHUNK | OFFSET)
-        });
+        let records = self
+            .keys
+            .extract_if(.., |record| matches!(record.scope, CHUNK | OFFSET));
         let commands = records.filter_map(|record| {
             while u64::from(op) < record.number && op < self.ops {
                 (op, at) = (op + 1, at + u32_at(&self.buf, at + 4)? as usize);
             }
-            let after = Some(record.time_ms).filter(|id| *id != NO_PREDECESSOR);
-            let publishes = |runs, is_chunk| {
+            let kind = if record.scope == OFFSET {
+                CommandKind::StoreOffset(record.key.0[0])
+            } else {
+                let (.., body) = Message::content_of(self.buf.get(at..)?)?;
+                let runs = body.chunks_exact(RUN_BYTES).map(|run| {
+                    Some(IdRun {
+                        first: u64_at(run, 0)?,
+                        ids: u32_at(run, 8)?,
+                        messages: u32_at(run, 12)?,
+                    })
+                });
                 CommandKind::Publishes(Publishes {
-                    runs,
-                    after,
-                    may_skip: is_chunk && record.capacity == 1,
-                    is_chunk,
+                    runs: runs.collect::<Option<_>>()?,
+                    after: Some(record.time_ms).filter(|id| *id != NO_PREDECESSOR),
+                    may_skip: record.capacity == 1,
                 })
-            };
-            let kind = match (record.scope, record.key.0) {
-                (OFFSET, [offset, _]) => CommandKind::StoreOffset(offset),
-                (CHUNK, _) => {
-                    let (.., body) = Message::content_of(self.buf.get(at..)?)?;
-                    let runs = body.chunks_exact(RUN_BYTES).map(|run| {
-                        Some(IdRun {
-                            first: u64_at(run, 0)?,
-                            ids: u32_at(run, 8)?,
-                            messages: u32_at(run, 12)?,
-                        })
-                    });
-                    publishes(runs.collect::<Option<_>>()?, true)
-                }
-                (_, [first, messages]) => {
-                    let run = IdRun {
-                        first,
-                        ids: record.capacity,
-                        messages: u32::try_from(messages).ok()?,
-                    };
-                    publishes(vec![run], false)
-                }
             };
             Some(Command {
                 slot: record.slot,

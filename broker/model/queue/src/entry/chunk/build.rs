@@ -68,8 +68,7 @@ pub(in crate::entry) struct OpenChunk {
 }
 
 impl EntryBuilder {
-    /// Adds the messages of `chunk` for a stream, and returns the op's number. Needs cluster
-    /// version 9.
+    /// Adds the messages of `chunk` for a stream, and returns the op's number.
     pub fn enqueue_chunk(
         &mut self,
         stream: QueueId,

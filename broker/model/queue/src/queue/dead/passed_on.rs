@@ -18,8 +18,8 @@ impl Queue {
     /// Whether a message that the queue refuses now becomes its dead letter.
     ///
     /// A message with a `hand_on` can wait in its source instead. If that source promises to keep
-    /// it, only a durable queue takes over. Entries that were built below cluster version 7 have no
-    /// `hand_on`, and can arrive after the finalize. Publishers are held back by the memory alarm.
+    /// it, only a durable queue takes over. The dead letters that a start recovers from an
+    /// overflowed entry have no `hand_on`. Publishers are held back by the memory alarm.
     pub fn passes_on(&self, entry: &EntryBuilder, store: &dyn Store) -> bool {
         let (hand_on, has_deaths) = (entry.hand_on(), entry.has_deaths());
         let has_source = hand_on.is_some() || has_deaths;
@@ -27,14 +27,13 @@ impl Queue {
         let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
         // The source of such an entry takes any refusal to mean that the message was passed on,
         // and settles it. A closed queue must therefore still pass it on.
-        let was_delayed = || store.was_delayed(&entry.first_properties());
-        let may_refuse = || hand_on.is_some() || !(has_deaths || was_delayed());
+        let may_refuse = hand_on.is_some() || !has_deaths;
         // Nothing drops a letter that is taken over, so its source keeps it under its own bounds.
         let is_jammed = (self.dead.as_ref()).is_some_and(|it| it.stuck.exceeds(self.limit()));
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
             && (self.settings.durable && !is_jammed || !is_kept)
-            && !(self.is_closed() && may_refuse())
+            && !(self.is_closed() && may_refuse)
             && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
     }
 

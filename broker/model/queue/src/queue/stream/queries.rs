@@ -81,7 +81,7 @@ impl Queue {
     /// Applies and logs a change of a stream's references.
     pub fn track(&mut self, change: Change<'_>, effects: &mut Effects) {
         if let Some(stream) = &mut self.stream {
-            let records = change.admit(&mut stream.tracking, &effects.full_tables);
+            let records = change.admit(&mut stream.tracking);
             effects.log_notes(self.id, &records);
         }
     }

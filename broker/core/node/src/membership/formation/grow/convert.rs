@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret_bytes::ClusterFeature;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::version::NEWEST;
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -15,7 +14,7 @@ use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{CloseConnection, Command, DeleteQueue, QueueId, Topology};
+use leveret_topology::{CloseConnection, Command, QueueId, Topology};
 use litemap::LiteMap;
 
 use super::files;
@@ -70,15 +69,10 @@ impl Formation {
             machines.iter().map(|m| m.unjournaled_bytes()).sum(),
         )?;
         let index = metadata.next_index.max(FIRST_INDEX_MIN);
-        match ClusterFeature::EndingQueues.is_on(&self.base) {
-            true => end_exclusive_queues(&mut topology, index)?,
-            false => delete_exclusive_queues(&mut topology, index)?,
-        }
+        end_exclusive_queues(&mut topology, index)?;
         // The features that the node uses must work from the cluster's first moment.
-        if ClusterFeature::StoredClusterVersion.is_on(&self.base) {
-            let keep_version = Command::SetClusterVersion(self.base.cluster_version());
-            keep_version.apply(&mut topology, index)?;
-        }
+        let keep_version = Command::SetClusterVersion(self.base.cluster_version());
+        keep_version.apply(&mut topology, index)?;
         let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
         let mut states = queue_states(&self.base, &mut topology, index, &machines_by_id)?;
         let mut state = index.to_le_bytes().to_vec();
@@ -97,21 +91,6 @@ fn end_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), Conve
     let owners = topology.queues().filter_map(|queue| queue.exclusive_owner);
     for connection in owners.collect::<BTreeSet<_>>() {
         Command::CloseConnection(CloseConnection { connection }).apply(topology, index)?;
-    }
-    Ok(())
-}
-
-/// Deletes all exclusive queues. A cluster below version 7 has no ending queues.
-fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
-    let exclusive = topology.queues().filter(|queue| queue.is_exclusive());
-    let deletes = exclusive.map(|queue| DeleteQueue {
-        vhost: queue.vhost.clone(),
-        name: queue.name.clone(),
-        id: Some(queue.id),
-        keeps_letters: false,
-    });
-    for delete in deletes.collect::<Vec<_>>() {
-        Command::DeleteQueue(delete).apply(topology, index)?;
     }
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Exchanges *rosters*, the members that a node knows, between nodes that are not connected.
 //!
 //! A node refuses peers that it does not know. A roster with a later membership of the same cluster
-//! introduces them, or shows that the node must [`rejoin`]. Members send rosters from data version
-//! 6. Any node takes them, because it may be a copy from before the upgrade.
+//! introduces them, or shows that the node must [`rejoin`].
 
 mod message;
 
@@ -10,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::ids::{Boot, DiskId};
 use leveret_cluster::is_durable;
@@ -155,9 +153,6 @@ impl Membership {
 
     /// Exchanges rosters with a node. Returns `None` unless that node has data of this cluster.
     pub(super) async fn exchange_rosters(&self, address: &NodeAddress) -> Option<()> {
-        if !DataFeature::Rosters.is_on(&self.base) {
-            return None;
-        }
         let (peers, own) = (self.rpc.peers()?, self.compose_roster(&address.name).await?);
         let asked = peers.ask(address, kind::ROSTER, own.encode(), REQUEST_TIMEOUT);
         // A standalone node answers without a roster.

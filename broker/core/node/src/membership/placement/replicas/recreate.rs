@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
@@ -93,13 +92,12 @@ impl Replicas {
     /// Proposes a recreation, unless the group's logs show that it can elect a leader. Blocks.
     fn recreate_if_lost(self: &Arc<Self>, due: FormGroup) {
         let (group, generation) = (due.group, due.generation);
-        // Nodes with an older data version cannot be asked.
-        let logs = (DataFeature::PeerRepair.is_on(&self.base)).then(|| self.repair.log_ends(group));
+        let logs = self.repair.log_ends(group);
         if self.due_recreation(group).as_ref() != Some(&due) {
             return;
         }
         let topology = self.base.topology();
-        if logs.is_some_and(|logs| can_elect(&topology, group, &logs)) {
+        if can_elect(&topology, group, &logs) {
             return tracing::info!(
                 group,
                 "a group of non-durable queues has no leader, but a majority may still have its log; waiting for an election"

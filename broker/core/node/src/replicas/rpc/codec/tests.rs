@@ -24,12 +24,10 @@ fn message() -> Message {
 /// The code and the body of a variant's sample.
 fn released(request: &PeerRequest<'_>) -> &'static [u8] {
     match request {
-        PeerRequest::LeasePoll => b"\x08",
         PeerRequest::Beat { .. } => b"\x08\x01offers",
         PeerRequest::Clock => b"\x0a",
         PeerRequest::InUse { .. } => b"\x0c[\"guest\",\"/\"]",
         PeerRequest::IsOpen(_) => b"\x0d\x09\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
-        PeerRequest::Barrier => b"\x0d",
         PeerRequest::HasReplyConsumer { .. } => b"\x01g2.a",
         PeerRequest::DeliverReply { .. } => b"\x0b\x04g2.a\x01\0\0\x000\0\0\0\x04\0\0\0\x02\0\0\0\0\x03\0\0\0\0\0\0\x05\0\0\0\0\0\0\0key\0\0body\0\0\0\0\0\0\0",
         PeerRequest::ForcedStandalone => b"\x0e",
@@ -64,7 +62,6 @@ PeerRequest::ResumeHistory { .. } => b"\x29[1,2]",
 #[test]
 fn requests_have_the_bytes_of_release_0_4_0() {
     let mut samples = vec![
-        PeerRequest::LeasePoll,
         PeerRequest::Beat { offers: b"offers" },
         PeerRequest::Clock,
         PeerRequest::InUse {
@@ -72,7 +69,6 @@ fn requests_have_the_bytes_of_release_0_4_0() {
             vhost: "/".into(),
         },
         PeerRequest::IsOpen(OwnerId(9)),
-        PeerRequest::Barrier,
         PeerRequest::HasReplyConsumer { token: "g2.a" },
         PeerRequest::DeliverReply {
             token: "g2.a",
@@ -140,7 +136,7 @@ fn requests_have_the_bytes_of_release_0_4_0() {
 #[test]
 fn unknown_or_malformed_request_is_not_decoded() {
     let body = Bytes::from_static(b"keys{");
-    for code in [0, u8::MAX, VIEW, VIEWS, CHECK, DELIVER] {
+    for code in [0, u8::MAX, LEASE, VIEW, VIEWS, CHECK, DELIVER] {
         assert!(PeerRequest::decode(code, &body).is_none(), "{code}");
     }
 }

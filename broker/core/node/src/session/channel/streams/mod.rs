@@ -17,7 +17,6 @@ mod tracking;
 
 use std::sync::Arc;
 
-use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Start;
 use leveret_topology::{Permission, QueueInfo, QueueType, Resource};
@@ -62,12 +61,8 @@ fn not_found(queue: &QueueInfo) -> Fault {
     )
 }
 
-/// Checks that a queue is a stream, and that every node knows the stream protocol.
-pub(super) fn check_stream(client: &ClientSession, queue: &QueueInfo) -> Result<(), Fault> {
-    client.base.require_version(
-        ClusterFeature::StreamProtocol.since(),
-        "the stream protocol",
-    )?;
+/// Checks that a queue is a stream.
+pub(super) fn check_stream(queue: &QueueInfo) -> Result<(), Fault> {
     match queue.kind {
         QueueType::Stream => Ok(()),
         _ => Err(not_found(queue)),
@@ -94,7 +89,7 @@ fn find_stream(
         topology.check_permission(actor, Resource::queue(&vhost, name), permission)?;
         topology.expect_queue(&vhost, name).cloned()
     })?;
-    check_stream(client, &stream)?;
+    check_stream(&stream)?;
     client.submit_if_moved(moves);
     Ok(stream)
 }

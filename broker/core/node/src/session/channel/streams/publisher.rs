@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use leveret_bytes::ClusterFeature;
-use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, NamedPublish, NewMessage, Predecessor, QueueId, SavedChunk};
+use leveret_queue::{Predecessor, SavedChunk};
 use leveret_stream_codec::{NewChunk, Published};
 use leveret_topology::{Permission, QueueInfo};
 
@@ -12,30 +11,11 @@ use super::tracking::admit_publisher;
 use super::{check_reference, find_stream, not_found};
 use crate::session::publisher::Mark;
 use crate::session::{ClientSession, Fault, SessionChannel};
-use crate::{EntrySink, Route, enqueue_route, run_blocking};
+use crate::{Route, run_blocking};
 
 /// The gaps that are recorded after a declare or a refusal. Each ends a chunk, and a publisher may
 /// use sparse ids.
 const GAPS_MAX: u8 = 64;
-
-/// The content of one message.
-#[derive(Clone, Copy, Debug)]
-pub struct StreamRecord<'a> {
-    /// The property flags and property list, validly encoded as in AMQP 0-9-1.
-    pub properties: &'a [u8],
-    /// The body.
-    pub body: &'a [u8],
-}
-
-/// Keeps all messages of a publishing id in one entry, so that they commit together.
-struct OneEntry<'a>(&'a mut EntryBuilder);
-
-impl EntrySink for OneEntry<'_> {
-    #[inline]
-    fn entry_for(&mut self, _: GroupId, _: &[QueueId]) -> &mut EntryBuilder {
-        self.0
-    }
-}
 
 /// A declared publisher.
 ///
@@ -58,7 +38,6 @@ pub struct StreamPublisher {
     gaps_left: u8,
     /// The topology's version and the time at which the stream and the permission were checked.
     checked: (u64, u64),
-    stores_chunks: bool,
 }
 
 impl StreamPublisher {
@@ -83,7 +62,6 @@ impl StreamPublisher {
             may_skip: reached.is_some(),
             gaps_left: reached.map_or(0, |_| GAPS_MAX),
             checked,
-            stores_chunks: ClusterFeature::StreamChunks.is_on(&client.base),
         })
     }
 
@@ -116,12 +94,6 @@ impl StreamPublisher {
         Ok(())
     }
 
-    /// Whether the cluster's version allows [`StreamPublisher::publish_chunk`].
-    #[inline]
-    pub fn stores_chunks(&self) -> bool {
-        self.stores_chunks
-    }
-
     /// Whether `next` can be published together with the entries of `chunk`.
     #[inline]
     pub fn takes(&self, chunk: &NewChunk<'_>, next: &Published<'_>) -> bool {
@@ -131,7 +103,7 @@ impl StreamPublisher {
             let follows = last.id < next.id && (self.gaps_left == 0 || last.id + 1 == next.id);
             let is_in_order =
                 self.reference.is_empty() || follows && self.highest_id < Some(last.id);
-            self.stores_chunks && is_in_order && chunk.takes(next)
+            is_in_order && chunk.takes(next)
         })
     }
 
@@ -232,43 +204,6 @@ impl StreamPublisher {
         }
     }
 
-    /// Publishes the messages of one publishing id without a chunk. The stream stores all or none
-    /// of them, and they use one confirm tag of the channel.
-    ///
-    /// # Errors
-    /// Nothing is published, and no tag is used.
-    pub fn publish(
-        &mut self,
-        channel: &mut SessionChannel,
-        client: &mut ClientSession,
-        id: u64,
-        records: &[StreamRecord<'_>],
-    ) -> Result<(), Fault> {
-        let mut bytes = 0;
-        for record in records {
-            client.check_body_size(record.body.len() as u64)?;
-            bytes += record.properties.len() + record.body.len();
-        }
-        if records.len() != 1 {
-            check_batch(client, records.len(), bytes)?;
-            client.places += records.len();
-        }
-        client.spend_allowance(records.len(), bytes);
-        run_blocking(bytes, || self.enqueue(channel, client, id, records));
-        let mut mode = channel.mode(false);
-        for record in records {
-            if client.tap.is_some() {
-                let message = self.message(record, client.now_ms);
-                channel.tap_publish(client, &self.route, &message, &[]);
-            }
-            channel.count_publish_now(client, &[], record.body.len(), &self.route, mode);
-            client
-                .counts
-                .received(std::mem::take(&mut mode.is_confirmed), 1);
-        }
-        Ok(())
-    }
-
     #[cold]
     fn check_again(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
         let checked = (client.base.topology.version(), client.now_ms);
@@ -277,64 +212,7 @@ impl StreamPublisher {
             return Err(not_found(&stream));
         }
         (self.route, self.checked) = ([stream].into(), checked);
-        self.stores_chunks = ClusterFeature::StreamChunks.is_on(&client.base);
         Ok(())
-    }
-
-    #[inline]
-    fn enqueue(
-        &mut self,
-        channel: &mut SessionChannel,
-        client: &mut ClientSession,
-        id: u64,
-        records: &[StreamRecord<'_>],
-    ) {
-        let after = self.last_id.replace(id).filter(|last| *last < id);
-        let (stream, now_ms) = (self.stream(), client.now_ms);
-        let mark = channel.next_mark(client, channel.mode(false));
-        let entry = client.entry_of(stream);
-        if !self.reference.is_empty() {
-            let messages = records.len() as u32;
-            entry.begin_named_publish(
-                stream.id.0,
-                &self.reference,
-                NamedPublish {
-                    id,
-                    after,
-                    messages,
-                },
-            );
-        }
-        let op = entry.ops();
-        for record in records {
-            enqueue_route(
-                &mut OneEntry(entry),
-                &self.route,
-                None,
-                &self.message(record, now_ms),
-            );
-        }
-        if let Some((channel, tag)) = mark {
-            client
-                .batch
-                .part(stream.group)
-                .marks
-                .push(Mark { op, channel, tag });
-        }
-    }
-
-    #[inline]
-    fn message<'a>(&'a self, record: &'a StreamRecord<'a>, time_ms: u64) -> NewMessage<'a> {
-        NewMessage {
-            exchange: &[],
-            routing_key: self.stream().name.as_bytes(),
-            properties: record.properties,
-            body: std::slice::from_ref(&record.body),
-            persistent: true,
-            expiration_ms: None,
-            priority: 0,
-            time_ms,
-        }
     }
 }
 
