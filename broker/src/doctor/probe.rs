@@ -1,6 +1,4 @@
 //! The facts that only a node itself knows: its disk's latency, its certificates and its listeners.
-//!
-//! A node of release 0.1.0 does not answer the query, which the diagnosis states.
 
 use std::collections::BTreeMap;
 

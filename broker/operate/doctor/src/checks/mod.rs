@@ -18,7 +18,6 @@ mod policy;
 mod queues;
 mod refusals;
 mod resources;
-mod stored_sizes;
 mod tls;
 
 use crate::diagnosis::Finding;
@@ -45,7 +44,6 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     calls::check(facts, scope, &mut findings);
     federation::check_shovels(facts, scope, &mut findings);
     limits::check(facts, scope, &mut findings);
-    stored_sizes::check(facts, scope, &mut findings);
     refusals::check(facts, scope, &mut findings);
     tls::check(facts, scope, &mut findings);
     findings
@@ -80,12 +78,12 @@ pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
     }
     if scope.nodes {
         let nodes = facts.nodes.iter();
-        let old = nodes.filter(|node| node.presence == Presence::Running && node.probe.is_none());
-        let old = some_of(old.map(|node| node.name.clone()));
-        if !old.is_empty() {
+        let silent =
+            nodes.filter(|node| node.presence == Presence::Running && node.probe.is_none());
+        let silent = some_of(silent.map(|node| node.name.clone()));
+        if !silent.is_empty() {
             notes.push(format!(
-                "disk latency, certificates and guest access on {old}. A node reports these from \
-                 release 0.2.0 on."
+                "disk latency, certificates and guest access on {silent}, which did not report them."
             ));
         }
     }
@@ -98,17 +96,9 @@ pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
         let silent = some_of(silent.map(|node| node.name.clone()));
         if !silent.is_empty() {
             notes.push(format!(
-                "refused, waiting and stuck clients on {silent}. Releases up to 0.2.0 do not \
-                 report these."
+                "refused, waiting and stuck clients on {silent}, which did not report them."
             ));
         }
-    }
-    if facts.lacks_peer_symptoms {
-        notes.push(
-            "discards and departed agents of the queues that other nodes lead, until the upgrade \
-             is finalized."
-                .to_owned(),
-        );
     }
     if facts.channels_skipped {
         notes.push(
