@@ -1,6 +1,5 @@
 //! Validation of shovel parameters.
 
-use leveret_client::link::shovel::speaks_amqp10;
 use leveret_cluster::ClusterFeature;
 use leveret_node::Node;
 use leveret_topology::{Actor, Command, Refusal};

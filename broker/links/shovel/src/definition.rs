@@ -580,7 +580,7 @@ mod tests {
             (1000, Some(Duration::from_secs(5)))
         );
         let (publish, properties) = shovel
-            .forward(&delivery(&BasicProperties::default()), &WAY, false)
+            .forward(&delivery(&BasicProperties::default()), &WAY)
             .unwrap();
         // The exchange, routing key and property bytes are unchanged.
         assert_eq!(
@@ -593,7 +593,7 @@ mod tests {
     #[test]
     fn a_queue_is_reached_by_the_default_exchange() {
         let (publish, _) = shovel(json!({"dest-queue": "b"}))
-            .forward(&delivery(&BasicProperties::default()), &WAY, false)
+            .forward(&delivery(&BasicProperties::default()), &WAY)
             .unwrap();
         assert_eq!(
             (publish.exchange.len(), publish.routing_key),
@@ -616,7 +616,7 @@ mod tests {
             message_id: Some(short("id").unwrap()),
             ..Default::default()
         };
-        let (publish, properties) = shovel.forward(&delivery(&before), &WAY, false).unwrap();
+        let (publish, properties) = shovel.forward(&delivery(&before), &WAY).unwrap();
         assert_eq!(publish.exchange, short("y").unwrap());
         let after = BasicProperties::decode(&properties.unwrap()).unwrap();
         assert_eq!((after.delivery_mode, after.timestamp), (Some(2), Some(9)));
