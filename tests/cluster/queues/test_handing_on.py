@@ -5,7 +5,7 @@ from harness.cluster import ctl, rows
 from harness.federation import until
 from wire import Refused
 
-from test_dead_letters import AT_LEAST_ONCE, WAITING, channel_of, expiring, leader_of, receive, send, wait_for
+from test_dead_letters import AT_LEAST_ONCE, WAITING, cell, channel_of, expiring, leader_of, receive, send, wait_for
 
 pytestmark = pytest.mark.leveret_only
 
@@ -194,9 +194,9 @@ def test_refused_messages_wait_for_the_next_queue_across_a_restart(cluster_of, b
     declare_delayed(channel, "first")
     send(channel, "later", "", range(40), headers={"x-delay": 1})
     send(channel, "", "source", range(40, 80))
+    until(lambda: cell(node, "second", "messages_dlx"), "a stuck dead letter")
     channel.publish("", "first", b"80 ", delivery_mode=2)
     channel.expect("basic.nack")
-    until(lambda: any(row["messages_dlx"] for row in rows(node, "list_queues", "messages_dlx")), "a stuck dead letter")
     node.stop()
     other.stop()
     cluster.start()
@@ -237,7 +237,8 @@ def test_second_hop_waits_for_room_as_the_first_would(node):
     declare_delayed(channel, "overflows")
     send(channel, "later", "", range(5), headers={"x-delay": 1})
     send(channel, "", "source", range(5, 10))
-    wait_for(node, "overflows", "messages_dlx", 9)
+    # Once letters are stuck in the second queue, the later ones stay in their sources.
+    until(lambda: sum(row["messages_dlx"] for row in rows(node, "list_queues", "messages_dlx")) == 9, "nine stuck messages")
     assert sorted(receive(node, "target", 10)) == list(range(10))
     for queue in WAITING, "source", "overflows", "target":
         wait_for(node, queue, "messages", 0)

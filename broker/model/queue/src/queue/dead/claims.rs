@@ -17,6 +17,9 @@ use crate::{DeadReason, Overflow, Seq, Settings};
 pub(super) enum Claim {
     /// Nothing drops the letter.
     Protected,
+    /// Nothing drops the letter, because its source has settled it. It keeps the queue from taking
+    /// over more.
+    TakenOver,
     /// The length limit treats it like a ready message.
     Backlog,
     /// A TTL or the length limit has removed it, so it is the first to give way.
@@ -27,10 +30,13 @@ impl Claim {
     pub fn of(letter: &Letter, obstacles: &[Obstacle], settings: &Settings) -> Claim {
         let is_own_delay =
             |obstacle: &Obstacle| matches!(obstacle, Obstacle::Unavailable(_) | Obstacle::Node);
-        if !settings.keeps(letter.reason)
-            || letter.is_taken_over
-            || obstacles.iter().any(is_own_delay)
-        {
+        if obstacles.iter().any(is_own_delay) {
+            return Claim::Protected;
+        }
+        if letter.is_taken_over {
+            return Claim::TakenOver;
+        }
+        if !settings.keeps(letter.reason) {
             return Claim::Protected;
         }
         match letter.reason {
@@ -58,12 +64,20 @@ impl Claimants {
 pub(super) struct Claims {
     pub backlog: Claimants,
     pub expendable: Claimants,
+    taken_over: Claimants,
 }
 
 impl Claims {
+    /// The letters that are unroutable or refused, without those that wait for the broker.
+    pub fn obstructed(&self) -> Length {
+        let own = self.backlog.length.plus(self.expendable.length);
+        own.plus(self.taken_over.length)
+    }
+
     fn with(&mut self, claim: Claim) -> Option<&mut Claimants> {
         match claim {
             Claim::Protected => None,
+            Claim::TakenOver => Some(&mut self.taken_over),
             Claim::Backlog => Some(&mut self.backlog),
             Claim::Expendable => Some(&mut self.expendable),
         }
@@ -100,6 +114,7 @@ impl Queue {
             let Claims {
                 backlog,
                 expendable,
+                ..
             } = claims;
             let length = match overflow {
                 Overflow::DropHead => expendable.length.plus(backlog.length),

@@ -29,7 +29,9 @@ impl Queue {
         // and settles it. A closed queue must therefore still pass it on.
         let may_refuse = hand_on.is_some() || !has_deaths;
         // Nothing drops a letter that is taken over, so its source keeps it under its own bounds.
-        let is_jammed = (self.dead.as_ref()).is_some_and(|it| it.stuck.exceeds(self.limit()));
+        // A wait for an unavailable target must not make the source drop letters.
+        let dead = self.dead.as_ref();
+        let is_jammed = dead.is_some_and(|dead| dead.claims.obstructed().exceeds(self.limit()));
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
             && (self.settings.durable && !is_jammed || !is_kept)
