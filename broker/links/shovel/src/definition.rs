@@ -357,12 +357,7 @@ impl Definition {
     ///
     /// # Errors
     /// A name of the parameter is too long.
-    pub(crate) fn forward(
-        &self,
-        delivery: &Delivery,
-        way: &Way<'_>,
-        stores_annotations: bool,
-    ) -> Result<Forward, Closed> {
+    pub(crate) fn forward(&self, delivery: &Delivery, way: &Way<'_>) -> Result<Forward, Closed> {
         let mut publish = BasicPublish {
             exchange: delivery.exchange.clone(),
             routing_key: delivery.routing_key.clone(),
@@ -395,7 +390,7 @@ impl Definition {
                 publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None)),
             ),
         };
-        if self.has_local_destination && stores_annotations {
+        if self.has_local_destination {
             let so_far = properties
                 .as_deref()
                 .unwrap_or(&delivery.content.properties);
@@ -585,7 +580,7 @@ mod tests {
             (1000, Some(Duration::from_secs(5)))
         );
         let (publish, properties) = shovel
-            .forward(&delivery(&BasicProperties::default()), &WAY, false)
+            .forward(&delivery(&BasicProperties::default()), &WAY)
             .unwrap();
         // The exchange, routing key and property bytes are unchanged.
         assert_eq!(
@@ -598,7 +593,7 @@ mod tests {
     #[test]
     fn a_queue_is_reached_by_the_default_exchange() {
         let (publish, _) = shovel(json!({"dest-queue": "b"}))
-            .forward(&delivery(&BasicProperties::default()), &WAY, false)
+            .forward(&delivery(&BasicProperties::default()), &WAY)
             .unwrap();
         assert_eq!(
             (publish.exchange.len(), publish.routing_key),
@@ -621,7 +616,7 @@ mod tests {
             message_id: Some(short("id").unwrap()),
             ..Default::default()
         };
-        let (publish, properties) = shovel.forward(&delivery(&before), &WAY, false).unwrap();
+        let (publish, properties) = shovel.forward(&delivery(&before), &WAY).unwrap();
         assert_eq!(publish.exchange, short("y").unwrap());
         let after = BasicProperties::decode(&properties.unwrap()).unwrap();
         assert_eq!((after.delivery_mode, after.timestamp), (Some(2), Some(9)));

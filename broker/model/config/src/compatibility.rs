@@ -9,7 +9,7 @@ use crate::Config;
 pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
 
 impl Config {
-    /// The configured mode. A node follows it once its upgrade is finalized.
+    /// The configured mode.
     #[inline]
     pub fn compatibility(&self) -> &'static Compatibility {
         self.compatibility

@@ -131,8 +131,6 @@ pub enum Kind {
     UnknownArgument,
     /// The cluster has two nodes, so it survives the loss of neither.
     TwoNodes,
-    /// The finalize makes a size limit count whole messages.
-    LimitTightens,
 }
 
 /// A command that ends a finding by destroying something. It is never the first advice.

@@ -18,19 +18,7 @@ impl MetadataLog {
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_not_reserved()?;
-        self.check_features(command)?;
-        if !ClusterFeature::PcrePatterns.is_on(&self.base)
-            && let Some(pattern) = command.pcre_pattern()
-        {
-            self.base.require_version(
-                ClusterFeature::PcrePatterns.since(),
-                &format!("the pattern '{pattern}'"),
-            )?;
-        }
-        if matches!(command, Command::SetCallView { .. }) {
-            self.base
-                .require_version(ClusterFeature::CallView.since(), "the view of calls")?;
-        }
+        self.check_arguments(command)?;
         if let Command::SetPolicy(set) = command {
             let version = self.base.cluster_version();
             self.base
@@ -41,30 +29,11 @@ impl MetadataLog {
         self.rules.check_count_limits(&self.base, command, pending)
     }
 
-    /// Checks the exchange types, selectors, policy keys and queue arguments that earlier releases
-    /// lack.
-    pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
-        let version = self.base.cluster_version();
-        if matches!(command, Command::DeclareQueue(declare) if declare.restores_rabbitmq_43()) {
-            let since = ClusterFeature::RabbitMq43Queues.since();
-            self.base
-                .require_version(since, "a queue that behaves as in RabbitMQ 4.3")?;
-        }
-        if matches!(command, Command::DeclareSuperStream(_)) {
-            self.base
-                .require_version(ClusterFeature::StreamProtocol.since(), "a super stream")?;
-        }
-        if let Command::Bind(bind) = command
-            && !ClusterFeature::LongSelectors.is_on(&self.base)
-            && self.base.topology().has_long_selector(bind)
-        {
-            let version = ClusterFeature::LongSelectors.since();
-            self.base.require_version(version, "so long a selector")?;
-        }
-        command.check_plugin_version(version)?;
+    /// Checks the queue arguments and policy keys that the state machine accepts with any value.
+    pub(super) fn check_arguments(&self, command: &Command) -> Result<(), Refusal> {
         let topology = self.base.topology();
         command.check_deduplication(&topology)?;
-        command.check_dispatch(&topology, version)
+        command.check_dispatch(&topology)
     }
 
     /// The virtual host that a command would create.
@@ -103,7 +72,7 @@ impl MetadataLog {
         if let Command::DeclareQueue(declare) = command
             && let Some(count) =
                 declare.initial_replicas(self.base.config.cluster.placement.quorum_replicas)
-            && ClusterFeature::InitialClusterSize.is_on(&*self.base.topology())
+            && self.queues.is_replicated()
         {
             let mut declare = self.with_defaults(declare.clone());
             declare.choices.initial_replicas = Some(count);
@@ -126,7 +95,7 @@ impl MetadataLog {
         };
         match declare.with_delay_group(group) {
             Some(mut declare) => {
-                if declare.auto_delete && ClusterFeature::EndingQueues.is_on(&self.base) {
+                if declare.auto_delete {
                     declare.choices.outlives_bindings = true;
                 }
                 Cow::Owned(Command::DeclareExchange(declare))
@@ -155,13 +124,9 @@ impl MetadataLog {
         }
         if self.base.declares_rabbitmq_4() {
             declare.choices.rabbitmq_4.get_or_insert(true);
-            if ClusterFeature::StrictPolicies.is_on(&self.base) {
-                declare.choose_strict_policies();
-            }
+            declare.choose_strict_policies();
         }
-        if ClusterFeature::RabbitMq43Queues.is_on(&self.base) {
-            declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
-        }
+        declare.choose_rabbitmq_43(self.base.config.compatibility().quorum_rules);
         declare
     }
 
