@@ -8,6 +8,7 @@ use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
 use leveret_management::{ApiSlot, Reach, Traces};
 use leveret_node::{AdminHandler, AdminRequest, Node};
+use leveret_stats::wire::{NodeRest, SentChannel, SentConnection, SentQueue};
 use serde_json::to_vec;
 
 use super::forward::{ForwardedCommand, OK_START};
@@ -15,7 +16,7 @@ use super::long_lists::{LongReply, OpenLists};
 use super::remote::long_reply;
 use super::{audit, dispatch, handlers};
 use crate::status::query::StatusQuery;
-use crate::status::{activity, details, queries, report, selected, streams};
+use crate::status::{activity, queries, queues, report, streams};
 use crate::{doctor, shovels};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
@@ -53,13 +54,15 @@ impl AdminHandler for Handler {
 }
 
 /// Runs this node's part of a cluster-wide command and returns the output as JSON. Returns `None`
-/// if the command is not cluster-wide or fails.
+/// if the command has no such part or fails.
 pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: Request = serde_json::from_slice(request).ok()?;
-    if !describe(&request.verb).is(Property::ClusterWide) {
-        return None;
-    }
-    let (handled, mut json) = (handlers::handle_local(node, &request).ok()?, Vec::new());
+    let handled = if describe(&request.verb).is(Property::ClusterWide) {
+        handlers::handle_local(node, &request).ok()?
+    } else {
+        handlers::connections::own_rows(node, &request)?
+    };
+    let mut json = Vec::new();
     handled.write(node, &mut json).ok().map(|()| json)
 }
 
@@ -105,9 +108,13 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
     let (here, name) = (Reach::Here, node.name());
     let answer = match query {
         StatusQuery::Node => to_vec(&report::own(node)),
-        StatusQuery::Connections(samples) => to_vec(&queries::connections(node, here, samples)),
+        StatusQuery::Connections(samples) => {
+            let own = queries::connections(node, here, samples);
+            to_vec(&Vec::from_iter(own.map(SentConnection::from)))
+        }
         StatusQuery::Channels(which, window) => {
-            to_vec(&queries::channels(node, here, which, window))
+            let own = report::channels(node, &which, window).into_iter();
+            to_vec(&Vec::from_iter(own.map(SentChannel::from)))
         }
         StatusQuery::Exchanges(which, window) => {
             to_vec(&queries::exchanges(node, here, which, window))
@@ -119,8 +126,11 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
         StatusQuery::CloseConnection(id, reason) => {
             to_vec(&queries::close_local(node, id, &reason))
         }
-        StatusQuery::QueueChanges(cursors) => to_vec(&selected::own_changes(node, &cursors)),
-        StatusQuery::QueueRows(ids) => to_vec(&selected::own_rows(node, &ids)),
+        StatusQuery::QueueChanges(cursors) => to_vec(&queues::own_changes(node, &cursors)),
+        StatusQuery::QueueRows(ids) => {
+            let own = queues::own_page(node, &ids);
+            to_vec(&Vec::from_iter(own.map(SentQueue::from)))
+        }
         StatusQuery::StreamPublishers => to_vec(&streams::own(node).publishers()),
         StatusQuery::StreamConsumers => to_vec(&streams::own(node).consumers()),
         StatusQuery::RecentLog(query) => to_vec(&queries::recent_log(node, name, &query)?),
@@ -144,15 +154,16 @@ fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
         StatusQuery::Peek(group, queue, peek) => {
             to_vec(&queries::peek_local(node, group, queue, &peek)?)
         }
-        StatusQuery::QueueDetails(only) => {
-            to_vec(&Vec::from_iter(details::queues(node, here, only)))
+        StatusQuery::QueueMeasurements(only) => {
+            to_vec(&Vec::from_iter(node.queue_reports().measurements(only)))
         }
         StatusQuery::QueueActivity(ids) => to_vec(&activity::own(node).of_queues(&ids)),
         StatusQuery::QueueSymptoms { window_s } => to_vec(&doctor::symptoms::own(node, window_s)),
-        StatusQuery::SoleConsumers(queues) => to_vec(&details::own_sole_consumers(node, &queues)),
+        StatusQuery::SoleConsumers(ids) => to_vec(&queues::own_sole_consumers(node, &ids)),
         StatusQuery::VhostMessages(window) => to_vec(&node.connections().vhost_messages(window)),
-        StatusQuery::NodeDetails { is_full } => {
-            to_vec(&(name, handlers::node_details::own(node, is_full)))
+        StatusQuery::NodeRest { is_full } => {
+            let own = handlers::node_details::own(node, is_full);
+            to_vec(&(name, NodeRest::of(&own)))
         }
         StatusQuery::Probe { window_s } => to_vec(&doctor::probe::own(node, window_s)),
         StatusQuery::Service { window_s } => to_vec(&doctor::service::own(node, window_s)),

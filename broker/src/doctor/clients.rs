@@ -6,8 +6,8 @@ use leveret_doctor::facts::{Channel, Connection, Facts, Publishing, Scope, Unrou
 use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_stats::{
-    ChannelReport, Channels, ConnectionReport, Counted, DetailedChannel, ExchangeReport, Exchanges,
-    Flow, Numbers, Window,
+    ChannelReport, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges, Flow, Numbers,
+    Window,
 };
 
 use crate::status::queries;
@@ -19,7 +19,7 @@ type Clients = BTreeMap<(String, String), Connection>;
 pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
-    let reports = queries::connections(node, Reach::Everywhere, None);
+    let reports = Vec::from_iter(queries::connections(node, Reach::Everywhere, None));
     super::settings::gather(node, &reports, facts);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
@@ -56,14 +56,11 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
 fn client(report: &ConnectionReport) -> ((String, String), Connection) {
     let connection = Connection {
         name: report.name.clone(),
-        client_name: report.client_name.clone().or_else(|| {
-            Some(
-                report.profile.client_properties["client_id"]
-                    .as_str()?
-                    .to_owned(),
-            )
-        }),
-        pid: leveret_node::event_backlog::pid(&report.node, report.id, 0),
+        client_name: report
+            .client_name
+            .clone()
+            .or_else(|| Some(report.client_properties["client_id"].as_str()?.to_owned())),
+        pid: leveret_stats::pid(&report.node, report.id, 0),
         user: report.user.clone(),
         vhost: report.vhost.clone(),
         node: report.node.clone(),
@@ -122,7 +119,7 @@ fn recent(counted: &Counted) -> u64 {
 fn drops_only_broadcasts(
     sum: &Unroutable,
     exchanges: &[ExchangeReport],
-    channels: &[DetailedChannel],
+    channels: &[ChannelReport],
 ) -> bool {
     let is_fanout = |name: &str| name.ends_with("_fanout");
     let (mut has_casts, mut unrouted) = (false, 0);

@@ -20,13 +20,13 @@ use leveret_bytes::ClusterFeature;
 use leveret_cluster::version::NEWEST;
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
-use leveret_management::{ApiSlot, Past, Reach, entries_behind};
+use leveret_management::{ApiSlot, Past, entries_behind};
 use leveret_node::Node;
-use leveret_stats::{MessageStats, NodeReport};
+use leveret_stats::{MessageStats, NodeReport, QueueParts, QueueSelection};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 
-use crate::status::queries;
 use crate::status::query::StatusQuery;
+use crate::status::{self, queries};
 
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -254,7 +254,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         let visible = topology.queues().filter(|queue| scope.has(&queue.vhost));
         visible.cloned().collect()
     };
-    let reports = queries::queues(node, Reach::Everywhere);
+    let reports = status::queues::reports(node, QueueSelection::All, QueueParts::default());
     let mut has_leader: HashMap<u32, bool> = HashMap::new();
     let one = |info: &Arc<QueueInfo>| {
         let (id, settings) = (info.id.0, &info.settings);

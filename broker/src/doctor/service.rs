@@ -111,7 +111,7 @@ fn session(
     window_s: u64,
 ) -> Session {
     let mut session = Session {
-        pid: leveret_node::event_backlog::pid(node.name(), info.id, 0),
+        pid: leveret_stats::pid(node.name(), info.id, 0),
         wait: holds.wait.map(|(ms, what)| (ms, what.to_owned())),
         ..Session::default()
     };

@@ -10,18 +10,17 @@ use leveret_config::Config;
 use leveret_ctl::salt;
 use leveret_management::{
     Calls, Cluster, Commands, Connections, Cursors, GroupChanges, Links, LocalNode, LogLine,
-    LogQuery, Messages, Metadata, Peek, QueueRow, Queues, Reach, Streams, TraceRequest, Traffic,
+    LogQuery, Messages, Metadata, Peek, Queues, Reach, Streams, TraceRequest, Traffic,
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::{
-    ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DetailedChannel,
-    ExchangeReport, Exchanges, LoginReport, Logins, Look, MessageStats, NodeDetails, NodeReport,
-    NodeTotals, Place, QueueActivity, QueueDetails, QueueReport, Samples, ShovelReport,
-    SoleConsumer, StreamConsumerReport, StreamPublisherReport, StreamTrackingReport, VhostReport,
-    WaitReport, Window,
+    ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges,
+    LoginReport, Logins, Look, MessageStats, NodeReport, NodeTotals, Place, QueueActivity,
+    QueueParts, QueueSelection, ReportsByQueue, Samples, ShovelReport, StreamConsumerReport,
+    StreamPublisherReport, StreamTrackingReport, VhostReport, WaitReport, Window,
 };
 use leveret_storage::Location;
 use leveret_topology::{
@@ -33,7 +32,7 @@ use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
 use crate::admin::node_details;
-use crate::status::{activity, certificates, details, queries, report, selected, streams};
+use crate::status::{activity, certificates, queries, queues, report, streams};
 
 /// Gives the HTTP API access to a node.
 pub struct NodeSubjects {
@@ -141,10 +140,6 @@ impl LocalNode for NodeSubjects {
         self.node.configuration()
     }
 
-    fn rabbitmq_version(&self) -> &'static str {
-        self.node.base().rabbitmq_version()
-    }
-
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
         crate::admin::fixed_flags(&self.node)
     }
@@ -175,6 +170,12 @@ impl LocalNode for NodeSubjects {
 
     fn report(&self) -> NodeReport {
         report::own(&self.node)
+    }
+
+    fn full_report(&self) -> NodeReport {
+        let mut own = report::own(&self.node);
+        node_details::add(&self.node, &mut own, true);
+        own
     }
 
     fn is_in_minority(&self) -> bool {
@@ -232,15 +233,8 @@ impl Cluster for NodeSubjects {
         queries::nodes(&self.node)
     }
 
-    fn node_details(&self, reach: Reach, is_full: bool) -> BTreeMap<String, NodeDetails> {
-        match reach {
-            Reach::Here => [(
-                self.node.name().to_owned(),
-                node_details::own(&self.node, is_full),
-            )]
-            .into(),
-            Reach::Everywhere => node_details::nodes(&self.node, is_full),
-        }
+    fn detailed_nodes(&self, is_full: bool) -> Vec<NodeReport> {
+        node_details::nodes(&self.node, is_full)
     }
 
     fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
@@ -297,46 +291,12 @@ impl Cluster for NodeSubjects {
 }
 
 impl Queues for NodeSubjects {
-    fn reports(&self, reach: Reach) -> FxHashMap<u64, QueueReport> {
-        queries::queues(&self.node, reach)
-    }
-
-    fn report(&self, queue: &QueueInfo) -> Option<QueueReport> {
-        let view = self.node.queue_reports().view_everywhere(queue)?;
-        Some(report::queue(&view))
-    }
-
-    fn details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
-        details::queues(&self.node, reach, only)
-    }
-
-    fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer> {
-        details::sole_consumers(&self.node, of)
+    fn reports(&self, which: QueueSelection<'_>, parts: QueueParts) -> ReportsByQueue {
+        queues::reports(&self.node, which, parts)
     }
 
     fn place(&self, queue: &QueueInfo) -> Place {
         self.node.admin().overview().place(queue.group)
-    }
-
-    fn oldest_ages(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, u64> {
-        match reach {
-            Reach::Here => self.node.queue_reports().oldest_ages(only),
-            Reach::Everywhere => self.node.queue_reports().oldest_ages_everywhere(only),
-        }
-    }
-
-    fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
-        match reach {
-            Reach::Here => self.node.queue_reports().retry_reports(),
-            Reach::Everywhere => self.node.queue_reports().retry_reports_everywhere(),
-        }
-    }
-
-    fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
-        FxHashMap::from_iter(match reach {
-            Reach::Here => self.node.queue_reports().stuck_reports(),
-            Reach::Everywhere => self.node.queue_reports().stuck_reports_everywhere(),
-        })
     }
 
     fn key_totals(&self) -> FxHashMap<u64, leveret_stats::KeyTotals> {
@@ -344,11 +304,7 @@ impl Queues for NodeSubjects {
     }
 
     fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges> {
-        selected::changes(&self.node, cursors)
-    }
-
-    fn rows(&self, ids: &[u64]) -> Vec<QueueRow> {
-        selected::rows(&self.node, ids)
+        queues::changes(&self.node, cursors)
     }
 
     fn activity(&self, id: u64) -> QueueActivity {
@@ -417,7 +373,7 @@ impl Messages for NodeSubjects {
 
 impl Connections for NodeSubjects {
     fn list(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {
-        queries::connections(&self.node, reach, samples)
+        queries::connections(&self.node, reach, samples).collect()
     }
 
     fn channels(
@@ -426,16 +382,11 @@ impl Connections for NodeSubjects {
         which: Channels,
         window: Option<Window>,
     ) -> Vec<ChannelReport> {
-        let all = queries::channels(&self.node, reach, which, window).into_iter();
-        all.map(|channel| channel.report).collect()
-    }
-
-    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
-        queries::channels(&self.node, Reach::Everywhere, which, window)
+        queries::channels(&self.node, reach, which, window)
     }
 
     fn channel_totals(&self) -> ChannelTotals {
-        details::channel_totals(&self.node)
+        report::channel_totals(&self.node)
     }
 
     fn close(&self, id: OwnerId, reason: &str) {
@@ -488,7 +439,7 @@ impl Traffic for NodeSubjects {
     }
 
     fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
-        details::vhost_messages(&self.node, window)
+        queries::vhost_messages(&self.node, window)
     }
 
     fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)> {

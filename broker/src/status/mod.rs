@@ -2,11 +2,10 @@
 
 pub(crate) mod activity;
 pub(crate) mod certificates;
-pub(crate) mod details;
 pub(crate) mod queries;
 pub(crate) mod query;
+pub(crate) mod queues;
 pub(crate) mod report;
-pub(crate) mod selected;
 pub(crate) mod streams;
 
 /// The value of `cluster_formation.target_cluster_size_hint`.

@@ -11,17 +11,17 @@ use leveret_node::Node;
 use leveret_node::outbox::Event;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
+use leveret_stats::wire::{SentChannel, SentConnection};
 use leveret_stats::{
-    Channels, ConnectionReport, DetailedChannel, ExchangeReport, Exchanges, LoginReport, NodeReport, QueueReport, Samples, VhostReport, Window,
+    ChannelReport, Channels, ConnectionReport, Counted, ExchangeReport, Exchanges, LoginReport,
+    NodeReport, Samples, VhostReport, Window,
 };
 use leveret_topology::{OwnerId, QueueInfo};
 use litemap::LiteMap;
-use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 
 use super::query::StatusQuery;
 use super::report;
-pub(crate) use super::report::{channels as own_channels, connections as own_connections};
 
 /// Sends a query to all peers and returns their answers by node id.
 pub(crate) fn ask_all<T: DeserializeOwned>(node: &Node, query: &StatusQuery) -> LiteMap<u64, T> {
@@ -61,38 +61,37 @@ pub(crate) fn by_node<T: DeserializeOwned>(
     answers
 }
 
-/// The statistics of each queue whose leader is within `reach`, by queue id.
-pub(crate) fn queues(node: &Node, reach: Reach) -> FxHashMap<u64, QueueReport> {
-    let views = match reach {
-        Reach::Here => node.queue_reports().views(),
-        Reach::Everywhere => node.queue_reports().views_everywhere(),
-    };
-    views
-        .iter()
-        .map(|view| (view.id, report::queue(view)))
-        .collect()
-}
-
-/// The open connections, with time series for those that `samples` names.
+/// The open connections, with time series for those that `samples` names. This node's come first,
+/// and are built as they are taken.
 pub(crate) fn connections(
     node: &Node,
     reach: Reach,
     samples: Option<Samples>,
-) -> Vec<ConnectionReport> {
-    let own = own_connections(node, samples.as_ref()).collect();
-    gather(node, reach, &StatusQuery::Connections(samples), own)
+) -> impl Iterator<Item = ConnectionReport> {
+    let query = StatusQuery::Connections(samples.clone());
+    let others = gather::<SentConnection>(node, reach, &query, Vec::new());
+    let own = node.connections().sorted().into_iter().map(move |info| {
+        let wanted = samples
+            .as_ref()
+            .filter(|samples| samples.of.contains(&info.name));
+        let window = wanted.map(|samples| samples.window);
+        node.base().connection_report(&info, window)
+    });
+    own.chain(others.into_iter().map(ConnectionReport::from))
 }
 
-/// The channels that match `which`, with their consumers and details.
+/// The channels that match `which`, with their consumers.
 pub(crate) fn channels(
     node: &Node,
     reach: Reach,
     which: Channels,
     window: Option<Window>,
-) -> Vec<DetailedChannel> {
-    let own = own_channels(node, &which, window).into_iter();
-    let own = own.map(|status| status.channel).collect();
-    gather(node, reach, &StatusQuery::Channels(which, window), own)
+) -> Vec<ChannelReport> {
+    let mut all = report::channels(node, &which, window);
+    let query = StatusQuery::Channels(which, window);
+    let others = gather::<SentChannel>(node, reach, &query, Vec::new());
+    all.extend(others.into_iter().map(ChannelReport::from));
+    all
 }
 
 /// The traffic of the exchanges that match `which`, once for each node that has used them.
@@ -115,6 +114,13 @@ pub(crate) fn vhosts(
 ) -> Vec<VhostReport> {
     let own = node.connections().vhosts(bytes, messages);
     gather(node, reach, &StatusQuery::Vhosts { bytes, messages }, own)
+}
+
+/// The message counters of each virtual host, once for each node on which it has had a connection.
+pub(crate) fn vhost_messages(node: &Node, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
+    let own = node.connections().vhost_messages(window);
+    let query = StatusQuery::VhostMessages(window);
+    gather(node, Reach::Everywhere, &query, own)
 }
 
 /// A report for each node, sorted by name. A node that does not answer has no statistics.
@@ -290,7 +296,7 @@ pub fn shovels(node: &Node, reach: Reach) -> Vec<leveret_stats::ShovelReport> {
 
 #[cfg(test)]
 mod tests {
-    use leveret_stats::{ChannelReport, GroupReport, Histogram, MessageStats};
+    use leveret_stats::{GroupReport, Histogram, MessageStats};
     use serde_json::json;
 
     use super::*;

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum StatusQuery {
     /// Returns a `NodeReport`.
     Node,
-    /// Returns a list of `ConnectionReport`, with time series for the selected connections.
+    /// Returns a list of `SentConnection`, with time series for the selected connections.
     Connections(Option<Samples>),
-    /// Returns a list of `DetailedChannel`, with time series for the window.
+    /// Returns a list of `SentChannel`, with time series for the window.
     Channels(Channels, Option<Window>),
     /// Returns a list of `ExchangeReport`, with time series for the window.
     Exchanges(Exchanges, Option<Window>),
@@ -35,7 +35,7 @@ pub(crate) enum StatusQuery {
     CloseConnection(OwnerId, String),
     /// Returns the `GroupChanges` of each group that the node leads.
     QueueChanges(leveret_management::Cursors),
-    /// Returns a `QueueRow` for each of these queues that the node leads.
+    /// Returns a `SentQueue` for each of these queues that the node leads.
     QueueRows(Vec<u64>),
     /// Returns a list of `StreamPublisherReport`.
     StreamPublishers,
@@ -61,8 +61,9 @@ pub(crate) enum StatusQuery {
     /// Peeks at ready messages, by group and queue id. Returns them in the API's format, or nothing
     /// if the node is not the leader.
     Peek(u32, u64, Peek),
-    /// Returns the ids and details of the queues that the node leads, or of one of them.
-    QueueDetails(Option<u64>),
+    /// Returns the ids and measurements of the queues that the node leads, or of one of them.
+    #[serde(rename = "QueueDetails")]
+    QueueMeasurements(Option<u64>),
     /// Returns the node's `QueueActivity` of each of these queues.
     QueueActivity(Vec<u64>),
     /// Returns the ids and `Symptoms` of the queues that the node leads.
@@ -71,8 +72,9 @@ pub(crate) enum StatusQuery {
     SoleConsumers(BTreeSet<u64>),
     /// Returns the name and the message counters of each virtual host.
     VhostMessages(Option<Window>),
-    /// Returns the node's name and details. Without `is_full` they have only the counters.
-    NodeDetails { is_full: bool },
+    /// Returns the node's name and `NodeRest`. Without `is_full` that has only the counters.
+    #[serde(rename = "NodeDetails")]
+    NodeRest { is_full: bool },
     /// Returns the facts about the node's disk, certificates and listeners, for `doctor`.
     Probe { window_s: u64 },
     /// Returns the clients that the node refuses or holds, for `doctor`.
@@ -126,12 +128,12 @@ mod tests {
                     auto: true,
                 },
             ),
-            StatusQuery::QueueDetails(Some(7)),
+            StatusQuery::QueueMeasurements(Some(7)),
             StatusQuery::QueueActivity(vec![7]),
             StatusQuery::QueueSymptoms { window_s: 60 },
             StatusQuery::SoleConsumers([7, 8].into()),
             StatusQuery::VhostMessages(None),
-            StatusQuery::NodeDetails { is_full: true },
+            StatusQuery::NodeRest { is_full: true },
             StatusQuery::Probe { window_s: 60 },
             StatusQuery::Service { window_s: 60 },
         ];
@@ -170,12 +172,12 @@ mod tests {
                 StatusQuery::Peek(..) => {
                     r#"{"Peek":[256,7,{"skip":1,"count":2,"truncate":3,"auto":true}]}"#
                 }
-                StatusQuery::QueueDetails(..) => r#"{"QueueDetails":7}"#,
+                StatusQuery::QueueMeasurements(..) => r#"{"QueueDetails":7}"#,
                 StatusQuery::QueueActivity(..) => r#"{"QueueActivity":[7]}"#,
                 StatusQuery::QueueSymptoms { .. } => r#"{"QueueSymptoms":{"window_s":60}}"#,
                 StatusQuery::SoleConsumers(..) => r#"{"SoleConsumers":[7,8]}"#,
                 StatusQuery::VhostMessages(..) => r#"{"VhostMessages":null}"#,
-                StatusQuery::NodeDetails { .. } => r#"{"NodeDetails":{"is_full":true}}"#,
+                StatusQuery::NodeRest { .. } => r#"{"NodeDetails":{"is_full":true}}"#,
                 StatusQuery::Probe { .. } => r#"{"Probe":{"window_s":60}}"#,
                 StatusQuery::Service { .. } => r#"{"Service":{"window_s":60}}"#,
             };

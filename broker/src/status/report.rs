@@ -1,136 +1,21 @@
 //! Builds the reports of this node's local state, for its own HTTP API and for those of its peers.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
-use leveret_protocol::FieldTable;
-use leveret_queue::QueueView;
 use leveret_stats::{
-    AlarmReport, ChannelDetails, ChannelReport, Channels, Churn, ConnectionProfile,
-    ConnectionReport, ConsumerReport, DetailedChannel, Flow, Histogram, ListenerReport,
-    MessageStats, NodeReport, QueueReport, Samples, Window, idle_since,
+    AlarmReport, Cell, ChannelReport, ChannelTotals, Channels, Churn, ConsumerReport, Flow,
+    Histogram, ListenerReport, MessageStats, NodeReport, Window, idle_since,
 };
-use leveret_topology::{OwnerId, arguments_to_json};
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
-/// Converts a queue's stats snapshot to a report.
-pub fn queue(view: &QueueView) -> QueueReport {
-    let c = &view.counters;
-    QueueReport {
-        id: view.id,
-        ready: view.depth.ready,
-        unacked: view.depth.unacked,
-        ready_bytes: view.depth.ready_bytes,
-        unacked_bytes: view.depth.unacked_bytes,
-        hot: view.hot_messages,
-        journaled: view.journaled_messages,
-        consumers: view.depth.consumers,
-        idle_since_ms: view.idle_since_ms,
-        stats: MessageStats {
-            ack: c.acked,
-            deliver: c.delivered,
-            deliver_no_ack: c.delivered_no_ack,
-            get: c.got,
-            get_no_ack: c.got_no_ack,
-            get_empty: c.got_empty,
-            deliver_get: c.delivered + c.delivered_no_ack + c.got + c.got_no_ack,
-            publish: c.published,
-            redeliver: c.redelivered,
-            ..MessageStats::default()
-        },
-        expired: c.expired,
-        dropped: c.dropped,
-    }
-}
-
-/// This node's connections, with time series for those that `samples` names.
-pub fn connections(
-    node: &Node,
-    samples: Option<&Samples>,
-) -> impl Iterator<Item = ConnectionReport> {
-    let now_ms = node.now_ms();
-    let of = move |c: Arc<ConnectionInfo>| {
-        let wanted = samples.filter(|samples| samples.of.contains(&c.name));
-        let traffic = c
-            .traffic
-            .snapshot(now_ms, wanted.map(|samples| samples.window));
-        ConnectionReport {
-            id: c.id,
-            node: node.name().to_owned(),
-            name: c.name.clone(),
-            user: c.user.to_string(),
-            vhost: c.vhost.to_string(),
-            peer: c.peer,
-            local: c.local,
-            tls: c.tls,
-            client_name: c.client_name.as_deref().map(str::to_owned),
-            profile: ConnectionProfile::new(
-                c.protocol(),
-                c.details(),
-                serde_json::from_str(&c.client_properties).unwrap_or_default(),
-            ),
-            auth_mechanism: c.auth_mechanism.to_owned(),
-            flow: traffic.flow,
-            received_bytes: traffic.received_bytes,
-            reads: traffic.reads,
-            sent_bytes: traffic.sent_bytes,
-            writes: traffic.writes,
-            channel_max: c.announced_channel_max(),
-            frame_max: c.frame_max,
-            heartbeat_s: c.heartbeat_s,
-            channels: c.channels.load(Ordering::Relaxed),
-            connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
-        }
-    };
-    node.connections().sorted().into_iter().map(of)
-}
-
-/// A channel of this node, with the facts that its report to the peers lacks.
-pub(crate) struct ChannelStatus {
-    pub channel: DetailedChannel,
-    pub connection: OwnerId,
-    /// Its consumers, including those that their queues have just cancelled.
-    pub consumer_count: usize,
-    /// The arguments of its consumers by tag, with their AMQP types.
-    pub arguments: BTreeMap<String, FieldTable>,
-}
-
-/// Adds a channel's idle time, the arguments of its consumers, and its AMQP 1.0 session.
-fn channel_status(
-    node: &Node,
-    connection: OwnerId,
-    channel: &ChannelState,
-    report: ChannelReport,
-) -> ChannelStatus {
-    let (mut details, notes) = (ChannelDetails::default(), channel.flow.notes());
-    let idle_ms = idle_since(channel.flow.active_ms(), node.now_ms());
-    details.idle_since_ms = idle_ms.map(|ms| node.queue_time().steady_to_wall(ms));
-    let mut arguments = BTreeMap::new();
-    for (tag, table) in notes.arguments {
-        let tag = String::from_utf8_lossy(&tag).into_owned();
-        details
-            .arguments
-            .insert(tag.clone(), arguments_to_json(&table));
-        arguments.insert(tag, table);
-    }
-    details.session = notes.session;
-    ChannelStatus {
-        channel: DetailedChannel { report, details },
-        connection,
-        consumer_count: channel.consumers.len(),
-        arguments,
-    }
-}
-
-/// This node's channels that match `which`, with their consumers and details.
+/// This node's channels that match `which`, with their consumers.
 pub(crate) fn channels(
     node: &Node,
     which: &Channels,
     window: Option<Window>,
-) -> Vec<ChannelStatus> {
+) -> Vec<ChannelReport> {
     let connections = node.connections();
     let states = match which {
         Channels::All => connections.channels(),
@@ -178,9 +63,12 @@ pub(crate) fn channels(
     for (connection, channels) in &states {
         let flow = connection.traffic.flow(node.now_ms());
         all.extend(channels.iter().filter(is_wanted).map(|channel| {
+            let notes = channel.flow.notes();
+            let mut arguments = FxHashMap::from_iter(notes.arguments);
             // Skip a consumer that is missing from its queue: it has just been cancelled.
             let consumers = channel.consumers.iter().filter_map(|consumer| {
                 let view = view_of(consumer)?;
+                let table = arguments.remove(&consumer.tag);
                 Some(ConsumerReport {
                     tag: String::from_utf8_lossy(&consumer.tag).into_owned(),
                     queue_id: consumer.queue.id.0,
@@ -190,8 +78,11 @@ pub(crate) fn channels(
                     exclusive: view.exclusive,
                     active: view.active,
                     priority: view.priority,
+                    arguments: table.map(|table| Cell::Table(table.into())),
                 })
             });
+            let consumers = Vec::from_iter(consumers);
+            let idle_ms = idle_since(channel.flow.active_ms(), node.now_ms());
             let (totals, stats) = (&channel.flow, channel.flow.stats());
             let publishes = exchanges(channel).into_iter().map(|to| {
                 let name = String::from_utf8_lossy(to.name()).into_owned();
@@ -201,19 +92,13 @@ pub(crate) fn channels(
                 let name = of.queue.name.to_string();
                 (of.queue.id.0, name, of.tally.numbers(window))
             });
-            let report = ChannelReport {
-                number: channel.number,
+            ChannelReport {
                 // Backpressure applies to the whole connection. As in RabbitMQ, a channel's state
                 // does not show alarms.
                 flow: match flow {
                     Flow::Flow if stats.publish > 0 => Flow::Flow,
                     _ => Flow::Running,
                 },
-                connection: connection.name.clone(),
-                node: node.name().to_owned(),
-                user: connection.user.to_string(),
-                vhost: connection.vhost.to_string(),
-                peer: connection.peer,
                 confirm: channel.confirm,
                 transactional: channel.transactional,
                 prefetch_count: channel.prefetch_count,
@@ -221,16 +106,45 @@ pub(crate) fn channels(
                 unacknowledged: channel.unacknowledged as u64,
                 unconfirmed: channel.unconfirmed,
                 uncommitted: channel.uncommitted,
-                consumers: consumers.collect(),
+                cancelled_consumers: channel.consumers.len() - consumers.len(),
+                consumers,
                 stats,
                 numbers: totals.all.numbers(window),
                 publishes: publishes.collect(),
                 deliveries: deliveries.collect(),
-            };
-            channel_status(node, connection.id, channel, report)
+                idle_since_ms: idle_ms.map(|ms| node.queue_time().steady_to_wall(ms)),
+                session: notes.session,
+                ..node
+                    .base()
+                    .unused_channel_report(connection, channel.number)
+            }
         }));
     }
     all
+}
+
+/// Sums up this node's channels. It asks every connection that has one.
+pub(crate) fn channel_totals(node: &Node) -> ChannelTotals {
+    let mut sum = ChannelTotals::default();
+    let connections = node.connections();
+    for (connection, channels) in
+        connections.channels_where(|connection| !connection.flows.lock().is_empty())
+    {
+        let protocol = connection.protocol().label().to_owned();
+        let consumers = channels
+            .iter()
+            .map(|channel| channel.consumers.len() as u64);
+        *sum.consumers.entry(protocol).or_default() += consumers.sum::<u64>();
+        for channel in channels {
+            sum.unacknowledged += channel.unacknowledged as u64;
+            sum.unconfirmed += channel.unconfirmed;
+            sum.uncommitted.0 += channel.uncommitted.0;
+            sum.uncommitted.1 += channel.uncommitted.1;
+            sum.prefetch.0 += u64::from(channel.prefetch_count);
+            sum.prefetch.1 += u64::from(channel.global_prefetch_count);
+        }
+    }
+    sum
 }
 
 /// The number of open file descriptors and their limit. Each is 0 if the system does not say.
@@ -424,5 +338,6 @@ pub fn own(node: &Node) -> NodeReport {
         journal_batch_records: histogram(&stats.batch_records, 1.0),
         journal_written_bytes: stats.written_bytes,
         journal_writes: stats.writes,
+        ..NodeReport::default()
     }
 }

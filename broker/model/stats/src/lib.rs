@@ -1,7 +1,8 @@
 //! Statistics that a node collects and that the HTTP API and the CLI show: counters, time series,
-//! reports and login attempts.
+//! reports and login attempts. Each listed object has one table of fields ([`Listed`]) for the CLI,
+//! the HTTP API and the events.
 //!
-//! This crate holds data types only. It lets the node fill reports without depending on HTTP.
+//! This crate does no I/O. It lets the node fill reports without depending on HTTP.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -13,14 +14,14 @@ mod connection;
 mod counters;
 mod damage;
 mod dedup;
-mod details;
 mod federation;
+mod fields;
 mod groups;
 mod login_throttle;
 mod logins;
 mod message_keys;
-mod priorities;
 mod protocol;
+mod queue;
 mod reports;
 mod retries;
 mod series;
@@ -28,30 +29,32 @@ mod space;
 mod streams;
 mod stuck;
 mod versions;
+pub mod wire;
 
 pub use account::AccountReport;
 pub use activity::{
     NodeTotals, PUBLISHERS_MAX, Publishes, PublishingConnection, QueueActivity, WaitReport,
 };
 pub use condition::NodeCondition;
-pub use connection::{ConnectionProfile, ConnectionReport};
+pub use connection::ConnectionReport;
 pub use counters::{Churn, Departures, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
 pub use dedup::{DedupReport, DedupTotals};
-pub use details::{
-    ChannelDetails, ChannelTotals, ConnectionDetails, DetailedChannel, NodeDetails, QueueDetails,
-    SoleConsumer, activity_status, idle_since,
-};
 pub use federation::{LinkReport, LinkState};
+pub use fields::clients::ListedConsumer;
+pub use fields::queue::{ListedQueue, QueueContext};
+pub use fields::topology::{ListedBinding, ListedExchange, ListedVhost};
+pub use fields::{Cell, Form, Listed, Visitor, pid};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;
 pub use logins::{LoginReport, Logins};
 pub use message_keys::KeyTotals;
 pub use protocol::ProtocolName;
+pub use queue::{QueueParts, QueueReport, QueueSelection, ReportsByQueue, SoleConsumer};
 pub use reports::{
-    AlarmReport, ChannelReport, Channels, ConsumerReport, ExchangeReport, Exchanges, Flow,
-    GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place, QueueReport, Samples,
-    ShovelReport, VhostReport,
+    AlarmReport, ChannelReport, ChannelTotals, Channels, ConsumerReport, ExchangeReport, Exchanges,
+    Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place, Samples,
+    ShovelReport, VhostReport, idle_since,
 };
 pub use retries::RetryReport;
 pub use series::{

@@ -19,7 +19,7 @@ impl ProtocolName {
     pub const AMQP_0_9_1: Self = Self("AMQP 0-9-1");
 
     /// The name in the HTTP API. RabbitMQ writes only STOMP's version with a dot.
-    pub(crate) fn listed(self) -> Cow<'static, str> {
+    pub fn listed(self) -> Cow<'static, str> {
         match self.label() {
             "stomp" => self.0.replace('-', ".").into(),
             _ => self.0.into(),

@@ -1,15 +1,27 @@
-//! Reports about queues, channels, exchanges, shovels and nodes.
+//! Reports about channels, exchanges, shovels and nodes.
 //!
 //! Nodes send these to each other as JSON, so field names are part of the cluster protocol.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use leveret_topology::OwnerId;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::counters::{Churn, MessageStats};
+use crate::fields::{Cell, pid};
 use crate::series::{Counted, Window};
+use crate::wire::is_default;
+
+/// An object that has had no work for this long is shown as idle.
+const IDLE_MS: u64 = 1000;
+
+/// `active_ms`, if the object has been idle since.
+pub fn idle_since(active_ms: u64, now_ms: u64) -> Option<u64> {
+    (now_ms.saturating_sub(active_ms) >= IDLE_MS).then_some(active_ms)
+}
 
 /// Selects the connections to report with samples. Each can have hundreds of samples, so there is
 /// no way to select all.
@@ -58,36 +70,6 @@ pub struct Place {
     pub synchronised: Vec<String>,
 }
 
-/// The statistics of a queue.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct QueueReport {
-    /// The queue's id.
-    pub id: u64,
-    /// Messages ready for delivery.
-    pub ready: u64,
-    /// Messages delivered and not acknowledged.
-    pub unacked: u64,
-    /// Body bytes of the ready messages.
-    pub ready_bytes: u64,
-    /// Body bytes of the unacknowledged messages.
-    pub unacked_bytes: u64,
-    /// Messages whose bodies are in memory.
-    pub hot: u64,
-    /// Messages that are in the journal.
-    #[serde(default)]
-    pub journaled: u64,
-    /// Consumers.
-    pub consumers: u32,
-    /// When the queue was last used, in milliseconds since 1970; `None` while it has consumers.
-    pub idle_since_ms: Option<u64>,
-    /// The queue's message counters.
-    pub stats: MessageStats,
-    /// Messages that expired.
-    pub expired: u64,
-    /// Messages that were dropped for a length limit.
-    pub dropped: u64,
-}
-
 /// The flow-control state of a connection or channel, under RabbitMQ's names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -103,22 +85,10 @@ pub enum Flow {
     Blocked,
 }
 
-impl Flow {
-    /// RabbitMQ's name for the state.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Flow::Running => "running",
-            Flow::Flow => "flow",
-            Flow::Blocking => "blocking",
-            Flow::Blocked => "blocked",
-        }
-    }
-}
-
 /// Counters by name, with the names of [`MessageStats`].
 pub type Numbers = Vec<(Cow<'static, str>, Counted)>;
 
-/// A channel.
+/// A channel. It travels between nodes as a [`SentChannel`](crate::wire::SentChannel).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ChannelReport {
     /// The channel number.
@@ -165,10 +135,49 @@ pub struct ChannelReport {
     pub publishes: Vec<(String, Numbers)>,
     /// Delivery counters per queue: id, name and counters.
     pub deliveries: Vec<(u64, String, Numbers)>,
+    /// When the channel last moved a message, in milliseconds since 1970, if it is idle.
+    #[serde(skip)]
+    pub idle_since_ms: Option<u64>,
+    /// The state of an AMQP 1.0 session and its links, under the names of RabbitMQ's fields.
+    #[serde(skip)]
+    pub session: Option<Value>,
+    /// Its connection's id. Not sent to other nodes.
+    #[serde(skip)]
+    pub connection_id: Option<OwnerId>,
+    /// The number of consumers that their queues have just cancelled, and that `consumers`
+    /// therefore lacks. Not sent to other nodes.
+    #[serde(skip)]
+    pub cancelled_consumers: usize,
+}
+
+impl ChannelReport {
+    /// `CONNECTION (NUMBER)`, as RabbitMQ names channels.
+    pub fn name(&self) -> String {
+        format!("{} ({})", self.connection, self.number)
+    }
+
+    pub(crate) fn pid(&self) -> Option<String> {
+        Some(pid(&self.node, self.connection_id?, self.number))
+    }
+}
+
+/// Sums over the open channels of a node.
+#[derive(Debug, Default)]
+pub struct ChannelTotals {
+    /// Consumers, by the label of their protocol.
+    pub consumers: BTreeMap<String, u64>,
+    /// Deliveries that are not acknowledged.
+    pub unacknowledged: u64,
+    /// Publishes that are not confirmed yet.
+    pub unconfirmed: u64,
+    /// Publishes and acknowledgements in open transactions.
+    pub uncommitted: (u64, u64),
+    /// The prefetch limits for new consumers, and the shared ones.
+    pub prefetch: (u64, u64),
 }
 
 /// A consumer.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ConsumerReport {
     /// The consumer tag.
     pub tag: String,
@@ -186,6 +195,9 @@ pub struct ConsumerReport {
     pub active: bool,
     /// `x-priority`.
     pub priority: i32,
+    /// Its arguments, if it has any: a table on its own node, and plain JSON on the others.
+    #[serde(skip)]
+    pub arguments: Option<Cell>,
 }
 
 /// The traffic through an exchange on one node.
@@ -291,7 +303,8 @@ pub struct Histogram {
     pub sum: f64,
 }
 
-/// A node.
+/// A node. The fields from `disk_reads` on answer a query of their own, and are empty without it:
+/// see [`NodeRest`](crate::wire::NodeRest).
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The node's name.
@@ -377,6 +390,45 @@ pub struct NodeReport {
     pub journal_written_bytes: u64,
     /// Write calls of the journal.
     pub journal_writes: u64,
+    /// Messages that the queues which it leads have read back from disk.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disk_reads: u64,
+    /// Messages that those queues have written to disk.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disk_writes: u64,
+    /// Syncs of the journal.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub syncs: u64,
+    /// Their total duration in microseconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sync_us: u64,
+    /// The threads that run or wait for a processor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub run_queue: u64,
+    /// The failure-detection timeout in milliseconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub silence_ms: u64,
+    /// The destinations of its log.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub log_files: Vec<String>,
+    /// Its enabled plugins, by RabbitMQ's names.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plugins: Vec<String>,
+    /// The SASL mechanisms that it offers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mechanisms: Vec<String>,
+    /// The configured `node_tags`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tags: BTreeMap<String, String>,
+    /// The configured `cluster_tags`. The global parameter of that name replaces them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cluster_tags: BTreeMap<String, String>,
+    /// The path prefix of its HTTP API.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub path_prefix: String,
+    /// The members that it reaches, with their addresses unless those are host names.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub links: Vec<(String, Option<SocketAddr>)>,
 }
 
 /// A shovel.

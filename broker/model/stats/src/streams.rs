@@ -71,7 +71,7 @@ impl StreamConsumerReport {
     }
 
     /// RabbitMQ's `activity_status`.
-    pub fn activity_status(&self) -> &'static str {
+    pub(crate) fn activity_status(&self) -> &'static str {
         match (self.group(), self.is_active) {
             (None, _) => "up",
             (Some(_), true) => "single_active",
@@ -80,7 +80,7 @@ impl StreamConsumerReport {
     }
 
     /// The last offset that the consumer has passed, or 0.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.next_offset.unwrap_or(0).saturating_sub(1)
     }
 }

@@ -1,140 +1,21 @@
-//! The columns of the `list_*` commands, under RabbitMQ's names.
+//! The columns of the `list_*` commands, under RabbitMQ's names. An object that the HTTP API also
+//! lists has them from its table of fields.
 
 use std::collections::BTreeSet;
+
+use leveret_stats::{
+    ChannelReport, ConnectionReport, Listed, ListedBinding, ListedConsumer, ListedExchange,
+    ListedQueue, ListedVhost,
+};
 
 use crate::protocol::Request;
 
 /// A list's available columns, then its default columns.
 pub(crate) type Columns = (&'static [&'static str], &'static [&'static str]);
 
-const QUEUE_COLUMNS: &[&str] = &[
-    "arguments",
-    "auto_delete",
-    "consumer_capacity",
-    "consumer_utilisation",
-    "consumers",
-    "disk_reads",
-    "disk_writes",
-    "durable",
-    "effective_policy_definition",
-    "exclusive",
-    "exclusive_consumer_pid",
-    "exclusive_consumer_tag",
-    "head_message_timestamp",
-    "leader",
-    "members",
-    "memory",
-    "message_bytes",
-    "message_bytes_persistent",
-    "message_bytes_ram",
-    "message_bytes_ready",
-    "message_bytes_unacknowledged",
-    "messages",
-    "messages_delayed",
-    "messages_dlx",
-    "oldest_message_age_ms",
-    "paused",
-    "messages_persistent",
-    "messages_ram",
-    "messages_ready",
-    "messages_ready_ram",
-    "messages_unacknowledged",
-    "messages_unacknowledged_ram",
-    "name",
-    "online",
-    "operator_policy",
-    "owner_pid",
-    "pid",
-    "policy",
-    "replica_move",
-    "requested_replicas",
-    "slave_pids",
-    "state",
-    "stored_bytes",
-    "synchronised_slave_pids",
-    "type",
-    "vhost",
-];
+pub(crate) const VHOSTS: Columns = (ListedVhost::COLUMNS, &["name"]);
 
-const CONNECTION_COLUMNS: &[&str] = &[
-    "auth_mechanism",
-    "channel_max",
-    "channels",
-    "client_id",
-    "client_properties",
-    "connected_at",
-    "container_id",
-    "frame_max",
-    "host",
-    "name",
-    "peer_cert_issuer",
-    "peer_cert_subject",
-    "peer_cert_validity",
-    "peer_host",
-    "peer_port",
-    "pid",
-    "port",
-    "protocol",
-    "recv_cnt",
-    "recv_oct",
-    "send_cnt",
-    "send_oct",
-    "send_pend",
-    "ssl",
-    "ssl_cipher",
-    "ssl_hash",
-    "ssl_key_exchange",
-    "ssl_protocol",
-    "state",
-    "timeout",
-    "user",
-    "user_provided_name",
-    "vhost",
-];
-
-const CHANNEL_COLUMNS: &[&str] = &[
-    "acks_uncommitted",
-    "confirm",
-    "connection",
-    "consumer_count",
-    "global_prefetch_count",
-    "messages_unacknowledged",
-    "messages_uncommitted",
-    "messages_unconfirmed",
-    "name",
-    "number",
-    "pid",
-    "prefetch_count",
-    "transactional",
-    "user",
-    "vhost",
-];
-
-const CONSUMER_COLUMNS: &[&str] = &[
-    "ack_required",
-    "active",
-    "activity_status",
-    "arguments",
-    "channel_pid",
-    "consumer_tag",
-    "prefetch_count",
-    "queue_name",
-];
-
-pub(crate) const VHOSTS: Columns = (
-    &[
-        "name",
-        "description",
-        "tags",
-        "default_queue_type",
-        "protected_from_deletion",
-        "tracing",
-        "cluster_state",
-    ],
-    &["name"],
-);
-
-pub(crate) const QUEUES: Columns = (QUEUE_COLUMNS, &["name", "messages"]);
+pub(crate) const QUEUES: Columns = (ListedQueue::COLUMNS, &["name", "messages"]);
 
 pub(crate) const UNRESPONSIVE_QUEUES: Columns = (
     &[
@@ -161,44 +42,22 @@ pub(crate) const DEPRECATED_FEATURES: Columns = (
     &["name", "deprecation_phase"],
 );
 
-pub(crate) const EXCHANGES: Columns = (
-    &[
-        "name",
-        "type",
-        "durable",
-        "auto_delete",
-        "internal",
-        "arguments",
-        "policy",
-        "messages_delayed",
-    ],
-    &["name", "type"],
-);
+pub(crate) const EXCHANGES: Columns = (ListedExchange::COLUMNS, &["name", "type"]);
 
-pub(crate) const BINDINGS: Columns = {
-    const ALL: &[&str] = &[
-        "source_name",
-        "source_kind",
-        "destination_name",
-        "destination_kind",
-        "routing_key",
-        "arguments",
-    ];
-    (ALL, ALL)
-};
+pub(crate) const BINDINGS: Columns = (ListedBinding::COLUMNS, ListedBinding::COLUMNS);
 
 pub(crate) const CONNECTIONS: Columns = (
-    CONNECTION_COLUMNS,
+    ConnectionReport::COLUMNS,
     &["user", "peer_host", "peer_port", "state"],
 );
 
 pub(crate) const CHANNELS: Columns = (
-    CHANNEL_COLUMNS,
+    ChannelReport::COLUMNS,
     &["pid", "user", "consumer_count", "messages_unacknowledged"],
 );
 
 pub(crate) const CONSUMERS: Columns = (
-    CONSUMER_COLUMNS,
+    ListedConsumer::COLUMNS,
     &[
         "queue_name",
         "channel_pid",

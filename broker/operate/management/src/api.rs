@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use leveret_config::Config;
 use leveret_net::WorkTracker;
-use leveret_stats::INTERVAL_MS;
+use leveret_stats::{INTERVAL_MS, QueueParts, QueueSelection, ReportsByQueue};
+use leveret_topology::Compatibility;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -105,6 +106,21 @@ impl Api {
     /// The node's configuration.
     pub(crate) fn config(&self) -> &Config {
         self.node.config()
+    }
+
+    /// The RabbitMQ version that tools see.
+    pub(crate) fn rabbitmq_version(&self) -> &'static str {
+        self.config().compatibility().version
+    }
+
+    /// The mode of that version.
+    pub(crate) fn mode(&self) -> &'static Compatibility {
+        Compatibility::of_version(self.rabbitmq_version())
+    }
+
+    /// The reports of these queues, with only their counts.
+    pub(crate) fn queue_counts(&self, which: QueueSelection<'_>) -> ReportsByQueue {
+        self.queues.reports(which, QueueParts::default())
     }
 
     /// Ends the traces, and gives the requests in flight up to `grace` to finish. After this, the

@@ -1,9 +1,9 @@
-//! The replies to queries on some of the queues, whose cost does not grow with the number of the
+//! The figures of the queues that have changed. Their cost does not grow with the number of the
 //! others.
 
 use std::collections::BTreeMap;
 
-use leveret_stats::{MessageStats, QueueDetails, QueueReport};
+use leveret_stats::{MessageStats, QueueReport};
 use serde::{Deserialize, Serialize};
 
 /// How far the changes of each group have been read. Only a group's leader interprets its value.
@@ -32,15 +32,4 @@ pub struct GroupChanges {
     pub is_complete: bool,
     /// The figures of each queue, or `None` if it has left the group.
     pub queues: Vec<(u64, Option<SampledFigures>)>,
-}
-
-/// The figures of a queue's leader for one row of a list. It travels between nodes.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct QueueRow {
-    /// The queue's statistics.
-    pub report: QueueReport,
-    /// Its details.
-    pub details: QueueDetails,
-    /// The age of its oldest message.
-    pub age_ms: Option<u64>,
 }

@@ -10,8 +10,8 @@ mod queues;
 use std::collections::BTreeMap;
 
 use leveret_stats::{
-    Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeDetails,
-    NodeReport, Numbers, Range, Ranges, Series, Window,
+    Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeReport, Numbers,
+    Range, Ranges, Series, Window,
 };
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 use rustc_hash::FxHashMap;
@@ -20,7 +20,6 @@ use serde_json::{Map, Value, json};
 use self::queues::Histories;
 use crate::api::Api;
 use crate::queue_figures::{Cursors, GroupChanges};
-use crate::subjects::Reach;
 
 /// Samples of all queues together: some 25 MB. That is a day for 600 queues that change all the
 /// time; with more of them, each history is shorter.
@@ -36,44 +35,42 @@ const CHURN: usize = Churn::NAMES.len();
 /// The counters of messages that were read from disk, and written to it.
 const DISK: [&str; 2] = ["disk_reads", "disk_writes"];
 
-fn disk_sums(nodes: &BTreeMap<String, NodeDetails>) -> [u64; 2] {
-    let add = |[reads, writes]: [u64; 2], node: &NodeDetails| {
+fn disk_sums(nodes: &[NodeReport]) -> [u64; 2] {
+    let add = |[reads, writes]: [u64; 2], node: &NodeReport| {
         [reads + node.disk_reads, writes + node.disk_writes]
     };
-    nodes.values().fold([0; 2], add)
+    nodes.iter().fold([0; 2], add)
 }
 
 /// Each connection and listener has a socket and a task, which stands in for an Erlang process.
 /// Nagios' check_rabbitmq_server takes 0 for a missing value.
-fn sockets(node: &NodeReport, _: &NodeDetails) -> u64 {
+fn sockets(node: &NodeReport) -> u64 {
     node.connections + node.listeners.len() as u64
 }
 
 /// A figure of a node: its name in the API, and its value.
-type NodeFigure = (&'static str, fn(&NodeReport, &NodeDetails) -> u64);
+type NodeFigure = (&'static str, fn(&NodeReport) -> u64);
 
 /// The number of gauges at the start of [`NODE_FIGURES`]. Counters follow them.
 const NODE_GAUGES: usize = 5;
 
 /// The figures of a node that have a history.
 pub(crate) const NODE_FIGURES: [NodeFigure; 15] = [
-    ("mem_used", |node, _| node.mem_used),
-    ("disk_free", |node, _| node.disk_free),
-    ("fd_used", |node, _| node.fd_used),
+    ("mem_used", |node| node.mem_used),
+    ("disk_free", |node| node.disk_free),
+    ("fd_used", |node| node.fd_used),
     ("sockets_used", sockets),
     ("proc_used", sockets),
-    ("channel_closed", |node, _| node.churn.channel_closed),
-    ("channel_created", |node, _| node.churn.channel_created),
-    ("connection_closed", |node, _| node.churn.connection_closed),
-    ("connection_created", |node, _| {
-        node.churn.connection_created
-    }),
-    ("queue_created", |node, _| node.churn.queue_created),
-    ("queue_declared", |node, _| node.churn.queue_declared),
-    ("queue_deleted", |node, _| node.churn.queue_deleted),
-    ("io_write_count", |node, _| node.journal_writes),
-    ("io_write_bytes", |node, _| node.journal_written_bytes),
-    ("io_sync_count", |_, details| details.syncs),
+    ("channel_closed", |node| node.churn.channel_closed),
+    ("channel_created", |node| node.churn.channel_created),
+    ("connection_closed", |node| node.churn.connection_closed),
+    ("connection_created", |node| node.churn.connection_created),
+    ("queue_created", |node| node.churn.queue_created),
+    ("queue_declared", |node| node.churn.queue_declared),
+    ("queue_deleted", |node| node.churn.queue_deleted),
+    ("io_write_count", |node| node.journal_writes),
+    ("io_write_bytes", |node| node.journal_written_bytes),
+    ("io_sync_count", |node| node.syncs),
 ];
 
 fn with_depths(stats: [u64; STATS], ready: u64, unacked: u64) -> [u64; WITH_DEPTHS] {
@@ -194,7 +191,6 @@ pub struct Seen {
     now_ms: u64,
     groups: BTreeMap<u32, GroupChanges>,
     nodes: Vec<NodeReport>,
-    details: BTreeMap<String, NodeDetails>,
 }
 
 /// A queue's length and counters at one sampling.
@@ -301,8 +297,7 @@ impl Samples {
         Seen {
             now_ms: api.node.now_ms(),
             groups,
-            nodes: api.cluster.nodes(),
-            details: api.cluster.node_details(Reach::Everywhere, false),
+            nodes: api.cluster.detailed_nodes(false),
         }
     }
 
@@ -317,7 +312,6 @@ impl Samples {
             now_ms,
             groups,
             nodes,
-            details,
         } = seen;
         for node in &nodes {
             let series = self.standings.entry(node.name.clone()).or_default();
@@ -329,11 +323,10 @@ impl Samples {
             self.message_sums.add(&node.name, node.stats.values());
             self.churn_sums.add(&node.name, node.churn.values());
             let series = self.nodes.entry(node.name.clone()).or_default();
-            let details = details.get(&node.name).cloned().unwrap_or_default();
-            let values = NODE_FIGURES.map(|(_, of)| of(node, &details));
+            let values = NODE_FIGURES.map(|(_, of)| of(node));
             series.push(now_ms, values, DAY_SAMPLES_MAX);
         }
-        self.disk.push(now_ms, disk_sums(&details), DAY_SAMPLES_MAX);
+        self.disk.push(now_ms, disk_sums(&nodes), DAY_SAMPLES_MAX);
         let since_ms = self.messages.known_since_ms().unwrap_or(0);
         let (ready, unacked) = self.queues.take(since_ms, now_ms, groups, deleted);
         let values = with_depths(self.message_sums.sums, ready, unacked);
@@ -394,7 +387,7 @@ impl Samples {
     pub(crate) fn put_disk(
         &self,
         out: &mut Map<String, Value>,
-        nodes: &BTreeMap<String, NodeDetails>,
+        nodes: &[NodeReport],
         range: Option<Range>,
     ) {
         for ((at, name), value) in DISK.iter().enumerate().zip(disk_sums(nodes)) {
@@ -500,7 +493,6 @@ mod tests {
             )]
             .into(),
             nodes: Vec::new(),
-            details: BTreeMap::new(),
         }
     }
 
@@ -652,7 +644,6 @@ mod tests {
                     now_ms: step * 5_000,
                     groups: BTreeMap::new(),
                     nodes,
-                    details: BTreeMap::new(),
                 },
                 &[],
             );

@@ -12,12 +12,11 @@ use leveret_calls::{Metrics, Summary};
 use leveret_config::Config;
 use leveret_stats::{
     AccountReport, ChannelReport, ChannelTotals, Channels, ConnectionReport, Counted, DamageReport,
-    DedupReport, DedupTotals, DetailedChannel, ExchangeReport, Exchanges, GroupCondition,
-    Histogram, JournalSpace, KeyTotals, LinkReport, LoginReport, Logins, MessageStats,
-    NodeCondition, NodeDetails, NodeReport, NodeTotals, Place, QueueActivity, QueueDetails,
-    QueueReport, RetryReport, Samples, ShovelReport, SoleConsumer, StreamConsumerReport,
-    StreamPublisherReport, StreamTrackingReport, StuckReport, VersionReport, VhostReport,
-    WaitReport, Window,
+    DedupReport, DedupTotals, ExchangeReport, Exchanges, GroupCondition, Histogram, JournalSpace,
+    KeyTotals, LinkReport, LoginReport, Logins, MessageStats, NodeCondition, NodeReport,
+    NodeTotals, Place, QueueActivity, QueueParts, QueueSelection, ReportsByQueue, Samples,
+    ShovelReport, StreamConsumerReport, StreamPublisherReport, StreamTrackingReport, VersionReport,
+    VhostReport, WaitReport, Window,
 };
 use leveret_topology::{
     Actor, Command, DeclareQueue, HashingAlgorithm, Name, OwnerId, QueueInfo, Refusal, Topology,
@@ -27,7 +26,7 @@ use rustc_hash::FxHashMap;
 use serde_json::Value;
 use tokio::io::DuplexStream;
 
-use crate::queue_figures::{Cursors, GroupChanges, QueueRow};
+use crate::queue_figures::{Cursors, GroupChanges};
 use crate::recent_log::{LogLine, LogQuery};
 use crate::trace_request::TraceRequest;
 use crate::waiting::Peek;
@@ -102,8 +101,6 @@ pub trait LocalNode: Send + Sync {
     fn name(&self) -> &str;
     /// The configuration. Does not block.
     fn config(&self) -> &Config;
-    /// The RabbitMQ version that tools see.
-    fn rabbitmq_version(&self) -> &'static str;
     /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
     /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
@@ -121,6 +118,8 @@ pub trait LocalNode: Send + Sync {
     fn wall_ms(&self) -> u64;
     /// This node's report. Asks no other node.
     fn report(&self) -> NodeReport;
+    /// Like [`Self::report`], with the node's disk counters and settings.
+    fn full_report(&self) -> NodeReport;
     /// Whether this node reaches no majority. [`Self::report`] has this too, but it visits every
     /// connection and file descriptor.
     fn is_in_minority(&self) -> bool;
@@ -149,8 +148,8 @@ pub trait Cluster: Send + Sync {
     fn is_reachable(&self, node: u64) -> bool;
     /// Reports of all nodes. The report of an unresponsive node has only its name.
     fn nodes(&self) -> Vec<NodeReport>;
-    /// The details of the nodes that answer, by name. Without `is_full` they have only counters.
-    fn node_details(&self, reach: Reach, is_full: bool) -> BTreeMap<String, NodeDetails>;
+    /// Like [`Self::nodes`], with each node's disk counters, and with its settings if `is_full`.
+    fn detailed_nodes(&self, is_full: bool) -> Vec<NodeReport>;
     /// How alarms and slowness affect the reachable nodes.
     fn conditions(&self) -> Vec<NodeCondition>;
     /// All Raft groups of the cluster. Asks no other node.
@@ -178,29 +177,14 @@ pub trait Cluster: Send + Sync {
 
 /// The state of queues.
 pub trait Queues: Send + Sync {
-    /// Queue statistics by id, from each queue's leader. Omits queues whose leader does not
-    /// respond.
-    fn reports(&self, reach: Reach) -> FxHashMap<u64, QueueReport>;
-    /// One queue's statistics, from its leader; `None` if it has no leader that responds.
-    fn report(&self, queue: &QueueInfo) -> Option<QueueReport>;
-    /// The details of each queue, or of `only` one, by id.
-    fn details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails>;
-    /// The exclusive or single active consumer of each of these queues that has one.
-    fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer>;
+    /// The reports of queues, with at least these parts. Omits those whose leader does not respond.
+    fn reports(&self, which: QueueSelection<'_>, parts: QueueParts) -> ReportsByQueue;
     /// A queue's leader and replicas.
     fn place(&self, queue: &QueueInfo) -> Place;
-    /// The age in milliseconds of the oldest message of each queue, or of `only` one, by queue id.
-    fn oldest_ages(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, u64>;
-    /// The messages that wait for a delayed retry, in each queue that has any.
-    fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, RetryReport>;
-    /// The stuck dead letters or due messages of each queue that has any.
-    fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, StuckReport>;
     /// The totals of each queue with a `message-key` that this node leads.
     fn key_totals(&self) -> FxHashMap<u64, KeyTotals>;
     /// The changes of each group whose leader responds.
     fn changes(&self, cursors: Cursors) -> BTreeMap<u32, GroupChanges>;
-    /// The rows of those of these queues whose leaders respond.
-    fn rows(&self, ids: &[u64]) -> Vec<QueueRow>;
     /// A queue's waits and publishers on all nodes.
     fn activity(&self, id: u64) -> QueueActivity;
 }
@@ -242,8 +226,6 @@ pub trait Connections: Send + Sync {
     /// Open channels, with their consumers and their message samples for `window`.
     fn channels(&self, reach: Reach, which: Channels, window: Option<Window>)
     -> Vec<ChannelReport>;
-    /// Like [`Self::channels`] for all nodes, with the details of each channel.
-    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel>;
     /// Sums over this node's channels.
     fn channel_totals(&self) -> ChannelTotals;
     /// Closes a connection on any node with 320 CONNECTION_FORCED and `reason`.

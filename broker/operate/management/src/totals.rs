@@ -3,9 +3,8 @@
 //! Such a queue counts with its last sampled length, and the reply gives that figure's age. A
 //! total that drops to 0 would look like data loss.
 
-use leveret_stats::{QueueReport, Range};
+use leveret_stats::{Range, ReportsByQueue};
 use leveret_topology::QueueId;
-use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
@@ -25,7 +24,7 @@ pub(crate) struct Totals {
 impl Totals {
     /// Adds up the queues with these ids, which the caller read before it fetched `reports`. Takes
     /// the locks of the topology and of the samples, so the caller must hold neither.
-    pub(crate) fn of(call: &Call, ids: &[u64], reports: &FxHashMap<u64, QueueReport>) -> Totals {
+    pub(crate) fn of(call: &Call, ids: &[u64], reports: &ReportsByQueue) -> Totals {
         let (mut ready, mut unacked, mut missing) = (0, 0, Vec::new());
         for id in ids {
             match reports.get(id) {

@@ -200,7 +200,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "transfer_leadership" => leaders::transfer,
         "metadata_store_status" => |node, _| leaders::metadata_status(node),
         "stream_status" => replicas::stream_status,
-        "list_stream_connections" => stream_clients::connections,
+        "list_stream_connections" => connections::list,
         "list_stream_publishers" => stream_clients::publishers,
         "list_stream_consumers" => stream_clients::consumers,
         "list_stream_consumer_groups" => stream_clients::groups,

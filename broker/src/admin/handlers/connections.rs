@@ -1,163 +1,96 @@
 //! Connections, channels and consumers.
 //!
-//! The lists show this node's part of the queries that the HTTP API uses. `cluster_wide` joins the
-//! rows of all nodes, so only the requested columns travel.
+//! Connections are gathered as for the HTTP API. A peer's report of a channel lacks its pid and the
+//! AMQP types of its consumers' arguments. Each node therefore lists its own channels and consumers,
+//! and `cluster_wide` joins the rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_ctl::long_output::write_rows;
-use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::Reach;
 use leveret_node::{ConnectionInfo, Node};
-use leveret_protocol::FieldTable;
-use leveret_stats::{Channels, ConnectionReport, ConsumerReport};
-use leveret_topology::{OwnerId, QueueId, table_from_json};
+use leveret_stats::{Channels, ConnectionReport, ListedConsumer};
+use leveret_topology::QueueId;
 use serde_json::{Value, json};
 
-use super::listing::{arguments, columns, connection_of, pid, stream};
+use super::listing::{cell_of, columns, connection_of, stream};
 use super::{Handled, Result, arg};
-use crate::status::queries::{close_local, own_channels, own_connections};
+use crate::status::queries::{self, close_local};
+use crate::status::{report, streams};
 
 /// `list_connections`, and `list_PROTOCOL_connections`.
-pub fn list(_: &Node, request: &Request) -> Result {
-    let family = request
-        .verb
-        .trim_start_matches("list_")
-        .strip_suffix("_connections");
-    let (family, columns) = (family.map(str::to_owned), columns(request)?);
+pub fn list(node: &Node, request: &Request) -> Result {
+    list_within(node, request, Reach::Everywhere)
+}
+
+/// This node's part of [`list`], which a peer of release 0.6.0 asks for as it does for channels.
+/// Returns `None` for any other command.
+pub fn own_rows(node: &Node, request: &Request) -> Option<Handled> {
+    if !request.verb.starts_with("list_") || !request.verb.ends_with("_connections") {
+        return None;
+    }
+    list_within(node, request, Reach::Here).ok()
+}
+
+fn list_within(node: &Node, request: &Request, reach: Reach) -> Result {
+    let family = request.verb.trim_start_matches("list_");
+    let family = family.strip_suffix("_connections").map(str::to_owned);
+    let columns = columns(request)?;
+    let mut subscriptions = BTreeMap::new();
+    if columns.iter().any(|column| column == "subscriptions") {
+        for consumer in streams::consumers(node, reach) {
+            let connection = consumer.endpoint.connection;
+            *subscriptions.entry(connection).or_insert(0_u64) += 1;
+        }
+    }
+    // `list_stream_connections` has columns and names of its own.
+    let cell = move |connection: &ConnectionReport, column: &str| -> Value {
+        match column {
+            "node" => json!(connection.node),
+            "subscriptions" => json!(subscriptions.get(&connection.id).unwrap_or(&0)),
+            "conn_name" => cell_of(connection, "name"),
+            "connection_state" => cell_of(connection, "state"),
+            "heartbeat" => cell_of(connection, "timeout"),
+            _ => cell_of(connection, column),
+        }
+    };
     Ok(Handled::streamed(move |node, out| {
         let is_wanted = |connection: &ConnectionReport| {
             family
                 .as_deref()
-                .is_none_or(|family| connection.profile.protocol_family() == family)
+                .is_none_or(|family| connection.protocol_family() == family)
         };
         let row = |connection: ConnectionReport| {
-            columns
-                .iter()
-                .map(|column| connection_cell(node, &connection, column))
-                .collect()
+            Vec::from_iter(columns.iter().map(|column| cell(&connection, column)))
         };
-        write_rows(
-            out,
-            &columns,
-            own_connections(node, None).filter(is_wanted).map(row),
-        )
+        let all = queries::connections(node, reach, None);
+        write_rows(out, &columns, all.filter(is_wanted).map(row))
     }))
 }
 
-pub(super) fn connection_cell(node: &Node, connection: &ConnectionReport, column: &str) -> Value {
-    let (details, properties) = (
-        &connection.profile.details,
-        &connection.profile.client_properties,
-    );
-    match column {
-        "pid" => json!(pid(node, connection.id, 0)),
-        "name" => json!(connection.name),
-        "user" => json!(connection.user),
-        "vhost" => json!(connection.vhost),
-        "peer_host" => json!(connection.peer.ip().to_string()),
-        "peer_port" => json!(connection.peer.port()),
-        "host" => json!(connection.local.ip().to_string()),
-        "port" => json!(connection.local.port()),
-        "ssl" => json!(connection.tls),
-        "state" => json!(connection.flow),
-        "auth_mechanism" => json!(connection.auth_mechanism),
-        "recv_oct" => json!(connection.received_bytes.count),
-        "recv_cnt" => json!(connection.reads),
-        "send_oct" => json!(connection.sent_bytes.count),
-        "send_cnt" => json!(connection.writes),
-        "send_pend" => json!(details.pending_bytes),
-        "protocol" => {
-            let (text, value) = connection.profile.protocol_term();
-            cell(&text, value)
-        }
-        "channels" => json!(connection.channels),
-        "channel_max" => json!(connection.channel_max),
-        "frame_max" => json!(connection.frame_max),
-        "timeout" => json!(connection.heartbeat_s),
-        "connected_at" => json!(connection.connected_at_ms),
-        "user_provided_name" => json!(connection.client_name.as_deref().unwrap_or("")),
-        "client_id" => json!(properties["client_id"].as_str().unwrap_or_default()),
-        "client_properties" => {
-            let fields = properties.as_object().cloned().unwrap_or_default();
-            arguments(&table_from_json(&fields).unwrap_or_default())
-        }
-        fact => json!(details.facts.get(fact).map_or("", String::as_str)),
-    }
-}
-
 pub fn list_channels(node: &Node, request: &Request) -> Result {
-    let channels = own_channels(node, &Channels::All, None);
-    stream(request, channels, |node, status, column| {
-        let (channel, number) = (&status.channel, status.channel.number);
-        match column {
-            "pid" => json!(pid(node, status.connection, number)),
-            "connection" => json!(pid(node, status.connection, 0)),
-            "name" => json!(format!("{} ({number})", channel.connection)),
-            "number" => json!(number),
-            "user" => json!(channel.user),
-            "vhost" => json!(channel.vhost),
-            "confirm" => json!(channel.confirm),
-            "transactional" => json!(channel.transactional),
-            "consumer_count" => json!(status.consumer_count),
-            "messages_unacknowledged" => json!(channel.unacknowledged),
-            "messages_unconfirmed" => json!(channel.unconfirmed),
-            "messages_uncommitted" => json!(channel.uncommitted.0),
-            "acks_uncommitted" => json!(channel.uncommitted.1),
-            "prefetch_count" => json!(channel.prefetch_count),
-            "global_prefetch_count" => json!(channel.global_prefetch_count),
-            _ => json!(""),
-        }
+    let channels = report::channels(node, &Channels::All, None);
+    stream(request, channels, |_, channel, column| {
+        cell_of(channel, column)
     })
 }
 
-/// A consumer and its channel.
-struct Row {
-    connection: OwnerId,
-    channel: u16,
-    consumer: ConsumerReport,
-    arguments: Option<FieldTable>,
-}
-
 pub fn list_consumers(node: &Node, request: &Request) -> Result {
-    let channels = own_channels(node, &Channels::All, None).into_iter();
+    let channels = report::channels(node, &Channels::All, None).into_iter();
     let mut rows = Vec::new();
-    for mut status in channels.filter(|status| status.channel.vhost == request.vhost()) {
-        let channel = status.channel.report;
-        rows.extend(channel.consumers.into_iter().map(|consumer| Row {
-            connection: status.connection,
-            channel: channel.number,
-            arguments: status.arguments.remove(&consumer.tag),
-            consumer,
-        }));
+    for mut channel in channels.filter(|channel| channel.vhost == request.vhost()) {
+        let consumers = std::mem::take(&mut channel.consumers).into_iter();
+        let channel = Arc::new(channel);
+        rows.extend(consumers.map(|consumer| (Arc::clone(&channel), consumer)));
     }
-    stream(request, rows, |node, row, column| match column {
-        "queue_name" => json!(row.consumer.queue),
-        "channel_pid" => json!(pid(node, row.connection, row.channel)),
-        "consumer_tag" => json!(row.consumer.tag),
-        "ack_required" => json!(row.consumer.ack_required),
-        "prefetch_count" => json!(row.consumer.prefetch_count),
-        "active" => json!(row.consumer.active),
-        "activity_status" => {
-            let queue = node
-                .topology()
-                .queue_by_id(QueueId(row.consumer.queue_id))
-                .cloned();
-            let is_single = queue.is_some_and(|queue| queue.settings.single_active_consumer);
-            json!(leveret_stats::activity_status(
-                row.consumer.active,
-                is_single
-            ))
-        }
-        "arguments" => match (&row.arguments, row.consumer.priority) {
-            (Some(table), _) => arguments(table),
-            (None, 0) => cell("[]", json!([])),
-            (None, priority) => cell(
-                format!("[{{\"x-priority\",{priority}}}]"),
-                json!([["x-priority", "signedint", priority]]),
-            ),
-        },
-        _ => json!(""),
+    stream(request, rows, |node, (channel, consumer), column| {
+        let id = QueueId(consumer.queue_id);
+        let queue = node.topology().queue_by_id(id).cloned();
+        let listed = ListedConsumer::new(channel, consumer, queue.as_deref());
+        cell_of(&listed, column)
     })
 }
 

@@ -1,37 +1,60 @@
-//! Collects the details of nodes, here and from the peers.
+//! Adds the disk counters and the settings to the reports of nodes. They cost a second query.
 
 use std::collections::BTreeMap;
 
 use leveret_config::Protocol;
 use leveret_host::{Activity, threads};
 use leveret_node::Node;
-use leveret_stats::NodeDetails;
+use leveret_stats::NodeReport;
+use leveret_stats::wire::NodeRest;
 
-use crate::status::queries::ask_all;
+use crate::status::queries::{self, ask_all};
 use crate::status::query::StatusQuery;
 
-/// The details of each node that answers, by name.
-pub(crate) fn nodes(node: &Node, is_full: bool) -> BTreeMap<String, NodeDetails> {
-    let own = std::iter::once((node.name().to_owned(), own(node, is_full)));
-    let others = ask_all::<(String, NodeDetails)>(node, &StatusQuery::NodeDetails { is_full });
-    own.chain(others.into_iter().map(|(_, named)| named))
-        .collect()
+/// The reports of all nodes, with what [`add`] gives. A node that answers only the first query
+/// counts as unreachable.
+pub(crate) fn nodes(node: &Node, is_full: bool) -> Vec<NodeReport> {
+    let mut all = queries::nodes(node);
+    let answers = ask_all::<(String, NodeRest)>(node, &StatusQuery::NodeRest { is_full });
+    let mut answers: BTreeMap<_, _> = answers.into_iter().map(|(_, named)| named).collect();
+    for report in all.iter_mut().filter(|report| report.running) {
+        if report.name == node.name() {
+            add(node, report, is_full);
+            continue;
+        }
+        let answer = answers.remove(&report.name);
+        let whole = answer.and_then(|rest| rest.complete(report));
+        *report = whole.unwrap_or_else(|| NodeReport {
+            name: report.name.clone(),
+            silent: true,
+            maintenance: report.maintenance,
+            ..NodeReport::default()
+        });
+    }
+    all
 }
 
-/// This node's details. Without `is_full` they have only the counters.
-pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
-    let (mut details, config) = (NodeDetails::default(), node.configuration());
-    (details.disk_reads, details.disk_writes) = node.queue_reports().disk_messages();
+/// A report with only what [`add`] gives.
+pub(crate) fn own(node: &Node, is_full: bool) -> NodeReport {
+    let mut report = NodeReport::default();
+    add(node, &mut report, is_full);
+    report
+}
+
+/// Adds this node's disk counters to a report, and its settings if `is_full`.
+pub(crate) fn add(node: &Node, report: &mut NodeReport, is_full: bool) {
+    (report.disk_reads, report.disk_writes) = node.queue_reports().disk_messages();
     let syncs = node.store().journal().stats().sync_us;
-    (details.syncs, details.sync_us) = (syncs.count(), syncs.sum);
+    (report.syncs, report.sync_us) = (syncs.count(), syncs.sum);
     if !is_full {
-        return details;
+        return;
     }
-    details.run_queue = runnable_threads();
-    details.silence_ms = config.cluster.silence_ms;
-    details.log_files = super::diagnostics::log_destinations(node);
+    let config = node.configuration();
+    report.run_queue = runnable_threads();
+    report.silence_ms = config.cluster.silence_ms;
+    report.log_files = super::diagnostics::log_destinations(node);
     let plugins = super::plugins::enabled(node).into_iter();
-    details.plugins = plugins.map(str::to_owned).collect();
+    report.plugins = plugins.map(str::to_owned).collect();
     let anonymous = node.sessions().protocols().anonymous_login(Protocol::Amqp);
     let mechanisms = config
         .access
@@ -39,10 +62,10 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
         .iter()
         .map(|mechanism| mechanism.name());
     let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
-    details.mechanisms = mechanisms.map(str::to_owned).collect();
-    details.tags = config.node.tags.to_pairs().into_iter().collect();
-    details.cluster_tags = config.cluster.tags.to_pairs().into_iter().collect();
-    details.path_prefix.clone_from(&config.management.path);
+    report.mechanisms = mechanisms.map(str::to_owned).collect();
+    report.tags = config.node.tags.to_pairs().into_iter().collect();
+    report.cluster_tags = config.cluster.tags.to_pairs().into_iter().collect();
+    report.path_prefix.clone_from(&config.management.path);
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let peers = view.nodes().into_iter();
     let peers =
@@ -56,8 +79,7 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
             .parse()
             .ok()
     };
-    details.links = peers.map(|peer| (peer.name, address(peer.id))).collect();
-    details
+    report.links = peers.map(|peer| (peer.name, address(peer.id))).collect();
 }
 
 /// The threads of this process that run or wait for a processor, apart from the caller.

@@ -1,65 +1,22 @@
-//! Lists the connections, publishers, consumers and consumer groups of the stream protocol.
+//! Lists the publishers, consumers and consumer groups of the stream protocol.
 
 use std::collections::BTreeMap;
 
-use leveret_ctl::protocol::{Request, cell};
+use leveret_ctl::protocol::Request;
 use leveret_management::Reach;
 use leveret_node::Node;
-use leveret_stats::{StreamConsumerReport, StreamEndpoint};
+use leveret_stats::StreamConsumerReport;
 use serde_json::{Value, json};
 
 use super::Result;
-use super::connections::connection_cell;
-use super::listing::pick;
+use super::listing::{cell_of, pick};
 use super::streams::no_such_group;
-use crate::status::queries::own_connections;
 use crate::status::streams;
-
-/// This node's rows of `list_stream_connections`.
-pub fn connections(node: &Node, request: &Request) -> Result {
-    let mut subscriptions = BTreeMap::new();
-    for consumer in streams::own(node).consumers() {
-        *subscriptions
-            .entry(consumer.endpoint.connection)
-            .or_insert(0) += 1;
-    }
-    let all = own_connections(node, None)
-        .filter(|connection| connection.profile.protocol_family() == "stream");
-    pick(request, all, |connection, column| match column {
-        "node" => json!(connection.node),
-        "conn_name" => json!(connection.name),
-        "connection_state" => json!(connection.flow),
-        "heartbeat" => json!(connection.heartbeat_s),
-        "subscriptions" => json!(subscriptions.get(&connection.id).unwrap_or(&0)),
-        _ => connection_cell(node, connection, column),
-    })
-}
-
-fn endpoint_cell(endpoint: &StreamEndpoint, column: &str) -> Value {
-    match column {
-        "connection_pid" => json!(leveret_node::event_backlog::pid(
-            &endpoint.node,
-            endpoint.connection,
-            0
-        )),
-        "connection_name" => json!(endpoint.connection_name),
-        "node" => json!(endpoint.node),
-        "stream" => json!(endpoint.stream),
-        "publisher_id" | "subscription_id" => json!(endpoint.id),
-        _ => Value::Null,
-    }
-}
 
 pub fn publishers(node: &Node, request: &Request) -> Result {
     let mut all = streams::publishers(node, Reach::Everywhere);
     all.retain(|publisher| publisher.endpoint.vhost.as_str() == request.vhost());
-    pick(request, all, |publisher, column| match column {
-        "reference" => json!(publisher.reference),
-        "messages_published" => json!(publisher.published),
-        "messages_confirmed" => json!(publisher.confirmed),
-        "messages_errored" => json!(publisher.errored),
-        _ => endpoint_cell(&publisher.endpoint, column),
-    })
+    pick(request, all, cell_of)
 }
 
 fn consumers_in_vhost(node: &Node, request: &Request) -> Vec<StreamConsumerReport> {
@@ -68,21 +25,14 @@ fn consumers_in_vhost(node: &Node, request: &Request) -> Vec<StreamConsumerRepor
     all
 }
 
+/// A cell of a consumer, in the list of all or in that of a group.
 fn consumer_cell(consumer: &StreamConsumerReport, column: &str) -> Value {
     match column {
-        "messages_consumed" => json!(consumer.consumed),
-        "offset" => json!(consumer.offset()),
-        "offset_lag" => json!(consumer.lag),
-        "credits" => json!(consumer.credits),
-        "active" => json!(consumer.is_active),
-        "activity_status" => json!(consumer.activity_status()),
+        "offset_lag" if consumer.lag.is_none() => Value::Null,
+        "connection_name" => json!(consumer.endpoint.connection_name),
         "state" if consumer.is_active => json!("active (connected)"),
         "state" => json!("waiting (connected)"),
-        "properties" => {
-            let properties = json!(consumer.properties);
-            cell(properties.to_string(), properties)
-        }
-        _ => endpoint_cell(&consumer.endpoint, column),
+        _ => cell_of(consumer, column),
     }
 }
 
@@ -121,7 +71,7 @@ pub fn groups(node: &Node, request: &Request) -> Result {
             "reference" => json!(member.group()),
             "partition_index" => partition_index(node, member).map_or(json!(-1), Value::from),
             "consumers" => json!(count),
-            _ => endpoint_cell(&member.endpoint, column),
+            _ => cell_of(*member, column),
         },
     )
 }

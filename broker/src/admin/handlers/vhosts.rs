@@ -3,10 +3,11 @@
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::VhostChange;
 use leveret_node::Node;
+use leveret_stats::ListedVhost;
 use leveret_topology::VHost;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::listing::pick;
+use super::listing::{cell_of, mode, pick};
 use super::operations::{changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
@@ -58,28 +59,19 @@ pub fn protect(node: &Node, request: &Request, on: bool) -> Result {
 }
 
 pub fn list(node: &Node, request: &Request) -> Result {
-    let state = leveret_management::vhost_state(node.alarms().minority());
     let nodes = node.admin().overview().nodes().into_iter();
     let running = nodes.filter(|member| member.running || member.name == node.name());
-    let states = Vec::from_iter(running.map(|member| format!("{}: {state}", member.name)));
+    let nodes = Vec::from_iter(running.map(|member| member.name));
+    let is_in_minority = node.alarms().minority();
     let topology = node.topology();
-    pick(request, topology.vhosts(), |vhost, column| match column {
-        "name" => json!(vhost.name()),
-        "description" => json!(vhost.description()),
-        "tags" => json!(vhost.tags()),
-        "default_queue_type" => {
-            let version = node.base().rabbitmq_version();
-            json!(leveret_management::shown_queue_type(
-                vhost,
-                version,
-                node.configuration().queues.defaults_to_quorum
-            ))
-        }
-        "protected_from_deletion" => json!(vhost.protected_from_deletion()),
-        "tracing" => json!(vhost.tracing()),
-        "cluster_state" => json!(states),
-        _ => Value::Null,
-    })
+    let vhosts = topology.vhosts().map(|vhost| ListedVhost {
+        vhost,
+        mode: mode(node),
+        defaults_to_quorum: node.configuration().queues.defaults_to_quorum,
+        nodes: &nodes,
+        is_in_minority,
+    });
+    pick(request, vhosts, cell_of)
 }
 
 pub fn set_limits(node: &Node, request: &Request) -> Result {

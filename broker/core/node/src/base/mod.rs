@@ -7,6 +7,7 @@ pub(crate) mod admin_lock;
 pub(crate) mod alarms;
 pub(crate) mod blocking_wait;
 pub(crate) mod call_views;
+mod client_reports;
 pub(crate) mod clock;
 pub(crate) mod cluster_config;
 pub mod data_dir;

@@ -2,34 +2,13 @@
 //!
 //! The connection that serves an HTTP request has none.
 
-use std::net::{IpAddr, SocketAddr};
-
-use leveret_stats::ProtocolName;
-use leveret_topology::{QueueInfo, table_from_json};
+use leveret_stats::{Cell, ConsumerReport, Form, ListedConsumer, ProtocolName, pid};
+use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
 use super::{ClientSession, Peer, Subscribe};
-use crate::base::event_backlog::{BY, pid};
+use crate::base::event_backlog::host;
 use crate::{Base, ConnectionInfo};
-
-/// An IP address as an Erlang tuple.
-fn host(address: SocketAddr) -> String {
-    let parts = match address.ip().to_canonical() {
-        IpAddr::V4(ip) => ip.octets().map(|part| part.to_string()).join(","),
-        IpAddr::V6(ip) => ip.segments().map(|part| part.to_string()).join(","),
-    };
-    format!("{{{parts}}}")
-}
-
-fn connection_type(is_in_process: bool) -> &'static str {
-    if is_in_process { "direct" } else { "network" }
-}
-
-fn client_properties(base: &Base, info: &ConnectionInfo) -> Option<Value> {
-    let fields = serde_json::from_str(&info.client_properties).ok()?;
-    let table = table_from_json(&fields).ok()?;
-    Some(base.events().format.table(table.as_table()))
-}
 
 /// `error` is the reason for a refusal.
 pub(super) fn login(
@@ -47,39 +26,24 @@ pub(super) fn login(
     base.events().emit(key, || {
         json!({
             "name": user, "error": error, "auth_mechanism": mechanism, "ssl": peer.tls,
-            "connection_name": peer.name(), "protocol": protocol.term().0, "host": host(peer.local),
-            "connection_type": connection_type(peer.within),
-            "peer_host": host(peer.peer), "peer_port": peer.peer.port(),
+            "connection_name": peer.name(), "protocol": protocol.term().0,
+            "connection_type": if peer.within { "direct" } else { "network" },
+            "host": host(peer.local.ip()), "peer_host": host(peer.peer.ip()),
+            "peer_port": peer.peer.port(),
         })
     });
 }
 
-fn emit(base: &Base, info: &ConnectionInfo, key: &'static str, headers: impl FnOnce() -> Value) {
+fn connection(base: &Base, info: &ConnectionInfo, key: &'static str, form: Form) {
+    let events = base.events();
     if !info.for_http {
-        base.events().emit(key, headers);
+        let report = || base.connection_report(info, None);
+        events.emit(key, || events.format.headers(&report(), form));
     }
 }
 
 pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
-    emit(base, info, "connection.created", || {
-        let mut headers = json!({
-            "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
-            "user": info.user, BY: info.user, "vhost": info.vhost,
-            "type": connection_type(info.traffic.is_in_process),
-            "host": host(info.local), "port": info.local.port(), "ssl": info.tls,
-            "peer_host": host(info.peer), "peer_port": info.peer.port(),
-            "protocol": info.protocol().term().0,
-            "auth_mechanism": info.auth_mechanism,
-            "connected_at": base.queue_time().steady_to_wall(info.opened_ms),
-            "channel_max": info.announced_channel_max(), "frame_max": info.frame_max,
-            "timeout": info.heartbeat_s, "user_provided_name": info.client_name,
-            "client_properties": client_properties(base, info),
-        });
-        for (name, fact) in info.details().facts {
-            headers[name] = fact.into();
-        }
-        headers
-    });
+    connection(base, info, "connection.created", Form::Created);
 }
 
 pub(super) fn connection_closed(base: &Base, info: &ConnectionInfo) {
@@ -88,37 +52,48 @@ pub(super) fn connection_closed(base: &Base, info: &ConnectionInfo) {
         open.into_iter()
             .for_each(|number| channel_closed(base, info, number));
     }
-    emit(base, info, "connection.closed", || {
-        json!({
-            "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
-            "user_provided_name": info.client_name,
-            "client_properties": client_properties(base, info),
-        })
-    });
+    connection(base, info, "connection.closed", Form::Event);
+}
+
+fn channel(base: &Base, info: &ConnectionInfo, number: u16, key: &'static str, form: Form) {
+    let events = base.events();
+    if !info.for_http {
+        let report = || base.unused_channel_report(info, number);
+        events.emit(key, || events.format.headers(&report(), form));
+    }
 }
 
 pub(super) fn channel_created(base: &Base, info: &ConnectionInfo, number: u16) {
-    emit(base, info, "channel.created", || {
-        json!({
-            "name": format!("{} ({number})", info.name), "number": number,
-            "pid": pid(base.name(), info.id, number), "connection": pid(base.name(), info.id, 0),
-            "user": info.user, BY: info.user, "vhost": info.vhost,
-        })
-    });
+    channel(base, info, number, "channel.created", Form::Created);
 }
 
 /// The channel's consumers have been deleted before.
 pub(super) fn channel_closed(base: &Base, info: &ConnectionInfo, number: u16) {
-    let headers =
-        || json!({"pid": pid(base.name(), info.id, number), BY: info.user, "consumer_count": 0});
-    emit(base, info, "channel.closed", headers);
+    channel(base, info, number, "channel.closed", Form::Event);
 }
 
-fn consumer(client: &ClientSession, channel: u16, tag: &[u8], queue: &QueueInfo) -> Value {
-    json!({
-        "consumer_tag": String::from_utf8_lossy(tag), "queue": queue.name, "vhost": queue.vhost,
-        "channel": pid(client.base.name(), client.id, channel), BY: client.session.user,
-    })
+/// `settings` is a report without the consumer's tag and queue.
+fn consumer(
+    client: &ClientSession,
+    channel: u16,
+    tag: &[u8],
+    queue: &QueueInfo,
+    settings: ConsumerReport,
+    form: Form,
+) -> Value {
+    let report = ConsumerReport {
+        tag: String::from_utf8_lossy(tag).into_owned(),
+        queue: queue.name.to_string(),
+        ..settings
+    };
+    let listed = ListedConsumer {
+        report: &report,
+        queue: Some(queue),
+        vhost: &queue.vhost,
+        user: &client.session.user,
+        channel_pid: Some(pid(client.base.name(), client.id, channel)),
+    };
+    client.base.events().format.headers(&listed, form)
 }
 
 pub(super) fn consumer_created(
@@ -130,12 +105,14 @@ pub(super) fn consumer_created(
     prefetch: u32,
 ) {
     client.base.events().emit("consumer.created", || {
-        let mut headers = consumer(client, channel, tag, queue);
-        headers["ack_required"] = (!request.no_ack).into();
-        headers["exclusive"] = request.exclusive.into();
-        headers["prefetch_count"] = prefetch.into();
-        headers["arguments"] = client.base.events().format.table(request.arguments);
-        headers
+        let settings = ConsumerReport {
+            ack_required: !request.no_ack,
+            exclusive: request.exclusive,
+            prefetch_count: prefetch,
+            arguments: Some(Cell::Table(request.arguments.clone().into())),
+            ..ConsumerReport::default()
+        };
+        consumer(client, channel, tag, queue, settings, Form::Created)
     });
 }
 
@@ -145,6 +122,8 @@ pub(super) fn consumer_deleted(
     tag: &[u8],
     queue: &QueueInfo,
 ) {
-    let headers = || consumer(client, channel, tag, queue);
-    client.base.events().emit("consumer.deleted", headers);
+    client.base.events().emit("consumer.deleted", || {
+        let settings = ConsumerReport::default();
+        consumer(client, channel, tag, queue, settings, Form::Event)
+    });
 }

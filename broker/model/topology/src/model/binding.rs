@@ -48,6 +48,18 @@ pub struct BindingId {
     pub arguments: Arguments,
 }
 
+impl BindingId {
+    /// A queue's implicit binding to the default exchange.
+    pub fn implicit(queue: &Name) -> BindingId {
+        BindingId {
+            source: Name::default(),
+            destination: Destination::Queue(queue.clone()),
+            routing_key: Key::from(queue.as_str()),
+            arguments: Arguments::new(),
+        }
+    }
+}
+
 impl Hash for BindingId {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.source.hash(state);

@@ -1,5 +1,7 @@
 //! Commands on super streams, stored offsets and the clients of the stream protocol.
 
+use leveret_stats::{Listed, StreamConsumerReport, StreamPublisherReport};
+
 use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{Switch, flag, integer, text};
@@ -35,29 +37,8 @@ const CONNECTIONS: &[&str] = &[
     "client_properties",
     "connected_at",
 ];
-const CONSUMERS: &[&str] = &[
-    "connection_pid",
-    "node",
-    "subscription_id",
-    "stream",
-    "messages_consumed",
-    "offset",
-    "offset_lag",
-    "credits",
-    "active",
-    "activity_status",
-    "properties",
-];
-const PUBLISHERS: &[&str] = &[
-    "connection_pid",
-    "node",
-    "publisher_id",
-    "stream",
-    "reference",
-    "messages_published",
-    "messages_confirmed",
-    "messages_errored",
-];
+const CONSUMERS: &[&str] = StreamConsumerReport::COLUMNS;
+const PUBLISHERS: &[&str] = StreamPublisherReport::COLUMNS;
 const GROUPS: &[&str] = &["stream", "reference", "partition_index", "consumers"];
 const GROUP_MEMBERS: &[&str] = &["subscription_id", "connection_name", "state"];
 
@@ -86,7 +67,7 @@ pub(super) const STREAMS: &[Command] = &[
     )
     .about("Lists the connections of the stream protocol")
     .usage("[--verbose] [<column> ...]")
-    .properties(&[Monitoring, ClusterWide, PrettyTable, NoBlankLine])
+    .properties(&[Monitoring, PrettyTable, NoBlankLine])
     .banner("Listing stream connections ...")
     .examples(&["conn_name user subscriptions"]),
     listing("list_stream_publishers", without_connection(PUBLISHERS))

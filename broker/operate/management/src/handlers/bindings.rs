@@ -6,16 +6,15 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_protocol::FieldTable;
 use leveret_protocol::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnbind};
-use leveret_topology::{
-    Arguments, Binding, BindingId, Destination, Key, Name, QueueInfo, VHost, arguments_to_json,
-};
-use serde_json::{Value, json};
+use leveret_stats::{Form, ListedBinding};
+use leveret_topology::{Arguments, Binding, BindingId, Destination, Key, Name, QueueInfo, VHost};
+use serde_json::Value;
 
 use super::amqp::{refused, short};
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::text::{quote, unquote};
-use crate::{json, phash2};
+use crate::{json, listed, phash2};
 
 const ORDER: &[&str] = &[
     "vhost",
@@ -43,25 +42,9 @@ fn hash(arguments: &Arguments) -> String {
 }
 
 fn value(vhost: &str, id: &BindingId) -> Value {
-    let kind = match id.destination {
-        Destination::Queue(_) => "queue",
-        Destination::Exchange(_) => "exchange",
-    };
-    json!({
-        "source": id.source, "vhost": vhost, "destination": id.destination.name(),
-        "destination_type": kind, "routing_key": id.routing_key.to_string_lossy(),
-        "arguments": arguments_to_json(&id.arguments), "properties_key": properties_key(id),
-    })
-}
-
-/// A queue's implicit binding to the default exchange.
-fn implicit(queue: &Name) -> BindingId {
-    BindingId {
-        source: Name::default(),
-        destination: Destination::Queue(queue.clone()),
-        routing_key: Key::from(queue.as_str()),
-        arguments: Arguments::new(),
-    }
+    let mut item = listed::value(&ListedBinding { vhost, id }, Form::Http);
+    item["properties_key"] = properties_key(id).into();
+    item
 }
 
 /// A row of the list of all bindings.
@@ -104,7 +87,7 @@ impl Row {
 
     fn value(&self) -> Value {
         match self {
-            Row::Implicit(queue) => value(&queue.vhost, &implicit(&queue.name)),
+            Row::Implicit(queue) => value(&queue.vhost, &BindingId::implicit(&queue.name)),
             Row::Explicit(vhost, binding) => value(vhost, &binding.id),
         }
     }
@@ -141,7 +124,11 @@ fn ids(bindings: &[Arc<Binding>]) -> Vec<BindingId> {
 
 pub fn of_source(call: &Call) -> Result {
     some(call, |vhost| match call.exchange("exchange") {
-        "" => vhost.queues().iter().map(|q| implicit(&q.name)).collect(),
+        "" => vhost
+            .queues()
+            .iter()
+            .map(|q| BindingId::implicit(&q.name))
+            .collect(),
         name => ids(&vhost.bindings_from(name)),
     })
 }
@@ -157,7 +144,7 @@ pub fn of_queue(call: &Call) -> Result {
     some(call, |vhost| {
         let mut found = ids(&vhost.bindings_to(&Destination::Queue(name.clone())));
         if exists {
-            found.push(implicit(&name));
+            found.push(BindingId::implicit(&name));
         }
         found
     })
@@ -179,7 +166,7 @@ fn pair(call: &Call, vhost: &VHost, to: &Destination, exists: bool) -> Vec<Bindi
     let mut found = ids(&vhost.bindings_to(to));
     found.retain(|id| *id.source == *source);
     if let ("", Destination::Queue(name), true) = (source, to, exists) {
-        found.push(implicit(name));
+        found.push(BindingId::implicit(name));
     }
     found
 }

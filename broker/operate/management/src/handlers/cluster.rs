@@ -1,8 +1,6 @@
 //! The cluster and its nodes: overview, names, flags.
 
-use std::collections::BTreeMap;
-
-use leveret_stats::{Churn, LoginReport, MessageStats, NodeDetails, NodeReport, RETENTION_S};
+use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, QueueSelection, RETENTION_S};
 use leveret_topology::{ExchangePlugin, ExchangeType};
 use serde_json::{Map, Value, json};
 
@@ -46,10 +44,7 @@ fn listeners(nodes: &[NodeReport]) -> Value {
     Value::Array(all)
 }
 
-/// The details of nodes, by name.
-type Details = BTreeMap<String, NodeDetails>;
-
-fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
+fn contexts(nodes: &[NodeReport]) -> Value {
     let mut all = Vec::new();
     for node in nodes {
         let http = node
@@ -57,10 +52,9 @@ fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
             .iter()
             .filter(|l| l.protocol.starts_with("http") && !l.protocol.contains("/web-"));
         all.extend(http.map(|l| {
-            let prefix = details.get(&node.name).map_or("", |details| &details.path_prefix);
             let (about, prefix) = match l.protocol.ends_with("prometheus") {
                 true => ("RabbitMQ Prometheus", ""),
-                false => ("RabbitMQ Management", prefix.trim_matches('/')),
+                false => ("RabbitMQ Management", node.path_prefix.trim_matches('/')),
             };
             json!({
                 "node": node.name, "description": about, "path": format!("/{prefix}"), "ssl_opts": [],
@@ -74,12 +68,11 @@ fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
 pub fn overview(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let api = &call.api;
-    let nodes = api.cluster.nodes();
-    let details = api.cluster.node_details(Reach::Everywhere, true);
+    let nodes = api.cluster.detailed_nodes(true);
     let has_stats = !call.omits_stats();
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
-    set("management_version", json!(api.node.rabbitmq_version()));
+    set("management_version", json!(api.rabbitmq_version()));
     set("rates_mode", json!("detailed"));
     let ages = RETENTION_S.map(|(age_s, _)| age_s);
     let policies = json!({"global": ages, "basic": ages, "detailed": ages});
@@ -87,7 +80,7 @@ pub fn overview(call: &Call) -> Result {
     set("exchange_types", exchange_types());
     set("product_name", json!("Leveret"));
     set("product_version", json!(env!("CARGO_PKG_VERSION")));
-    set("rabbitmq_version", json!(api.node.rabbitmq_version()));
+    set("rabbitmq_version", json!(api.rabbitmq_version()));
     set("cluster_name", json!(api.metadata.cluster_name()));
     set("erlang_version", json!(""));
     set("erlang_full_version", json!(""));
@@ -98,7 +91,8 @@ pub fn overview(call: &Call) -> Result {
     set("enable_queue_totals", json!(call.has_queue_totals()));
     let tags = call.topology().global_parameter("cluster_tags").cloned();
     let tags = tags.filter(Value::is_object);
-    let configured = details.get(api.node.name()).cloned().unwrap_or_default();
+    let configured = nodes.iter().find(|node| node.name == api.node.name());
+    let configured = configured.cloned().unwrap_or_default();
     set(
         "cluster_tags",
         tags.unwrap_or_else(|| json!(configured.cluster_tags)),
@@ -112,7 +106,7 @@ pub fn overview(call: &Call) -> Result {
     set("node", json!(api.node.name()));
     if call.caller.is_monitor() && has_stats {
         set("listeners", listeners(&nodes));
-        set("contexts", contexts(&nodes, &details));
+        set("contexts", contexts(&nodes));
         set("message_account", json!(api.messages.account(None)));
     }
     // The totals cover only the virtual hosts that the user can see.
@@ -130,7 +124,7 @@ pub fn overview(call: &Call) -> Result {
         .filter(|q| seen.contains(q.vhost.as_str()));
     let own: Vec<u64> = visible.map(|queue| queue.id.0).collect();
     drop(topology);
-    let queues = api.queues.reports(Reach::Everywhere);
+    let queues = api.queue_counts(QueueSelection::All);
     let all = call.caller.is_monitor();
     let (connections, channels) = match all {
         true => {
@@ -187,7 +181,7 @@ pub fn overview(call: &Call) -> Result {
         if all && stats != MessageStats::default() {
             let (names, range) = (MessageStats::NAMES, ranges.messages);
             rates::put_stats(&mut of_messages, &stats, Some(series), range, names);
-            samples.put_disk(&mut of_messages, &details, range);
+            samples.put_disk(&mut of_messages, &nodes, range);
         }
         set(
             "message_stats",
@@ -215,10 +209,10 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
 
 /// The members that the metadata mark as up, and that `node` does not reach. A member whose process
 /// has exited is down, not partitioned.
-fn partitions(call: &Call, nodes: &[NodeReport], node: &str, details: &NodeDetails) -> Vec<String> {
+fn partitions(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Vec<String> {
     let topology = call.topology();
     let is_marked_up = |name: &str| topology.nodes().any(|info| info.up && *info.name == *name);
-    let is_reached = |name: &str| name == node || details.links.iter().any(|link| link.0 == name);
+    let is_reached = |name: &str| name == node.name || node.links.iter().any(|link| link.0 == name);
     let alive = nodes.iter().filter(|other| other.running || other.silent);
     alive
         .filter(|other| is_marked_up(&other.name) && !is_reached(&other.name))
@@ -236,11 +230,7 @@ fn release(call: &Call, node: &NodeReport) -> String {
 }
 
 /// Renders `node`, which is one of `nodes`.
-fn node_value(
-    call: &Call,
-    (nodes, details): &(Vec<NodeReport>, Details),
-    node: &NodeReport,
-) -> Result<Value> {
+fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Value> {
     if call.omits_stats() {
         return Ok(json!({
             "name": node.name, "type": "disc", "running": node.running,
@@ -271,10 +261,7 @@ fn node_value(
     let unsafe_because = why_not_stopped(call, node);
     set("safe_to_stop", json!(unsafe_because.is_none()));
     set("unsafe_because", json!(unsafe_because));
-    let lost = details
-        .get(&node.name)
-        .map(|details| partitions(call, nodes, &node.name, details));
-    set("partitions", json!(lost.unwrap_or_default()));
+    set("partitions", json!(partitions(call, nodes, node)));
     set("os_pid", json!(node.os_pid.to_string()));
     set("uptime", json!(node.uptime_ms));
     set("mem_limit", json!(node.mem_limit));
@@ -298,10 +285,10 @@ fn node_value(
         "name": "leveret", "description": "Leveret", "version": release(call, node),
     });
     set("applications", json!([application]));
-    let version = call.api.node.rabbitmq_version();
+    let version = call.api.rabbitmq_version();
     set("rabbitmq_version", json!(version));
     set("exchange_types", exchange_types());
-    set("contexts", contexts(std::slice::from_ref(node), details));
+    set("contexts", contexts(std::slice::from_ref(node)));
     set("listeners", listeners(std::slice::from_ref(node)));
     set("being_in_minority", json!(node.alarms.minority));
     let groups: Value = node
@@ -319,49 +306,39 @@ fn node_value(
         })
         .collect();
     set("raft_groups", groups);
-    // A node may have given no details. Typed clients require the fields, and the
-    // nodes of a cluster are configured alike.
-    let own = details.get(call.api.node.name());
-    let known = details.get(&node.name).cloned().unwrap_or_else(|| {
-        let mut alike = own.cloned().unwrap_or_default();
-        (alike.run_queue, alike.syncs, alike.sync_us, alike.links) = Default::default();
-        alike
-    });
     for (name, of) in rates::NODE_FIGURES {
-        set(name, json!(of(node, &known)));
+        set(name, json!(of(node)));
     }
-    put_details(&mut out, &known);
+    put_runtime(&mut out, node);
     with_samples(call, |samples| {
         samples.put_node(&mut out, &node.name, range)
     });
     Ok(Value::Object(out))
 }
 
-fn put_details(out: &mut Map<String, Value>, details: &NodeDetails) {
+fn put_runtime(out: &mut Map<String, Value>, node: &NodeReport) {
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
-    set("run_queue", json!(details.run_queue));
-    set("net_ticktime", json!(details.silence_ms.div_ceil(1000)));
-    let sync_ms = details.sync_us as f64 / 1000.0 / details.syncs.max(1) as f64;
+    set("run_queue", json!(node.run_queue));
+    set("net_ticktime", json!(node.silence_ms.div_ceil(1000)));
+    let sync_ms = node.sync_us as f64 / 1000.0 / node.syncs.max(1) as f64;
     set("io_sync_avg_time", json!(sync_ms));
-    set("log_files", json!(details.log_files));
-    set("enabled_plugins", json!(details.plugins));
-    let mechanisms = details.mechanisms.iter().map(|name| {
+    set("log_files", json!(node.log_files));
+    set("enabled_plugins", json!(node.plugins));
+    let mechanisms = node.mechanisms.iter().map(|name| {
         let description = format!("SASL {name} authentication mechanism");
         json!({"name": name, "description": description, "enabled": true})
     });
     set("auth_mechanisms", mechanisms.collect());
-    let links = details.links.iter().map(|(name, address)| match address {
+    let links = node.links.iter().map(|(name, address)| match address {
         Some(at) => json!({"name": name, "peer_addr": at.ip(), "peer_port": at.port()}),
         None => json!({"name": name}),
     });
     set("cluster_links", links.collect());
 }
 
-/// The reports of all nodes, and the details of those that answer.
-fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
+fn all_nodes(call: &Call) -> Vec<NodeReport> {
     let cluster = &call.api.cluster;
-    let mut nodes = cluster.nodes();
-    let details = cluster.node_details(Reach::Everywhere, true);
+    let mut nodes = cluster.detailed_nodes(true);
     // A node's own report misses a peer that has just hung. Ask last, so that the answer is fresh.
     if !call.omits_stats() {
         let mut needed = cluster.needed_nodes();
@@ -369,12 +346,12 @@ fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
             node.critical = needed.remove(&node.name);
         }
     }
-    (nodes, details)
+    nodes
 }
 
 pub fn nodes(call: &Call) -> Result {
     let all = all_nodes(call);
-    let items = all.0.iter().map(|node| node_value(call, &all, node));
+    let items = all.iter().map(|node| node_value(call, &all, node));
     let items: Result<Vec<Value>> = items.collect();
     call.list(items?, &["name"])
 }
@@ -387,7 +364,7 @@ pub(super) fn find(call: &Call) -> Result<NodeReport> {
 
 pub fn node(call: &Call) -> Result {
     let all = all_nodes(call);
-    let node = all.0.iter().find(|node| node.name == call.param("node"));
+    let node = all.iter().find(|node| node.name == call.param("node"));
     let mut item = node_value(call, &all, node.ok_or_else(Failure::missing)?)?;
     super::memory::put_asked(call, &mut item)?;
     call.one(item)
@@ -434,7 +411,7 @@ pub fn extensions(_: &Call) -> Result {
 }
 
 pub fn version(call: &Call) -> Result {
-    Ok(Reply::Json(json!(call.api.node.rabbitmq_version())))
+    Ok(Reply::Json(json!(call.api.rabbitmq_version())))
 }
 
 pub fn whoami(call: &Call) -> Result {

@@ -3,54 +3,29 @@
 use std::sync::Arc;
 
 use leveret_stats::{
-    ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
-    Samples, Window,
+    ChannelReport, Channels, ConnectionReport, ConsumerReport, Form, ListedConsumer, Samples,
+    Window,
 };
-use leveret_topology::{Compatibility, QueueId};
+use leveret_topology::QueueId;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use crate::api::Api;
 use crate::call::Call;
-use crate::rates;
 use crate::reply::{Failure, Reply, Result};
 use crate::subjects::Reach;
-use crate::text::timestamp;
+use crate::{listed, rates};
 
 fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
-    let (details, properties) = (&c.profile.details, &c.profile.client_properties);
-    let mut out = json!({
-        "name": c.name, "node": c.node, "user": c.user, "vhost": c.vhost,
-        "user_who_performed_action": c.user,
-        "peer_host": c.peer.ip(), "peer_port": c.peer.port(),
-        "host": c.local.ip(), "port": c.local.port(),
-        "ssl": c.tls, "protocol": c.profile.protocol,
-        "type": if details.is_in_process { "direct" } else { "network" },
-        "state": c.flow.as_str(),
-        "auth_mechanism": c.auth_mechanism,
-        "recv_oct": c.received_bytes.count, "recv_oct_details": c.received_bytes.details(window), "recv_cnt": c.reads,
-        "send_oct": c.sent_bytes.count, "send_oct_details": c.sent_bytes.details(window), "send_cnt": c.writes, "send_pend": details.pending_bytes,
-        "channels": c.channels, "channel_max": c.channel_max, "frame_max": c.frame_max,
-        "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": properties,
-    });
-    if let (Some(fields), Some(name)) = (out.as_object_mut(), &c.client_name) {
-        fields.insert("user_provided_name".to_owned(), json!(name));
-    }
-    if let Some(id) = properties.get("client_id").filter(|id| id.is_string()) {
-        out["client_id"] = id.clone();
-    }
-    for name in ConnectionDetails::TLS_FACTS {
-        out[name] = Value::Null;
-    }
-    for (name, fact) in &details.facts {
-        out[name] = fact.as_str().into();
-    }
+    let mut out = listed::value(c, Form::Http);
+    out["recv_oct_details"] = c.received_bytes.details(window);
+    out["send_oct_details"] = c.sent_bytes.details(window);
     out
 }
 
 /// A connection without its statistics.
 fn brief(c: &ConnectionReport) -> Value {
-    json!({"name": c.name, "vhost": c.vhost, "user": c.user, "node": c.node})
+    listed::value(c, Form::Brief)
 }
 
 /// Users without monitoring rights see only their own objects.
@@ -168,17 +143,13 @@ pub fn close_of_user(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-fn channel_name(c: &ChannelReport) -> String {
-    format!("{} ({})", c.connection, c.number)
-}
-
 /// The names that clients gave to their connections, by node and connection name. Behind a
 /// proxy, connections of two nodes can have the same name.
 struct ClientNames(FxHashMap<(String, String), String>);
 
 impl ClientNames {
     /// Asks all nodes, unless there are no `channels` to name.
-    fn of(call: &Call, channels: &[DetailedChannel]) -> ClientNames {
+    fn of(call: &Call, channels: &[ChannelReport]) -> ClientNames {
         let all = match channels.is_empty() {
             true => Vec::new(),
             false => call.api.connections.list(Reach::Everywhere, None),
@@ -190,62 +161,29 @@ impl ClientNames {
     }
 
     /// Adds the name of the channel's client to an object, if the client has one.
-    fn put(&self, object: &mut Value, channel: &ChannelReport) {
+    fn put(&self, object: &mut Map<String, Value>, channel: &ChannelReport) {
         let key = (channel.node.clone(), channel.connection.clone());
         if let Some(name) = self.0.get(&key) {
-            object["user_provided_name"] = json!(name);
+            object.insert("user_provided_name".to_owned(), json!(name));
         }
     }
 }
 
 fn channel_value(
-    c: &DetailedChannel,
+    c: &ChannelReport,
     names: &ClientNames,
     window: Option<Window>,
 ) -> Map<String, Value> {
-    let mut value = json!({
-        "name": channel_name(c), "number": c.number, "node": c.node, "user": c.user,
-        "user_who_performed_action": c.user, "vhost": c.vhost, "state": c.flow.as_str(),
-        "confirm": c.confirm, "transactional": c.transactional,
-        "consumer_count": c.consumers.len(), "messages_unacknowledged": c.unacknowledged,
-        "messages_unconfirmed": c.unconfirmed,
-        "messages_uncommitted": c.uncommitted.0, "acks_uncommitted": c.uncommitted.1,
-        "prefetch_count": c.prefetch_count, "global_prefetch_count": c.global_prefetch_count,
-        "connection_details": {
-            "name": c.connection, "peer_host": c.peer.ip(),
-            "peer_port": c.peer.port(),
-        },
-    });
-    names.put(&mut value, c);
-    let mut fields = match value {
-        Value::Object(fields) => fields,
-        _ => Map::new(),
-    };
-    if let Some(ms) = c.details.idle_since_ms {
-        fields.insert("idle_since".to_owned(), json!(timestamp(ms)));
-    }
-    if let Some(Value::Object(session)) = &c.details.session {
+    let mut fields = listed::fields(c, Form::Http);
+    names.put(&mut fields, c);
+    if let Some(Value::Object(session)) = &c.session {
         fields.extend(session.clone());
     }
-    put_stats(&mut fields, c, window);
-    fields
-}
-
-/// Adds `message_stats`. As in RabbitMQ, an unused channel has none.
-fn put_stats(fields: &mut Map<String, Value>, c: &ChannelReport, window: Option<Window>) {
+    // As in RabbitMQ, an unused channel has no `message_stats`.
     if !c.numbers.is_empty() {
-        let stats = rates::flow(&c.numbers, window);
-        fields.insert("message_stats".to_owned(), stats);
+        fields.insert("message_stats".to_owned(), rates::flow(&c.numbers, window));
     }
-}
-
-/// The `channel_details` object in exchange and queue replies.
-pub(super) fn channel_details(c: &ChannelReport) -> Value {
-    json!({
-        "name": channel_name(c), "number": c.number, "node": c.node, "user": c.user,
-        "connection_name": c.connection, "peer_host": c.peer.ip(),
-        "peer_port": c.peer.port(),
-    })
+    fields
 }
 
 pub fn channels(call: &Call) -> Result {
@@ -253,19 +191,19 @@ pub fn channels(call: &Call) -> Result {
     let window = call.window()?;
     let all = visible_channels(call);
     let names = ClientNames::of(call, &all);
-    let item = move |c: &DetailedChannel, window| Value::Object(channel_value(c, &names, window));
+    let item = move |c: &ChannelReport, window| Value::Object(channel_value(c, &names, window));
     let view = call.view()?;
-    let compare = |a: &DetailedChannel, b: &DetailedChannel| {
-        (&a.vhost, channel_name(a), &a.node).cmp(&(&b.vhost, channel_name(b), &b.node))
+    let compare = |a: &ChannelReport, b: &ChannelReport| {
+        (&a.vhost, a.name(), &a.node).cmp(&(&b.vhost, b.name(), &b.node))
     };
     let selection = view.select_ordered(all, &["vhost", "name"], compare, |c| item(c, None))?;
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
-    let key = |c: &DetailedChannel| (c.node.clone(), channel_name(c));
+    let key = |c: &ChannelReport| (c.node.clone(), c.name());
     let mut sampled = FxHashMap::default();
     if window.is_some() {
         let connections = selection.rows.iter().map(|c| c.connection.clone());
         let which = Channels::OfConnections(connections.collect());
-        let all = detailed(call, which, window);
+        let all = all_channels(call, which, window);
         sampled.extend(all.into_iter().map(|c| (key(&c), c)));
     }
     Ok(selection.reply(move |c| match sampled.get(&key(&c)) {
@@ -275,10 +213,13 @@ pub fn channels(call: &Call) -> Result {
 }
 
 /// Channels of all nodes, without their counters if the response leaves out statistics.
-fn detailed(call: &Call, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
-    let mut all = call.api.connections.detailed_channels(which, window);
+fn all_channels(call: &Call, which: Channels, window: Option<Window>) -> Vec<ChannelReport> {
+    let mut all = call
+        .api
+        .connections
+        .channels(Reach::Everywhere, which, window);
     if call.omits_stats() {
-        for DetailedChannel { report, .. } in &mut all {
+        for report in &mut all {
             (report.numbers, report.publishes, report.deliveries) = Default::default();
         }
     }
@@ -286,8 +227,8 @@ fn detailed(call: &Call, which: Channels, window: Option<Window>) -> Vec<Detaile
 }
 
 /// The channels of all nodes that the caller may see.
-fn visible_channels(call: &Call) -> Vec<DetailedChannel> {
-    let mut all = detailed(call, Channels::All, None);
+fn visible_channels(call: &Call) -> Vec<ChannelReport> {
+    let mut all = all_channels(call, Channels::All, None);
     all.retain(|c| is_visible(call, &c.user, &c.vhost));
     all
 }
@@ -299,7 +240,7 @@ pub fn channels_of(call: &Call) -> Result {
     let named = connection.client_name.map(|name| (key, name));
     let names = ClientNames(named.into_iter().collect());
     let which = Channels::OfConnections([connection.name].into());
-    let mut all = detailed(call, which, window);
+    let mut all = all_channels(call, which, window);
     all.retain(|c| c.node == connection.node);
     let window = window.and_then(|window| window.for_each(all.len()));
     let items = all
@@ -309,7 +250,7 @@ pub fn channels_of(call: &Call) -> Result {
 }
 
 pub fn sessions(call: &Call) -> Result {
-    match &*find(call)?.profile.protocol {
+    match &*find(call)?.protocol {
         "AMQP 1-0" | "Web AMQP 1-0" => channels_of(call),
         _ => Err(Failure::bad_request("connection does not use AMQP 1.0")),
     }
@@ -321,8 +262,8 @@ pub fn channel(call: &Call) -> Result {
     // `CONNECTION (NUMBER)`
     let (connection, _) = name.rsplit_once(" (").ok_or_else(Failure::missing)?;
     let which = Channels::OfConnections([connection.to_owned()].into());
-    let all = detailed(call, which, window);
-    let found = all.into_iter().find(|c| channel_name(c) == name);
+    let all = all_channels(call, which, window);
+    let found = all.into_iter().find(|c| c.name() == name);
     let found = found.ok_or_else(Failure::missing)?;
     own(call, &found.user)?;
     let names = ClientNames::of(call, std::slice::from_ref(&found));
@@ -350,38 +291,27 @@ pub fn channel(call: &Call) -> Result {
 fn consumer_value(
     api: &Api,
     names: &ClientNames,
-    channel: &DetailedChannel,
+    channel: &ChannelReport,
     c: &ConsumerReport,
 ) -> Value {
-    let arguments = match (channel.details.arguments.get(&c.tag), c.priority) {
-        (Some(arguments), _) => arguments.clone(),
-        (None, 0) => json!({}),
-        (None, priority) => json!({"x-priority": priority}),
-    };
-    let topology = || api.metadata.topology();
-    let queue = topology().queue_by_id(QueueId(c.queue_id)).cloned();
-    let settings = queue.as_ref().map(|queue| &queue.settings);
-    let own = arguments.get("x-consumer-timeout");
-    let own_ms =
-        own.and_then(|timeout| timeout.as_u64().or_else(|| timeout.as_str()?.parse().ok()));
+    let topology = api.metadata.topology();
+    let queue = topology.queue_by_id(QueueId(c.queue_id)).map(Arc::as_ref);
+    let mut item = listed::value(&ListedConsumer::new(channel, c, queue), Form::Http);
+    let own = &item["arguments"]["x-consumer-timeout"];
+    let own_ms = own.as_u64().or_else(|| own.as_str()?.parse().ok());
     let own_ms = own_ms.filter(|ms| *ms > 0);
-    let mode = Compatibility::of_version(api.node.rabbitmq_version());
-    let timeout_ms = match &queue {
+    let timeout_ms = match queue {
         // As for a node without a timeout.
-        Some(queue) if mode.timeout_action(&topology(), queue).is_none() => Some(0),
-        _ => own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms)),
+        Some(queue) if api.mode().timeout_action(&topology, queue).is_none() => Some(0),
+        _ => own_ms.or(queue.and_then(|queue| queue.settings.consumer_timeout_ms)),
     };
-    let is_single = settings.is_some_and(|queue| queue.single_active_consumer);
-    let mut details = channel_details(channel);
+    drop(topology);
+    let timeout_ms = timeout_ms.or(api.config().queues.consumer_timeout_ms);
+    item["consumer_timeout"] = timeout_ms.unwrap_or(0).into();
+    let mut details = listed::fields(channel, Form::Brief);
     names.put(&mut details, channel);
-    json!({
-        "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
-        "exclusive": c.exclusive, "active": c.active,
-        "activity_status": leveret_stats::activity_status(c.active, is_single),
-        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| api.config().queues.consumer_timeout_ms.unwrap_or(0)),
-        "queue": {"name": c.queue, "vhost": channel.vhost},
-        "channel_details": details,
-    })
+    item["channel_details"] = details.into();
+    item
 }
 
 pub fn consumers(call: &Call) -> Result {
@@ -390,7 +320,7 @@ pub fn consumers(call: &Call) -> Result {
     let names = ClientNames::of(call, &all);
     let mut rows = Vec::new();
     for mut channel in all {
-        let consumers = std::mem::take(&mut channel.report.consumers);
+        let consumers = std::mem::take(&mut channel.consumers);
         let channel = Arc::new(channel);
         rows.extend(consumers.into_iter().map(|c| (Arc::clone(&channel), c)));
     }
@@ -404,7 +334,7 @@ pub fn consumers(call: &Call) -> Result {
 /// A queue's consumers, and its delivery statistics by channel.
 pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Value, Value) {
     let which = Channels::FromQueue(queue);
-    let all = detailed(call, which, window);
+    let all = all_channels(call, which, window);
     let window = window.and_then(|window| window.for_each(all.len()));
     // The names cost a listing of all connections, and monitoring tools request every queue.
     let wants_names = call.is_set("client_names");
@@ -416,7 +346,7 @@ pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Valu
         let mut of_queues = channel.deliveries.iter();
         if let Some((_, _, numbers)) = of_queues.find(|(id, ..)| *id == queue) {
             let stats = rates::flow(numbers, window);
-            let details = channel_details(channel);
+            let details = listed::value(channel, Form::Brief);
             deliveries.push(json!({"channel_details": details, "stats": stats}));
         }
     }

@@ -19,7 +19,7 @@ pub fn export(call: &Call) -> Result {
     let found = found
         .ok_or_else(Failure::missing)?
         .with_cluster_name(&call.api.metadata.cluster_name())
-        .with_rabbitmq_version(call.api.node.rabbitmq_version());
+        .with_rabbitmq_version(call.api.rabbitmq_version());
     let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {
         Some(name) => Ok(Reply::Download(found, name.to_owned())),

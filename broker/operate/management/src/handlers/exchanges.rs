@@ -4,43 +4,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
-use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, QueueReport, Window};
-use leveret_topology::{ExchangeInfo, QueueId, Topology, arguments_to_json};
+use leveret_stats::{
+    Channels, Counted, ExchangeReport, Exchanges, Form, ListedExchange, QueueSelection,
+    ReportsByQueue, Window,
+};
+use leveret_topology::{ExchangeInfo, QueueId, Topology};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::amqp::{expect_node, refused, short};
-use super::{connections, dedup};
+use super::dedup;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::subjects::Reach;
-use crate::{json, rates};
+use crate::{json, listed, rates};
 
-fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
-    let mut out = Map::new();
-    out.insert("name".to_owned(), json!(exchange.name));
-    out.insert("vhost".to_owned(), json!(exchange.vhost));
-    out.insert("type".to_owned(), json!(exchange.type_name()));
-    out.insert("durable".to_owned(), json!(exchange.durable));
-    out.insert("auto_delete".to_owned(), json!(exchange.auto_delete));
-    out.insert("internal".to_owned(), json!(exchange.internal));
-    out.insert(
-        "arguments".to_owned(),
-        arguments_to_json(&exchange.arguments),
-    );
-    // RabbitMQ reports `rmq-internal` for built-in exchanges.
-    let by = exchange.declared_by.as_deref().unwrap_or("rmq-internal");
-    out.insert("user_who_performed_action".to_owned(), json!(by));
-    if let Some(policy) = &exchange.policy {
-        out.insert("policy".to_owned(), json!(policy));
-    }
-    if let Some(queue) = exchange.delay_queue() {
-        out.insert("delay_queue".to_owned(), json!(queue));
-    }
-    if exchange.pins_queues() {
-        out.insert("pins_queues".to_owned(), json!(true));
-    }
-    out
+/// The id of a delayed exchange's queue, which has the identity of its exchange.
+fn delay_queue_id(exchange: &ExchangeInfo) -> Option<u64> {
+    exchange.delay_queue().and(exchange.plugin_id())
+}
+
+fn value(info: &ExchangeInfo, queues: &ReportsByQueue) -> Map<String, Value> {
+    let delayed = delay_queue_id(info).and_then(|id| Some(queues.get(&id)?.ready));
+    listed::fields(&ListedExchange { info, delayed }, Form::Http)
 }
 
 /// The traffic of exchanges, by virtual host and name.
@@ -91,20 +77,12 @@ pub(super) fn incoming(call: &Call, vhost: &str, queue: u64, window: Option<Wind
 }
 
 /// The reports of at least the delay queues of these exchanges.
-fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> FxHashMap<u64, QueueReport> {
-    let ids = exchanges
-        .iter()
-        .filter_map(|exchange| exchange.delay_queue().and(exchange.plugin_id()));
-    let ids = Vec::from_iter(ids);
+fn delay_queues(call: &Call, exchanges: &[Arc<ExchangeInfo>]) -> ReportsByQueue {
+    let ids = Vec::from_iter(exchanges.iter().map(Arc::as_ref).filter_map(delay_queue_id));
     if ids.is_empty() {
-        return FxHashMap::default();
+        return ReportsByQueue::default();
     }
-    let rows = call.api.queues.rows(&ids);
-    let reports = rows.into_iter().map(|row| (row.report.id, row.report));
-    // The query for all queues waits for a missing leader.
-    Some(FxHashMap::from_iter(reports))
-        .filter(|reports| reports.len() == ids.len())
-        .unwrap_or_else(|| call.api.queues.reports(Reach::Everywhere))
+    call.api.queue_counts(QueueSelection::Page(&ids))
 }
 
 pub fn list(call: &Call) -> Result {
@@ -123,15 +101,7 @@ pub fn list(call: &Call) -> Result {
         false => FxHashMap::default(),
     };
     let item = move |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
-        let mut item = value(exchange);
-        // A delay queue has the identity of its exchange.
-        if let Some(queue) = exchange
-            .delay_queue()
-            .and(exchange.plugin_id())
-            .and_then(|id| queues.get(&id))
-        {
-            item.insert("messages_delayed".to_owned(), json!(queue.ready));
-        }
+        let mut item = value(exchange, &queues);
         let key = (exchange.vhost.to_string(), exchange.name.to_string());
         if let Some(flow) = known.get(&key) {
             put_stats(&mut item, flow, window);
@@ -163,17 +133,13 @@ pub fn get(call: &Call) -> Result {
     let name = call.exchange("exchange");
     let found = call.topology().exchange(call.vhost(), name).cloned();
     let found = found.ok_or_else(Failure::missing)?;
-    let mut item = value(&found);
     if call.omits_stats() {
-        return call.one(Value::Object(item));
+        return call.one(Value::Object(value(&found, &ReportsByQueue::default())));
     }
-    let queue = found
-        .delay_queue()
-        .and(found.plugin_id())
-        .and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
-    if let Some(report) = queue.and_then(|queue| call.api.queues.report(&queue)) {
-        item.insert("messages_delayed".to_owned(), json!(report.ready));
-    }
+    let queue =
+        delay_queue_id(&found).and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
+    let reports = queue.map(|queue| call.api.queue_counts(QueueSelection::One(&queue)));
+    let mut item = value(&found, &reports.unwrap_or_default());
     let key = (call.vhost().to_owned(), name.to_owned());
     let which = Exchanges::Named(key.0.clone(), key.1.clone());
     let flow = flows(call, which, window).remove(&key);
@@ -203,7 +169,7 @@ pub fn get(call: &Call) -> Result {
     for channel in channels {
         let mut publishes = channel.publishes.iter();
         if let Some((_, numbers)) = publishes.find(|(exchange, _)| exchange == name) {
-            let details = connections::channel_details(&channel);
+            let details = listed::value(&channel, Form::Brief);
             let stats = rates::flow(numbers, window);
             incoming.push(json!({"channel_details": details, "stats": stats}));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
-use leveret_topology::{Compatibility, Permission, Resource};
+use leveret_topology::{Permission, Resource};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
@@ -112,7 +112,7 @@ pub fn protocol(call: &Call) -> Result {
         let body = json!({"status": "ok", "protocol": wanted.join(","), "protocols": protocols});
         return Ok(Reply::Json(body));
     }
-    let mode = Compatibility::of_version(call.api.node.rabbitmq_version());
+    let mode = call.api.mode();
     let missing = match &wanted[..] {
         [only] if !mode.lists_missing_protocols => json!(only),
         _ => json!(missing),

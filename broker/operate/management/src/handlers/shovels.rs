@@ -1,7 +1,6 @@
 //! Shovel status. A shovel's definition is a runtime parameter.
 
 use leveret_stats::ShovelReport;
-use leveret_topology::Compatibility;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -118,7 +117,7 @@ fn is_missing(call: &Call) -> bool {
 }
 
 pub fn delete(call: &Call) -> Result {
-    let mode = Compatibility::of_version(call.api.node.rabbitmq_version());
+    let mode = call.api.mode();
     if mode.deletes_missing_shovels && is_missing(call) {
         return Ok(Reply::Done);
     }

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use leveret_stats::{ConnectionReport, StreamEndpoint};
+use leveret_stats::{ConnectionReport, Form, StreamEndpoint};
 use leveret_topology::{Permission, QueueInfo, QueueType, Resource};
 use serde_json::{Map, Value, json};
 
 use super::connections;
 use crate::call::Call;
-use crate::json;
 use crate::operations::super_streams::Partitioning;
 use crate::reply::{Failure, Reply, Result};
 use crate::subjects::Reach;
+use crate::{json, listed};
 
 fn is_stream(connection: &ConnectionReport) -> bool {
-    connection.profile.protocol_family() == "stream"
+    connection.protocol_family() == "stream"
 }
 
 pub(crate) fn list_connections(call: &Call) -> Result {
@@ -68,42 +68,18 @@ fn selector(call: &Call) -> Result<impl Fn(&StreamEndpoint) -> bool> {
     })
 }
 
-fn with_endpoint(endpoint: &StreamEndpoint, mut item: Value) -> Value {
-    item["queue"] = json!({"name": endpoint.stream, "vhost": endpoint.vhost});
-    item["connection_details"] = json!({
-        "name": endpoint.connection_name, "user": endpoint.user, "node": endpoint.node,
-        "peer_host": endpoint.peer.ip(), "peer_port": endpoint.peer.port(),
-    });
-    item
-}
-
 pub(crate) fn publishers(call: &Call) -> Result {
     let is_selected = selector(call)?;
     let mut all = call.api.streams.publishers(Reach::Everywhere);
     all.retain(|publisher| is_selected(&publisher.endpoint));
-    call.list_rows(all, &[], |publisher| {
-        let item = json!({
-            "publisher_id": publisher.endpoint.id, "reference": publisher.reference,
-            "published": publisher.published, "confirmed": publisher.confirmed,
-            "errored": publisher.errored,
-        });
-        with_endpoint(&publisher.endpoint, item)
-    })
+    call.list_rows(all, &[], |publisher| listed::value(publisher, Form::Http))
 }
 
 pub(crate) fn consumers(call: &Call) -> Result {
     let is_selected = selector(call)?;
     let mut all = call.api.streams.consumers(Reach::Everywhere);
     all.retain(|consumer| is_selected(&consumer.endpoint));
-    call.list_rows(all, &[], |consumer| {
-        let item = json!({
-            "subscription_id": consumer.endpoint.id, "properties": consumer.properties,
-            "credits": consumer.credits, "consumed": consumer.consumed,
-            "offset": consumer.offset(), "offset_lag": consumer.lag,
-            "active": consumer.is_active, "activity_status": consumer.activity_status(),
-        });
-        with_endpoint(&consumer.endpoint, item)
-    })
+    call.list_rows(all, &[], |consumer| listed::value(consumer, Form::Http))
 }
 
 /// Stored offsets and publisher sequences. As in RabbitMQ, a queue of another type gets 503.

@@ -1,28 +1,24 @@
 //! Virtual hosts.
 
-use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
-use leveret_topology::{Compatibility, NodeInfo, VHost};
+use leveret_stats::{
+    Counted, Form, ListedVhost, MessageStats, Numbers, QueueSelection, Ranges, ReportsByQueue,
+    VhostReport, Window,
+};
+use leveret_topology::{NodeInfo, VHost};
 use rustc_hash::FxHashMap;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::users::tags;
 use crate::call::Call;
-use crate::json;
 use crate::operations::vhosts::VhostChange;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
-use crate::subjects::Reach;
 use crate::totals::Totals;
+use crate::{json, listed};
 
-/// The state of every virtual host on a node. A node in a minority serves none.
-pub fn vhost_state(is_in_minority: bool) -> &'static str {
-    if is_in_minority { "stopped" } else { "running" }
-}
-
-/// The state of the virtual hosts on each node that is up and reachable. The caller must not hold
-/// the metadata lock, because a second read lock would deadlock with a waiting writer.
-fn states(call: &Call) -> Map<String, Value> {
-    let state = vhost_state(call.api.node.is_in_minority());
+/// The names of the nodes that are up and reachable. The caller must not hold the metadata lock,
+/// because a second read lock would deadlock with a waiting writer.
+fn running_nodes(call: &Call) -> Vec<String> {
     let topology = call.topology();
     let is_up = |node: &&NodeInfo| node.up && call.api.cluster.is_reachable(node.id);
     let up = topology.nodes().filter(is_up);
@@ -30,43 +26,18 @@ fn states(call: &Call) -> Map<String, Value> {
     if names.is_empty() {
         names.push(call.api.node.name().to_owned());
     }
-    names.into_iter().map(|name| (name, json!(state))).collect()
+    names
 }
 
-/// A virtual host's default queue type. RabbitMQ 4 shows that of the node for one that has none.
-pub fn shown_queue_type(vhost: &VHost, version: &str, defaults_to_quorum: bool) -> &'static str {
-    match vhost.default_queue_type() {
-        Some(kind) => kind.as_str(),
-        None if !Compatibility::of_version(version).shows_queue_types => "undefined",
-        None if defaults_to_quorum => "quorum",
-        None => "classic",
-    }
-}
-
-fn basic(call: &Call, vhost: &VHost, states: &Map<String, Value>) -> Map<String, Value> {
-    let api = &call.api;
-    let kind = json!(shown_queue_type(
+fn basic(call: &Call, vhost: &VHost, nodes: &[String]) -> Map<String, Value> {
+    let vhost = ListedVhost {
         vhost,
-        api.node.rabbitmq_version(),
-        api.config().queues.defaults_to_quorum
-    ));
-    let mut metadata = Map::new();
-    metadata.insert("description".to_owned(), json!(vhost.description()));
-    metadata.insert("tags".to_owned(), json!(vhost.tags()));
-    if kind != "undefined" {
-        metadata.insert("default_queue_type".to_owned(), kind.clone());
-    }
-    let mut out = Map::new();
-    out.insert("name".to_owned(), json!(vhost.name()));
-    out.insert("description".to_owned(), json!(vhost.description()));
-    out.insert("tags".to_owned(), json!(vhost.tags()));
-    out.insert("default_queue_type".to_owned(), kind);
-    let protected = json!(vhost.protected_from_deletion());
-    out.insert("protected_from_deletion".to_owned(), protected);
-    out.insert("metadata".to_owned(), Value::Object(metadata));
-    out.insert("tracing".to_owned(), json!(vhost.tracing()));
-    out.insert("cluster_state".to_owned(), json!(states));
-    out
+        mode: call.api.mode(),
+        defaults_to_quorum: call.api.config().queues.defaults_to_quorum,
+        nodes,
+        is_in_minority: call.api.node.is_in_minority(),
+    };
+    listed::fields(&vhost, Form::Http)
 }
 
 /// The ids of a virtual host's queues.
@@ -79,7 +50,7 @@ fn put_totals(
     out: &mut Map<String, Value>,
     call: &Call,
     queues: &[u64],
-    reports: &FxHashMap<u64, QueueReport>,
+    reports: &ReportsByQueue,
     ranges: Ranges,
 ) {
     if queues.is_empty() {
@@ -150,16 +121,16 @@ fn put_flow(
 pub fn list(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let (mut items, queues): (Vec<_>, Vec<_>) = {
-        let states = states(call);
+        let nodes = running_nodes(call);
         let topology = call.topology();
         let seen = topology
             .vhosts()
             .filter(|vhost| call.caller.sees(&topology, vhost.name()));
-        seen.map(|vhost| (basic(call, vhost, &states), queues_of(vhost)))
+        seen.map(|vhost| (basic(call, vhost, &nodes), queues_of(vhost)))
             .unzip()
     };
     if !call.omits_stats() {
-        let reports = call.api.queues.reports(Reach::Everywhere);
+        let reports = call.api.queue_counts(QueueSelection::All);
         let ranges = ranges.for_each(items.len());
         for (item, queues) in items.iter_mut().zip(&queues) {
             put_totals(item, call, queues, &reports, ranges);
@@ -180,15 +151,15 @@ pub fn list(call: &Call) -> Result {
 pub fn get(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let (mut item, queues) = {
-        let states = states(call);
+        let nodes = running_nodes(call);
         let topology = call.topology();
         let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-        (basic(call, vhost, &states), queues_of(vhost))
+        (basic(call, vhost, &nodes), queues_of(vhost))
     };
     if call.omits_stats() {
         return call.one(Value::Object(item));
     }
-    let reports = call.api.queues.reports(Reach::Everywhere);
+    let reports = call.api.queue_counts(QueueSelection::All);
     put_totals(&mut item, call, &queues, &reports, ranges);
     let (bytes, messages) = (call.data_window()?, call.window()?);
     if let Some(flow) = flows(call, bytes, messages).get(call.vhost()) {
@@ -240,7 +211,7 @@ pub fn start(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() || !known {
         return Err(Failure::missing());
     }
-    match states(call).contains_key(node) {
+    match running_nodes(call).iter().any(|name| name == node) {
         true => Ok(Reply::Done),
         false => Err(Failure::bad_request(format!(
             "Request to node {node} failed with nodedown"

@@ -5,7 +5,6 @@ use leveret_topology::QueueId;
 use super::queues::Named;
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::subjects::Reach;
 
 const AGE: &str = "leveret_queue_oldest_message_age_seconds";
 const PAUSED: &str = "leveret_queue_paused";
@@ -13,10 +12,9 @@ const PAUSED: &str = "leveret_queue_paused";
 /// Writes a series for each queue that has messages or is paused. Without `is_per_queue`, it writes
 /// the highest age of the queues that wait for consumers, and the number of paused queues.
 pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named], is_per_queue: bool) {
-    let ages = api.queues.oldest_ages(Reach::Here, None);
     let topology = api.metadata.topology();
     let info = |queue: &Named| topology.queue_by_id(QueueId(queue.report.id));
-    let age = |queue: &Named| ages.get(&queue.report.id).map(|ms| *ms as f64 / 1000.0);
+    let age = |queue: &Named| queue.report.oldest_age_ms.map(|ms| ms as f64 / 1000.0);
     let paused = queues
         .iter()
         .filter(|queue| info(queue).is_some_and(|queue| queue.is_paused()));

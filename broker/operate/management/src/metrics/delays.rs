@@ -4,11 +4,8 @@
 use super::queues::Named;
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::subjects::Reach;
 
 pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
-    let retrying = api.queues.retry_reports(Reach::Here);
-    let stuck = api.queues.stuck_reports(Reach::Here);
     let topology = api.metadata.topology();
     let name = "leveret_exchange_messages_delayed";
     text.head(name, "gauge", "Messages that wait in a delayed exchange");
@@ -26,7 +23,7 @@ pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
         "Dead letters or due messages that cannot enter their targets",
     );
     for queue in queues {
-        if let Some(report) = stuck.get(&queue.report.id) {
+        if let Some(report) = &queue.report.stuck {
             let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
             text.line(name, &labels, report.messages);
         }
@@ -34,7 +31,7 @@ pub(super) fn write(text: &mut Text, api: &Api, queues: &[Named]) {
     let name = "leveret_queue_messages_delayed";
     text.head(name, "gauge", "Messages that wait for a delayed retry");
     for queue in queues {
-        if let Some(report) = retrying.get(&queue.report.id) {
+        if let Some(report) = &queue.report.retries {
             let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
             text.line(name, &labels, report.messages);
         }

@@ -31,7 +31,7 @@ mod versions;
 
 use std::collections::BTreeSet;
 
-use leveret_stats::{ChannelTotals, NodeReport};
+use leveret_stats::{ChannelTotals, NodeReport, QueueParts};
 use leveret_topology::VHost;
 
 use crate::api::Api;
@@ -64,6 +64,12 @@ pub const SCOPES: &[(&str, Scope)] = &[
     ("/memory-breakdown", Scope::Memory),
 ];
 
+/// The parts of a queue's report that have metrics.
+const PARTS: QueueParts = QueueParts {
+    sole_consumer: false,
+    ..QueueParts::ALL
+};
+
 /// Renders all metrics of a scope.
 pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
     pieces(api, scope, query, None).collect()
@@ -76,19 +82,20 @@ pub(crate) fn pieces(
     query: &[(String, String)],
     caller: Option<&Caller>,
 ) -> Pieces {
-    let node = api.node.report();
     let mut text = Text::new("rabbitmq_");
     match scope {
         Scope::Memory => {
             identity(&mut text, api, "memory-breakdown");
             let (name, help) = ("memory_total_bytes", "Memory of the process");
-            text.gauge(name, help, node.mem_used);
+            text.gauge(name, help, api.node.report().mem_used);
             memory(&mut text, api);
             memory_categories(&mut text, api);
         }
         Scope::Aggregated => {
             identity(&mut text, api, "aggregated");
-            let (queues, totals) = (own_queues(api, &[], true), api.connections.channel_totals());
+            let node = api.node.full_report();
+            let queues = own_queues(api, &[], PARTS);
+            let totals = api.connections.channel_totals();
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
             ages::write(&mut text, api, &queues, false);
@@ -98,7 +105,9 @@ pub(crate) fn pieces(
         }
         Scope::PerObject => {
             identity(&mut text, api, "per-object");
-            let (queues, totals) = (own_queues(api, &[], true), api.connections.channel_totals());
+            let node = api.node.full_report();
+            let queues = own_queues(api, &[], PARTS);
+            let totals = api.connections.channel_totals();
             of_node(&mut text, api, &node, &queues, &totals);
             calls::write(&mut text, api, caller);
             for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
@@ -191,8 +200,8 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         "RabbitMQ & Erlang/OTP version info",
     );
     let build = labels(&[
-        ("rabbitmq_version", api.node.rabbitmq_version()),
-        ("prometheus_plugin_version", api.node.rabbitmq_version()),
+        ("rabbitmq_version", api.rabbitmq_version()),
+        ("prometheus_plugin_version", api.rabbitmq_version()),
         ("prometheus_client_version", ""),
         ("erlang_version", ""),
         ("product_name", "Leveret"),
@@ -233,8 +242,13 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
     }
     let wants = |of: &str| families.iter().any(|family| family.starts_with(of));
     text.prefix = "rabbitmq_detailed_";
+    let parts = QueueParts {
+        measurements: wants("queue_metrics"),
+        age: wants("queue_message_age"),
+        ..QueueParts::default()
+    };
     let queues = match wants("queue_") {
-        true => own_queues(api, &vhosts, wants("queue_metrics")),
+        true => own_queues(api, &vhosts, parts),
         false => Vec::new(),
     };
     let of_connections = match wants("connection_") {
@@ -283,7 +297,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "channel_queue_metrics" => deliveries(text, &of_channels),
             "connection_churn_metrics" => node::churn(text, &api.node.report()),
             "node_coarse_metrics" => node::resources(text, &api.node.report()),
-            "node_metrics" => node::limits(text, api, &api.node.report()),
+            "node_metrics" => node::limits(text, &api.node.full_report()),
             "node_persister_metrics" => logs::persister(text, &api.node.report()),
             "ra_metrics" => logs::raft(text, api, &api.node.report()),
             "auth_attempt_metrics" => node::logins(text, api),

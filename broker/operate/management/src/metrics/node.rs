@@ -59,7 +59,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     }
     churn(text, node);
     resources(text, node);
-    limits(text, api, node);
+    limits(text, node);
     // Computed once, because alerts take any change for a restart.
     let started_s = || api.node.wall_ms().saturating_sub(node.uptime_ms) / 1000;
     let help = "Start time of the node in seconds since 1970";
@@ -201,16 +201,12 @@ fn uptime_s(node: &NodeReport) -> f64 {
 }
 
 /// Writes resource limits: RabbitMQ's family `node_metrics`.
-pub(super) fn limits(text: &mut Text, api: &Api, node: &NodeReport) {
-    for details in api.cluster.node_details(Reach::Here, true).values() {
-        let help = "Threads that run or wait for a processor";
-        text.gauge("erlang_scheduler_run_queue", help, details.run_queue);
-        let (help, seconds) = (
-            "Failure-detection timeout",
-            details.silence_ms as f64 / 1000.0,
-        );
-        text.gauge("erlang_net_ticktime_seconds", help, seconds);
-    }
+pub(super) fn limits(text: &mut Text, node: &NodeReport) {
+    let help = "Threads that run or wait for a processor";
+    text.gauge("erlang_scheduler_run_queue", help, node.run_queue);
+    let help = "Failure-detection timeout";
+    let seconds = node.silence_ms as f64 / 1000.0;
+    text.gauge("erlang_net_ticktime_seconds", help, seconds);
     for (name, help, value) in [
         (
             "process_max_fds",

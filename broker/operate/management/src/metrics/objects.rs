@@ -77,7 +77,7 @@ pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
         "connection_pending_packets",
         "gauge",
         "Bytes of deliveries that wait for a connection's socket",
-        |c| c.profile.details.pending_bytes,
+        |c| c.pending_bytes,
     ),
     (
         "connection_channels",
@@ -101,10 +101,6 @@ pub(super) fn connections(
 ) {
     let named = |c: &ConnectionReport| labels(&[("channel", &c.name)]);
     write_series(text, families, all.iter().map(|c| (named(c), c)));
-}
-
-fn channel_name(channel: &ChannelReport) -> String {
-    format!("{} ({})", channel.connection, channel.number)
 }
 
 /// A family of channel counters: name, help, and key in [`Numbers`].
@@ -183,7 +179,7 @@ fn counted<'a>(
     // A redeclared queue continues the series of the deleted one.
     let mut series: BTreeMap<String, Vec<&Numbers>> = BTreeMap::new();
     for (channel, name, numbers) in parts {
-        let id = channel_name(channel);
+        let id = channel.name();
         let pairs = [("channel", &*id), ("vhost", &channel.vhost), (kind, name)];
         series.entry(labels(&pairs)).or_default().push(numbers);
     }
@@ -256,7 +252,7 @@ pub(super) const CHANNELS: &[Family<ChannelReport>] = &[
 
 /// Writes per-channel gauges.
 pub(super) fn channels(text: &mut Text, all: &[ChannelReport]) {
-    let named = |c: &ChannelReport| labels(&[("channel", &channel_name(c))]);
+    let named = |c: &ChannelReport| labels(&[("channel", &c.name())]);
     write_series(text, CHANNELS, all.iter().map(|c| (named(c), c)));
 }
 

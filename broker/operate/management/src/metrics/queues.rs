@@ -2,19 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::{MessageStats, QueueDetails, QueueReport};
+use leveret_stats::{MessageStats, QueueParts, QueueReport, QueueSelection};
 
 use super::objects::{Family, heads};
 use super::text::{Text, labels};
 use crate::api::Api;
-use crate::subjects::Reach;
 
 /// A queue with the names that its series have.
 pub(super) struct Named {
     pub vhost: String,
     pub name: String,
-    pub report: QueueReport,
-    pub details: QueueDetails,
+    pub report: Box<QueueReport>,
 }
 
 impl Named {
@@ -72,25 +70,25 @@ pub(super) const FINE: &[Family<Named>] = &[
         "queue_messages_ram",
         "gauge",
         "Ready and unacknowledged messages stored in memory",
-        |q| q.details.ready_in_memory.0 + q.details.unacked_in_memory.0,
+        |q| q.report.in_memory().0,
     ),
     (
         "queue_messages_ready_ram",
         "gauge",
         "Ready messages stored in memory",
-        |q| q.details.ready_in_memory.0,
+        |q| q.report.ready_in_memory.0,
     ),
     (
         "queue_messages_unacked_ram",
         "gauge",
         "Unacknowledged messages stored in memory",
-        |q| q.details.unacked_in_memory.0,
+        |q| q.report.unacked_in_memory.0,
     ),
     (
         "queue_messages_paged_out",
         "gauge",
         "Messages paged out to disk",
-        |q| q.details.paged_out(&q.report).0,
+        |q| q.report.paged_out().0,
     ),
     (
         "queue_messages_persistent",
@@ -102,37 +100,37 @@ pub(super) const FINE: &[Family<Named>] = &[
         "queue_messages_persistent_bytes",
         "gauge",
         "Size in bytes of persistent messages",
-        |q| q.details.persistent_bytes,
+        |q| q.report.persistent_bytes,
     ),
     (
         "queue_messages_ram_bytes",
         "gauge",
         "Size in bytes of ready and unacknowledged messages stored in memory",
-        |q| q.details.ready_in_memory.1 + q.details.unacked_in_memory.1,
+        |q| q.report.in_memory().1,
     ),
     (
         "queue_messages_paged_out_bytes",
         "gauge",
         "Size in bytes of messages paged out to disk",
-        |q| q.details.paged_out(&q.report).1,
+        |q| q.report.paged_out().1,
     ),
     (
         "queue_process_memory_bytes",
         "gauge",
         "Memory of a queue and of the message bodies that it holds",
-        |q| q.details.memory,
+        |q| q.report.memory,
     ),
     (
         "queue_disk_reads_total",
         "counter",
         "Messages that were read back from disk",
-        |q| q.details.disk_reads,
+        |q| q.report.disk_reads,
     ),
     (
         "queue_disk_writes_total",
         "counter",
         "Messages that were written to disk",
-        |q| q.details.disk_writes,
+        |q| q.report.disk_writes,
     ),
     (
         "queue_messages_expired_total",
@@ -209,7 +207,7 @@ const CAPACITY_HELP: &str = "Recent share of time in which a queue could deliver
 pub(super) fn summed_capacity(text: &mut Text, queues: &[Named]) {
     let sum = queues
         .iter()
-        .fold(0.0, |sum, queue| sum + queue.details.consumer_capacity);
+        .fold(0.0, |sum, queue| sum + queue.report.consumer_capacity);
     for name in CAPACITY {
         text.gauge(name, CAPACITY_HELP, sum);
     }
@@ -221,7 +219,7 @@ pub(super) fn each_measure(text: &mut Text, queues: &[Named]) {
     let rows = rows.map(|queue| {
         (
             queue.labels(),
-            vec![queue.details.consumer_capacity; CAPACITY.len()],
+            vec![queue.report.consumer_capacity; CAPACITY.len()],
         )
     });
     text.table(
@@ -232,7 +230,7 @@ pub(super) fn each_measure(text: &mut Text, queues: &[Named]) {
     );
     let help = "Timestamp of the first message in the queue, if it has one";
     let rows = queues.iter();
-    let rows = rows.filter_map(|queue| Some((queue.details.head_timestamp?, queue.labels())));
+    let rows = rows.filter_map(|queue| Some((queue.report.head_timestamp?, queue.labels())));
     let head = std::iter::once(("queue_head_message_timestamp", "gauge", help));
     text.table(
         head,
@@ -247,7 +245,7 @@ pub(super) fn stored_bytes(text: &mut Text, queues: &[Named], is_per_queue: bool
     text.head(NAME, "gauge", help);
     let sizes = queues
         .iter()
-        .filter_map(|queue| Some((queue, queue.details.stored_bytes()?)));
+        .filter_map(|queue| Some((queue, queue.report.stored_bytes?)));
     if is_per_queue {
         sizes.for_each(|(queue, bytes)| text.line(NAME, &queue.labels(), bytes));
     } else {
@@ -273,13 +271,8 @@ pub(super) fn each_deliveries(text: &mut Text, queues: &[Named]) {
 }
 
 /// The queues that this node leads, so that a cluster reports each queue once.
-pub(super) fn own_queues(api: &Api, wanted: &[&str], with_details: bool) -> Vec<Named> {
-    let mut reports = api.queues.reports(Reach::Here);
-    let mut details = if with_details {
-        api.queues.details(Reach::Here, None)
-    } else {
-        Default::default()
-    };
+pub(super) fn own_queues(api: &Api, wanted: &[&str], parts: QueueParts) -> Vec<Named> {
+    let mut reports = api.queues.reports(QueueSelection::Led, parts);
     let topology = api.metadata.topology();
     let queues: Vec<_> = topology.queues().cloned().collect();
     drop(topology);
@@ -291,14 +284,11 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str], with_details: bool) -> Vec<
         if let Some(mut report) = reports.remove(&queue.id.0) {
             // A non-durable queue is journaled for replication, not for persistence.
             report.journaled *= u64::from(queue.durable);
-            let details = details.remove(&queue.id.0);
-            let mut details = details.unwrap_or_else(|| QueueDetails::estimated(&report));
-            details.persistent_bytes *= u64::from(queue.durable);
+            report.persistent_bytes *= u64::from(queue.durable);
             named.push(Named {
                 vhost: queue.vhost.to_string(),
                 name: queue.name.to_string(),
                 report,
-                details,
             });
         }
     }

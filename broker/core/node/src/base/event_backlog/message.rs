@@ -1,13 +1,15 @@
 //! Encodes an event as a persistent message without a body.
 
+use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
 use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
-use leveret_topology::{OwnerId, arguments_to_json};
+use leveret_stats::{Cell, Form, Listed};
+use leveret_topology::arguments_to_json;
 use serde_json::{Map, Value};
 
 /// The header that names the acting user.
-pub const BY: &str = "user_who_performed_action";
+pub(super) const BY: &str = "user_who_performed_action";
 
 /// Properties cannot be split, and must fit into the smallest frame that a consumer may negotiate.
 /// Otherwise any client could disconnect the consumers of events with a large argument.
@@ -22,9 +24,19 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    /// The headers that an object's table has for `form`.
+    pub(crate) fn headers(self, object: &impl Listed, form: Form) -> Value {
+        Value::Object(object.object(form, &|cell| match cell {
+            Cell::Table(table) => self.table(&table),
+            Cell::Term(text, _) => text.into(),
+            Cell::Host(address) => host(address).into(),
+            other => other.into_json(),
+        }))
+    }
+
     /// Arguments or client properties as a field of an event. As in RabbitMQ, an empty table is an
     /// empty list in both formats.
-    pub(crate) fn table(self, fields: &FieldTable) -> Value {
+    fn table(self, fields: &FieldTable) -> Value {
         if self == Format::Amqp10 && !fields.is_empty() {
             arguments_to_json(fields)
         } else {
@@ -125,7 +137,7 @@ fn field(value: &Value) -> FieldValue {
 }
 
 /// Arguments in the form of RabbitMQ's events: a list of texts such as `{<<"a">>,long,1}`.
-pub fn terms(arguments: &FieldTable) -> Value {
+fn terms(arguments: &FieldTable) -> Value {
     let terms = arguments.iter().map(|(name, value)| {
         let single = FieldTable::from_iter([(name.clone(), value.clone())]);
         let list = FieldValue::Table(single).to_term();
@@ -134,9 +146,11 @@ pub fn terms(arguments: &FieldTable) -> Value {
     terms.collect()
 }
 
-/// The identifier of a channel, or of its connection if `channel` is 0. It stands where RabbitMQ
-/// shows an Erlang process.
-pub fn pid(node: &str, connection: OwnerId, channel: u16) -> String {
-    let (high, low) = ((connection.0 >> 64) as u64, connection.0 as u64);
-    format!("<{node}.{high}.{low}.{channel}>")
+/// An IP address as an Erlang tuple.
+pub(crate) fn host(address: IpAddr) -> String {
+    let parts = match address.to_canonical() {
+        IpAddr::V4(ip) => ip.octets().map(|part| part.to_string()).join(","),
+        IpAddr::V6(ip) => ip.segments().map(|part| part.to_string()).join(","),
+    };
+    format!("{{{parts}}}")
 }

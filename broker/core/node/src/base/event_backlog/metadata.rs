@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use leveret_audit::without_secrets;
+use leveret_stats::{Form, ListedBinding, ListedExchange, ListedQueue};
 use leveret_topology::{
-    BindingChange, Command, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost,
-    QueueChange, QueueInfo, QueueType, SetPolicy, Topology, VHost, is_reserved_parameter, setting,
+    BindingChange, Command, ExchangeInfo, Name, Outcome, PutUser, PutVhost, QueueChange, QueueInfo,
+    QueueType, SetPolicy, Topology, VHost, is_reserved_parameter,
 };
 use serde_json::{Value, json};
 
 use super::Events;
-use super::message::{BY, Event, Format, now_ms, pid};
+use super::message::{BY, Event, Format, now_ms};
 
 /// The estimated memory of a waiting command, without its values.
 const COMMAND_BYTES: usize = 1024;
@@ -52,23 +53,52 @@ impl Events {
             Command::DeletePolicy(_) => Some(("queue.policy.cleared", json!({}))),
             _ => None,
         };
-        let changed = move |QueueChange { before, after }| {
-            if is_visible(&before) && !is_visible(&after) {
-                return Some(("queue.deleted", queue(&before)));
-            }
-            let (key, headers) = policy.clone().filter(|_| is_visible(&after))?;
-            Some((key, merged(headers, queue(&after))))
+        let queue = move |info: &QueueInfo, form: Form| {
+            let listed = ListedQueue {
+                info,
+                node: &node,
+                context: None,
+                report: None,
+            };
+            format.headers(&listed, form)
         };
-        let queues = |all: Vec<Arc<QueueInfo>>| all.into_iter().filter(is_visible);
+        let queues = |key: &'static str, form: Form, all: Vec<Arc<QueueInfo>>| {
+            let queue = queue.clone();
+            let visible = all.into_iter().filter(is_visible);
+            visible.map(move |info| (key, queue(&info, form)))
+        };
+        let exchanges = |key: &'static str, form: Form, all: Vec<Arc<ExchangeInfo>>| {
+            all.into_iter()
+                .map(move |info| (key, exchange(&info, format, form)))
+        };
         let bindings =
             |key, all: Vec<_>| all.into_iter().map(move |it| (key, binding(&it, format)));
-        let created = outcome.exchanges_created.into_iter();
         let events = bindings("binding.deleted", outcome.bindings_deleted)
-            .chain(queues(outcome.queues_deleted).map(|it| ("queue.deleted", queue(&it))))
-            .chain(outcome.exchanges_deleted.into_iter().map(exchange_deleted))
-            .chain(created.map(move |it| exchange_created(&it, format)))
-            .chain(queues(outcome.queues_created).map(move |it| queue_created(&it, &node, format)))
-            .chain(bindings("binding.created", outcome.bindings_created))
+            .chain(queues("queue.deleted", Form::Event, outcome.queues_deleted))
+            .chain(exchanges(
+                "exchange.deleted",
+                Form::Event,
+                outcome.exchanges_deleted,
+            ))
+            .chain(exchanges(
+                "exchange.created",
+                Form::Created,
+                outcome.exchanges_created,
+            ))
+            .chain(queues(
+                "queue.created",
+                Form::Created,
+                outcome.queues_created,
+            ))
+            .chain(bindings("binding.created", outcome.bindings_created));
+        let changed = move |QueueChange { before, after }| {
+            if is_visible(&before) && !is_visible(&after) {
+                return Some(("queue.deleted", queue(&before, Form::Event)));
+            }
+            let (key, headers) = policy.clone().filter(|_| is_visible(&after))?;
+            Some((key, merged(headers, queue(&after, Form::Event))))
+        };
+        let events = events
             .chain(outcome.queues_changed.into_iter().filter_map(changed))
             .chain(drafts)
             .map(move |(key, headers)| {
@@ -90,51 +120,17 @@ fn is_visible(queue: &Arc<QueueInfo>) -> bool {
     !leveret_topology::belongs_to_exchange(&queue.name) && !queue.is_ending()
 }
 
-fn queue(it: &QueueInfo) -> Value {
-    json!({"name": it.name, "vhost": it.vhost, "type": it.kind.module()})
-}
-
-fn queue_created(it: &QueueInfo, node: &str, format: Format) -> Draft {
-    let mut arguments = it.arguments.clone();
-    if arguments.get(setting::QUEUE_TYPE.argument).is_none() {
-        arguments.insert(setting::QUEUE_TYPE.argument, it.kind.as_str());
-    }
-    let owner = it.exclusive_owner.map(|owner| pid(node, owner, 0));
-    let more = json!({
-        "durable": it.durable, "auto_delete": it.auto_delete, "exclusive": it.is_exclusive(),
-        "arguments": format.table(&arguments), "owner_pid": owner.unwrap_or_default(),
-    });
-    ("queue.created", merged(queue(it), more))
-}
-
-fn exchange_created(it: &ExchangeInfo, format: Format) -> Draft {
-    let headers = json!({
-        "name": it.name, "vhost": it.vhost, "type": it.type_name(), "durable": it.durable,
-        "auto_delete": it.auto_delete, "internal": it.internal,
-        "arguments": format.table(&it.arguments),
-        "policy": it.policy.as_deref().unwrap_or_default(),
-    });
-    ("exchange.created", headers)
-}
-
-fn exchange_deleted(it: Arc<ExchangeInfo>) -> Draft {
-    (
-        "exchange.deleted",
-        json!({"name": it.name, "vhost": it.vhost}),
-    )
+fn exchange(info: &ExchangeInfo, format: Format, form: Form) -> Value {
+    let delayed = None;
+    format.headers(&ListedExchange { info, delayed }, form)
 }
 
 fn binding(change: &BindingChange, format: Format) -> Value {
-    let id = &change.binding.id;
-    let kind = match id.destination {
-        Destination::Queue(_) => "queue",
-        Destination::Exchange(_) => "exchange",
+    let listed = ListedBinding {
+        vhost: &change.vhost,
+        id: &change.binding.id,
     };
-    json!({
-        "vhost": change.vhost, "source_name": id.source, "source_kind": "exchange",
-        "destination_name": id.destination.name(), "destination_kind": kind,
-        "routing_key": id.routing_key.to_string_lossy(), "arguments": format.table(&id.arguments),
-    })
+    format.headers(&listed, Form::Event)
 }
 
 fn policy_value(set: &SetPolicy) -> Value {

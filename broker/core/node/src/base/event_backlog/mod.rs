@@ -24,8 +24,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-pub use message::{BY, pid, terms};
-pub(crate) use message::{Event, Format};
+pub(crate) use message::{Event, Format, host};
 
 /// The name of RabbitMQ's plugin.
 pub const PLUGIN: &str = "rabbitmq_event_exchange";

@@ -13,9 +13,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use leveret_config::Protocol;
-use leveret_stats::{
-    ConnectionDetails, Counted, Flow, Look, ProtocolName, Series, VhostReport, Window,
-};
+use leveret_stats::{Counted, Flow, Look, ProtocolName, Series, VhostReport, Window};
 use leveret_topology::{Name, OwnerId, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -100,21 +98,9 @@ impl ConnectionInfo {
     }
 
     /// The channel limit as the handshake gave it. AMQP 1.0 gives the highest channel number.
-    pub fn announced_channel_max(&self) -> u16 {
+    pub(crate) fn announced_channel_max(&self) -> u16 {
         let is_highest = self.protocol().label() == "amqp10";
         self.channel_max.saturating_sub(is_highest.into())
-    }
-
-    /// The facts of the connection's handshakes, and the bytes that wait for its socket.
-    pub fn details(&self) -> ConnectionDetails {
-        let mut details = ConnectionDetails::default();
-        details.pending_bytes = self.outbox.queued_bytes() as u64;
-        details.is_in_process = self.traffic.is_in_process;
-        let facts = self.traffic.facts.iter();
-        details.facts = facts
-            .map(|(name, value)| ((*name).to_owned(), value.to_string()))
-            .collect();
-        details
     }
 
     fn count_in(&self, tally: &mut Tally, change: i64) {
@@ -158,7 +144,7 @@ pub(crate) type Fact = (&'static str, Box<str>);
 pub struct Traffic {
     protocol: ProtocolName,
     pub(crate) is_in_process: bool,
-    facts: Box<[Fact]>,
+    pub(crate) facts: Box<[Fact]>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     reads: AtomicU64,

@@ -23,8 +23,6 @@ pub struct QueueCounts<'a> {
     pub view: &'a QueueView,
     /// The messages that wait for a delayed retry.
     pub retrying: u64,
-    /// The dead letters or due messages that cannot enter their targets.
-    pub stuck: u64,
     /// The messages in any state.
     pub all: u64,
 }
@@ -51,7 +49,6 @@ impl QueueCensus {
         Some(QueueCounts {
             view,
             retrying,
-            stuck,
             all: view.depth.ready + view.depth.unacked + aside,
         })
     }

@@ -5,8 +5,8 @@ mod ages;
 mod codec;
 pub(crate) mod contents;
 mod dedup;
-mod details;
 mod length;
+mod measurements;
 pub(crate) mod message_keys;
 mod peers;
 mod retries;
@@ -32,7 +32,7 @@ pub struct QueueReports {
     base: Arc<Base>,
     queues: Arc<Queues>,
     oldest: ages::OldestMessages,
-    heads: details::ColdHeads,
+    heads: measurements::ColdHeads,
     retrying: retries::RetryingQueues,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{Cursor, Machine, QueueId, QueueView};
-use leveret_stats::QueueDetails;
+use leveret_stats::QueueReport;
 
 use crate::QueueReports;
 use crate::queues::GroupHandle;
@@ -71,20 +71,18 @@ impl QueueReports {
         groups.collect()
     }
 
-    /// The stats snapshot, the details and the age of the oldest message of each of these queues
-    /// that this node serves. Blocks, so runtime threads must not call it.
-    pub fn rows(&self, ids: &[QueueId]) -> Vec<(QueueView, QueueDetails, Option<u64>)> {
-        let (mut details, ages) = (
-            self.details_among(Some(ids)),
-            self.oldest_ages_among(Some(ids)),
-        );
+    /// The stats snapshot, the measurements and the age of the oldest message of each of these
+    /// queues that this node serves. Blocks, so runtime threads must not call it.
+    pub fn rows(&self, ids: &[QueueId]) -> Vec<(QueueView, QueueReport, Option<u64>)> {
+        let mut measured = self.measurements_among(Some(ids));
+        let ages = self.oldest_ages_among(Some(ids));
         let mut rows = Vec::new();
         for group in reporting_groups(self) {
             group.with_machine(|machine| {
                 let row = |id: &QueueId| {
                     Some((
                         machine.queue(*id)?.view(),
-                        details.remove(id)?,
+                        *measured.remove(id)?,
                         ages.get(id).copied(),
                     ))
                 };

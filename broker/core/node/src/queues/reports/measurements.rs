@@ -5,7 +5,7 @@ use std::time::Duration;
 use leveret_host::Age;
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{Machine, Measurements, Message, QueueId, Seq};
-use leveret_stats::{QueueDetails, idle_since};
+use leveret_stats::{QueueReport, ReportsByQueue, idle_since};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -57,18 +57,15 @@ fn measure_slice(
 }
 
 impl QueueReports {
-    /// The details of each queue that this node serves, or of `only` one. Blocks, so runtime
-    /// threads must not call it.
-    pub fn details(&self, only: Option<QueueId>) -> FxHashMap<QueueId, QueueDetails> {
-        self.details_among(only.as_ref().map(std::slice::from_ref))
+    /// A report with only the measurements of each queue that this node serves, or of `only` one.
+    /// Blocks, so runtime threads must not call it.
+    pub fn measurements(&self, only: Option<QueueId>) -> ReportsByQueue {
+        self.measurements_among(only.as_ref().map(std::slice::from_ref))
     }
 
-    /// Like [`Self::details`], for several queues.
-    pub(super) fn details_among(
-        &self,
-        only: Option<&[QueueId]>,
-    ) -> FxHashMap<QueueId, QueueDetails> {
-        let (mut all, mut reading) = (FxHashMap::default(), Duration::ZERO);
+    /// Like [`Self::measurements`], for several queues.
+    pub(super) fn measurements_among(&self, only: Option<&[QueueId]>) -> ReportsByQueue {
+        let (mut all, mut reading) = (ReportsByQueue::default(), Duration::ZERO);
         for group in self.queues.group_handles() {
             let ids = group.with_machine(|machine| super::selected::ids_in(machine, only));
             let mut ids = ids.unwrap_or_default();
@@ -76,13 +73,15 @@ impl QueueReports {
                 let now_ms = self.base.now_ms();
                 let slice = group.with_machine(|machine| measure_slice(machine, &mut ids, now_ms));
                 let Some(slice) = slice else { break };
-                for (id, measured, disk, stored_bytes) in slice {
-                    let mut details = self.details_of(&measured, now_ms);
-                    (details.disk_reads, details.disk_writes) = disk;
-                    details.head_timestamp =
-                        self.head_timestamp(group, id, &measured, &mut reading);
-                    details.set_stored_bytes(stored_bytes);
-                    all.insert(id, details);
+                for (id, measured, (disk_reads, disk_writes), stored_bytes) in slice {
+                    let report = QueueReport {
+                        disk_reads,
+                        disk_writes,
+                        head_timestamp: self.head_timestamp(group, id, &measured, &mut reading),
+                        stored_bytes: Some(stored_bytes),
+                        ..self.report_of(&measured, now_ms)
+                    };
+                    all.insert(id, Box::new(report));
                 }
             }
         }
@@ -95,22 +94,22 @@ impl QueueReports {
         all
     }
 
-    fn details_of(&self, measured: &Measurements, now_ms: u64) -> QueueDetails {
-        let mut details = QueueDetails::default();
-        // Further digits would show only the rounding errors of the average.
-        details.consumer_capacity = (f64::from(measured.consumer_capacity) * 1e4).round() / 1e4;
-        details.memory = measured.memory;
-        details.ready_in_memory = measured.ready_in_memory;
-        details.unacked_in_memory = measured.unacked_in_memory;
-        details.persistent_bytes = measured.journaled_bytes;
-        details.dead_letter_bytes = measured.dead_letter_bytes;
-        details.high_and_returned = measured.high_and_returned;
-        let by_priority = measured.ready_by_priority();
-        details.set_ready_by_priority(by_priority);
-        details.has_sole_consumer = measured.has_sole_consumer;
-        details.idle_since_ms = idle_since(measured.active_ms, now_ms)
-            .map(|ms| self.base.queue_time.steady_to_wall(ms));
-        details
+    fn report_of(&self, measured: &Measurements, now_ms: u64) -> QueueReport {
+        let idle_ms = idle_since(measured.active_ms, now_ms);
+        QueueReport {
+            // Further digits would show only the rounding errors of the average.
+            consumer_capacity: (f64::from(measured.consumer_capacity) * 1e4).round() / 1e4,
+            memory: measured.memory,
+            ready_in_memory: measured.ready_in_memory,
+            unacked_in_memory: measured.unacked_in_memory,
+            persistent_bytes: measured.journaled_bytes,
+            dead_letter_bytes: measured.dead_letter_bytes,
+            high_and_returned: measured.high_and_returned,
+            by_priority: measured.ready_by_priority(),
+            has_sole_consumer: measured.has_sole_consumer,
+            idle_since_ms: idle_ms.map(|ms| self.base.queue_time.steady_to_wall(ms)),
+            ..QueueReport::default()
+        }
     }
 
     /// Reads cold messages until `reading` has reached [`READ_TIME`]. The next query continues.

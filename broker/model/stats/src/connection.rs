@@ -1,20 +1,21 @@
 //! The report of a connection. Nodes send it to each other as JSON, so the field names of
 //! [`ConnectionReport`] are part of the cluster protocol. A new field needs `#[serde(default)]`.
 
-pub(crate) mod codec;
-#[cfg(test)]
-mod tests;
-
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use leveret_topology::OwnerId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{ConnectionDetails, Counted, Flow, ProtocolName};
+use crate::{Counted, Flow};
 
-/// A connection.
+/// The client properties that are reserved for [`SentConnection`](crate::wire::SentConnection).
+pub(crate) const PROTOCOL_PROPERTY: &str = "x-leveret-protocol";
+pub(crate) const DETAILS_PROPERTY: &str = "x-leveret-details";
+
+/// A connection. It travels between nodes as a [`SentConnection`](crate::wire::SentConnection).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConnectionReport {
     /// The connection's id.
@@ -35,9 +36,8 @@ pub struct ConnectionReport {
     pub tls: bool,
     /// The `connection_name` client property.
     pub client_name: Option<String>,
-    /// The protocol, the details and the client's properties.
-    #[serde(rename = "client_properties")]
-    pub profile: ConnectionProfile,
+    /// The properties that the client gave in its handshake.
+    pub client_properties: Value,
     /// How the user was authenticated.
     pub auth_mechanism: String,
     /// The flow-control state.
@@ -61,40 +61,33 @@ pub struct ConnectionReport {
     pub channels: usize,
     /// When it was opened, milliseconds since 1970.
     pub connected_at_ms: u64,
-}
-
-/// The node's and the client's own descriptions of a connection.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ConnectionProfile {
     /// The protocol and its version, as the HTTP API shows them.
+    #[serde(skip)]
     pub protocol: Cow<'static, str>,
-    /// The facts of the handshakes, and the bytes that wait for the socket.
-    pub details: ConnectionDetails,
-    /// The properties that the client gave in its handshake.
-    pub client_properties: Value,
+    /// Bytes of deliveries that wait for the socket.
+    #[serde(skip)]
+    pub pending_bytes: u64,
+    /// Facts of the handshakes under the names of RabbitMQ's fields, such as `ssl_cipher`.
+    #[serde(skip)]
+    pub facts: BTreeMap<String, String>,
+    /// The connection has no socket, because its client runs in the node, as a shovel does.
+    #[serde(skip)]
+    pub is_in_process: bool,
 }
 
-impl ConnectionProfile {
-    /// The protocol as [`ProtocolName::term`] gives it.
-    pub fn protocol_term(&self) -> (String, Value) {
-        crate::protocol::term(&self.protocol)
-    }
-
-    /// The protocol as [`ProtocolName::family`] gives it.
+impl ConnectionReport {
+    /// The protocol as [`ProtocolName::family`](crate::ProtocolName::family) gives it.
     pub fn protocol_family(&self) -> &'static str {
         crate::protocol::family(&self.protocol)
     }
 
-    /// Drops the properties whose names the codec reserves, so that all nodes show the same ones.
-    pub fn new(
-        protocol: ProtocolName,
-        details: ConnectionDetails,
-        client_properties: Value,
-    ) -> Self {
-        Self {
-            protocol: protocol.listed(),
-            details,
-            client_properties: codec::without_reserved(client_properties),
+    /// The client's properties without the reserved ones, so that all nodes list the same.
+    pub(crate) fn listed_properties(&self) -> Value {
+        let mut properties = self.client_properties.clone();
+        if let Some(fields) = properties.as_object_mut() {
+            fields.remove(PROTOCOL_PROPERTY);
+            fields.remove(DETAILS_PROPERTY);
         }
+        properties
     }
 }
