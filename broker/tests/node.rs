@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use leveret_config::Limit;
-use leveret_node::Node;
+use leveret_node::{Node, Submission};
 use leveret_protocol::Method;
 use leveret_protocol::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_queue::entry::EntryReader;
@@ -146,7 +146,7 @@ fn basic_get_skips_a_large_expired_backlog() {
     let mut groups = node.queues().groups().iter();
     let group = groups.find(|group| group.id() == queue.group).unwrap();
     let (_, follow_up) = group
-        .submit(Some(entry), &[], false, node.now_ms())
+        .publish_and_settle(Submission::unawaited(entry), node.now_ms())
         .unwrap();
     node.queues().run_follow_up(follow_up, node.now_ms());
     wire.publish(1, "q", b"new");

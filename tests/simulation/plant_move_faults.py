@@ -23,7 +23,7 @@ FAULTS = {
     "batches in flight stay in the source": (SWITCH, "batch.number > cut", "$ && !ON"),
     "requests stay in the source": (SWITCH, "queue.and_then(departed)", "$.filter(|_| !ON)"),
     "consumers forget their unacked messages": (SWITCH, "consumer.delayed_in = 0;", "$ if ON { consumer.held.iter_mut().for_each(|held| held.number = None); }"),
-    "a forwarded part is submitted twice": (SWITCH, "inner.submit(batch, false);", "if ON { inner.submit(Batch::unobserved(Vec::new(), batch.content.clone()), false); } $"),
+    "a forwarded part is submitted twice": (SWITCH, "inner.push_batch(batch, false);", "if ON { inner.push_batch(Batch::unobserved(Vec::new(), batch.content.clone()), false); } $"),
     "the old session does not find a moved consumer": (SWITCH, "consumer.registration.is_none()", "$ && !ON"),
     "a split batch holds back all confirms": (SPLIT, "inner.watermark.unfinished.remove(&self.number);", "if !ON { $ }"),
     "the queue's state stays behind": (SOURCE, "queue.pieces()", "$.into_iter().filter(|_| !ON)"),

@@ -103,7 +103,7 @@ pub use queues::attributes::Attributes;
 pub use queues::dedup::DuplicateChecks;
 pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
-pub use queues::local::{QueueGroup, Submitted};
+pub use queues::local::QueueGroup;
 pub use queues::reports::QueueReports;
 pub use queues::reports::activity::ActivityReports;
 pub use queues::reports::contents::{QueueCensus, QueueCounts};

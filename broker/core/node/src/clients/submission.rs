@@ -19,6 +19,18 @@ pub struct Submission<'a> {
     pub is_awaited: bool,
 }
 
+impl Submission<'_> {
+    /// Publishes whose commit no client waits for.
+    pub fn unawaited(entry: EntryBuilder) -> Self {
+        Submission {
+            entry: Some(entry),
+            settles: &[],
+            sync: false,
+            is_awaited: false,
+        }
+    }
+}
+
 /// The result of a [`Submission`].
 #[derive(Debug, Default)]
 pub struct Receipt {

@@ -31,7 +31,7 @@ use super::delayed::Delayed;
 use super::routing_keys::all_keys;
 use super::x_death::{add_death, is_cycle};
 use crate::replicas::groups::Groups;
-use crate::{Attributes, Base, Counts, FollowUp, Queues};
+use crate::{Attributes, Base, Counts, FollowUp, Queues, Submission};
 
 /// The longest time for which a stopping cluster member waits for the pacer.
 const MEMBER_FINISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -195,10 +195,11 @@ impl DeadLetters {
             let group = groups
                 .group(target.group)
                 .filter(|group| group.has_room(&entry));
-            match group.map(|group| group.submit(Some(entry), &[], false, now_ms)) {
-                Some(Ok((submitted, more))) => {
+            let submission = Submission::unawaited(entry);
+            match group.map(|group| group.publish_and_settle(submission, now_ms)) {
+                Some(Ok((receipt, more))) => {
                     follow_up.merge(more);
-                    attempt.answered(groups, &target, &submitted.refused);
+                    attempt.answered(groups, &target, &receipt.refused);
                 }
                 // The disk is full, or the journal has failed and stops the node.
                 None | Some(Err(_)) => attempt.failed(&target),

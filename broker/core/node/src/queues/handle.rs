@@ -5,15 +5,12 @@ use std::sync::Arc;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
 };
-use leveret_storage::AppendError;
 
 use super::follow_up::FollowUp;
 use super::local::QueueGroup;
 use super::replicated::GroupMember;
-use crate::CommitPoint;
-use crate::clients::outbox::Outbox;
+use crate::Queues;
 use crate::clients::pending_reply::{Answer, PendingReply};
-use crate::{Queues, Receipt, Submission};
 
 /// A queue group of either kind. It only borrows, so getting one costs no reference count.
 ///
@@ -28,38 +25,6 @@ pub(crate) enum GroupHandle<'a> {
 
 /// Operations of clients. The caller must hold no lock of the node.
 impl GroupHandle<'_> {
-    /// Applies or forwards publishes and settlements. `outbox` is woken by a replicated commit.
-    #[inline]
-    pub(crate) fn submit(
-        self,
-        submission: Submission<'_>,
-        outbox: &Arc<Outbox>,
-        now_ms: u64,
-    ) -> Result<Receipt, AppendError> {
-        match self {
-            Self::Local(queues, group) => {
-                let Submission {
-                    entry,
-                    settles,
-                    sync,
-                    ..
-                } = submission;
-                let submitted =
-                    queues.submit_local(group, entry, settles, sync, Some(outbox), now_ms)?;
-                Ok(Receipt {
-                    commit: submitted
-                        .location
-                        .map_or(CommitPoint::Now, CommitPoint::Journal),
-                    settled: submitted.settled,
-                    refused: submitted.refused,
-                    refused_later: None,
-                    congested: submitted.crowded,
-                })
-            }
-            Self::Replicated(group) => Ok(group.submit(submission, outbox)),
-        }
-    }
-
     /// Attaches a consumer.
     pub(crate) fn attach(
         self,

@@ -28,7 +28,6 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 pub(crate) use self::checkpoint::replay;
 pub(crate) use self::compaction::Pages;
-pub use self::submit::Submitted;
 use super::follow_up::FollowUp;
 
 struct State {

@@ -159,7 +159,11 @@ impl Queues {
             .map_or(u64::MAX, |session| session.committed())
     }
 
-    /// Submits publishes and settlements to a group, for the connection that owns `outbox`.
+    /// Submits publishes and settlements to a group, for the connection that owns `outbox`. A
+    /// replicated commit wakes the outbox. The caller must hold no lock of the node.
+    ///
+    /// # Errors
+    /// Returns an error if the journal is poisoned. The entry was not applied.
     #[inline]
     pub(crate) fn submit(
         &self,
@@ -171,7 +175,10 @@ impl Queues {
         let entry = submission.entry.as_ref();
         self.base.blocker.block_if_alarmed(group, entry, outbox);
         match self.group_handle(group) {
-            Some(group) => group.submit(submission, outbox, now_ms),
+            Some(GroupHandle::Local(_, group)) => {
+                self.submit_local(group, submission, Some(outbox), now_ms)
+            }
+            Some(GroupHandle::Replicated(group)) => Ok(group.send_to_leader(submission, outbox)),
             None => Ok(Receipt::default()),
         }
     }

@@ -84,7 +84,11 @@ impl<'a> GroupMember<'a> {
 
     /// Hands a submission to the session, which wakes `outbox` when it is committed.
     #[inline]
-    pub(super) fn submit(self, submission: Submission<'_>, outbox: &Arc<Outbox>) -> Receipt {
+    pub(super) fn send_to_leader(
+        self,
+        submission: Submission<'_>,
+        outbox: &Arc<Outbox>,
+    ) -> Receipt {
         let Submission {
             entry,
             settles,

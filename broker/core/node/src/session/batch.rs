@@ -125,7 +125,7 @@ impl ClientSession {
     pub(super) fn submit_full_entry(&mut self, group: GroupId) {
         let part = self.batch.group(group);
         let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
-        self.submit(group, entry, &marks, &[]);
+        self.submit_part(group, entry, &marks, &[]);
     }
 
     /// Submits the batch at the end of a read. A large message for several groups is left to
@@ -166,7 +166,7 @@ impl ClientSession {
             if entry.is_none() && settles.is_empty() {
                 continue;
             }
-            self.submit(group, entry, &marks, &settles);
+            self.submit_part(group, entry, &marks, &settles);
             self.batch.recycle(group, marks, settles);
         }
         self.batch.touched = touched;
@@ -174,7 +174,7 @@ impl ClientSession {
     }
 
     /// Submits one group's part, and records in the batch what its confirms have to wait for.
-    fn submit(
+    fn submit_part(
         &mut self,
         group: GroupId,
         entry: Option<EntryBuilder>,
@@ -197,7 +197,8 @@ impl ClientSession {
         let is_first = self.batch.bytes == 0;
         self.pacing
             .note(&self.publisher, group, &submission, is_first, self.now_ms);
-        match self.publisher.submit(group, submission, self.now_ms) {
+        let queues = &self.parts.queues;
+        match queues.submit(group, submission, &self.outbox, self.now_ms) {
             Ok(receipt) => {
                 self.crowded |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);

@@ -6,7 +6,7 @@ use leveret_topology::QueueId;
 
 use super::{OpenError, StartError};
 use crate::queues::route_entries::SeparateEntries;
-use crate::{Node, enqueue_route};
+use crate::{Node, Submission, enqueue_route};
 
 /// Enqueues the dead letters in their targets. They are flagged as redelivered, because a crash
 /// before the final checkpoint repeats this.
@@ -32,7 +32,11 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
             };
             entry.set_deaths(letter.message.deaths());
             entry.may_be_again();
-            let submitted = local.submit(Some(entry), &[], true, now_ms);
+            let submission = Submission {
+                sync: true,
+                ..Submission::unawaited(entry)
+            };
+            let submitted = local.publish_and_settle(submission, now_ms);
             let (_, follow_up) = submitted.map_err(|error| OpenError::Restore {
                 group,
                 source: error.into(),

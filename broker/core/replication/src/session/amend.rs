@@ -21,7 +21,7 @@ impl Session {
                     seq: held.seq,
                     encoded: Bytes::copy_from_slice(encoded),
                 }));
-                inner.submit(Batch::unobserved(Vec::new(), content), false);
+                inner.push_batch(Batch::unobserved(Vec::new(), content), false);
             }
             session.pump(inner);
         });

@@ -108,6 +108,12 @@ impl std::fmt::Debug for Session {
     }
 }
 
+/// Encodes the publishes of a batch, if there are any.
+fn encode(entry: Option<EntryBuilder>) -> Option<bytes::Bytes> {
+    let entry = entry.filter(|entry| !entry.is_empty())?;
+    Some(entry.finish(None).to_bytes())
+}
+
 impl Session {
     /// Creates a session that has no leader yet.
     pub fn new(id: SessionId, group: GroupId, transport: Arc<dyn Transport>) -> Self {
@@ -193,7 +199,7 @@ impl Session {
         notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
     ) -> u64 {
-        self.submit_batch(entry, settles, notify, refused, Origin::Node)
+        self.submit_batch(encode(entry), settles, notify, refused, Origin::Node, None)
     }
 
     /// Like [`Session::submit`], but the settles apply only if no queue refuses a publish. After a
@@ -206,7 +212,14 @@ impl Session {
         refused: &Refused,
     ) -> u64 {
         let (notify, refused) = (Some(notify), Some(refused));
-        self.submit_batch(entry, settles, notify, refused, Origin::Transaction)
+        self.submit_batch(
+            encode(entry),
+            settles,
+            notify,
+            refused,
+            Origin::Transaction,
+            None,
+        )
     }
 
     /// The sequence number of a consumer's unacked delivery, unless the consumer has lost it.
@@ -230,34 +243,17 @@ impl Session {
         refused: Option<&Refused>,
         is_awaited: bool,
     ) -> u64 {
-        self.submit_batch(
-            entry,
-            settles,
-            notify,
-            refused,
-            Origin::Client { is_awaited },
-        )
-    }
-
-    fn submit_batch(
-        &self,
-        entry: Option<EntryBuilder>,
-        settles: &[SettleRange],
-        notify: Option<Arc<dyn Notify>>,
-        refused: Option<&Refused>,
-        origin: Origin,
-    ) -> u64 {
-        let entry = entry.filter(|e| !e.is_empty());
-        let entry = entry.map(|entry| entry.finish(None).to_bytes());
-        self.submit_finished(entry, settles, (notify, refused), origin, None)
+        let origin = Origin::Client { is_awaited };
+        self.submit_batch(encode(entry), settles, notify, refused, origin, None)
     }
 
     /// `split` is set if the submission is a part of a forwarded one.
-    fn submit_finished(
+    fn submit_batch(
         &self,
         entry: Option<bytes::Bytes>,
         settles: &[SettleRange],
-        (notify, refused): (Option<Arc<dyn Notify>>, Option<&Refused>),
+        notify: Option<Arc<dyn Notify>>,
+        refused: Option<&Refused>,
         origin: Origin,
         split: Option<&Arc<Split>>,
     ) -> u64 {
@@ -289,7 +285,7 @@ impl Session {
         }
         let number = match entry.is_none() && settles.is_empty() {
             true => 0,
-            false => inner.submit(
+            false => inner.push_batch(
                 Batch {
                     number: 0,
                     settles,

@@ -38,7 +38,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// A batch whose outcome is reported to nobody. [`SessionState::submit`] numbers it.
+    /// A batch whose outcome is reported to nobody. [`SessionState::push_batch`] numbers it.
     pub(super) fn unobserved(settles: Vec<Settlement>, content: BatchContent) -> Batch {
         Batch {
             number: 0,
@@ -410,7 +410,7 @@ impl SessionState {
 
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
-    pub(super) fn submit(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
+    pub(super) fn push_batch(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
         self.last += 1;
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
@@ -439,7 +439,7 @@ impl SessionState {
     pub(super) fn submit_auto_acks(&mut self, settles: Vec<Settlement>) {
         if !settles.is_empty() {
             // No-ack consumers have no prefetch window, so the acks can be delayed.
-            self.submit(Batch::unobserved(settles, BatchContent::Empty), true);
+            self.push_batch(Batch::unobserved(settles, BatchContent::Empty), true);
         }
     }
 

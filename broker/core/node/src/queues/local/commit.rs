@@ -8,10 +8,10 @@ use leveret_replication::slices::TimedGuard;
 use leveret_storage::{AppendError, Journal};
 
 use super::QueueGroup;
-use crate::Committed;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
 use crate::queues::transaction::Part;
+use crate::{Committed, Submission};
 
 impl QueueGroup {
     /// Commits a transaction across groups. `parts` must be in ascending order of group id.
@@ -42,7 +42,13 @@ impl QueueGroup {
             later.clear();
         }
         for (group, settles, _no_checkpoint) in later {
-            follow_up.merge(group.submit(None, &settles, false, now_ms)?.1);
+            let submission = Submission {
+                entry: None,
+                settles: &settles,
+                sync: false,
+                is_awaited: false,
+            };
+            follow_up.merge(group.publish_and_settle(submission, now_ms)?.1);
         }
         Ok((committed, follow_up))
     }

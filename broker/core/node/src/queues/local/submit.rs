@@ -1,7 +1,7 @@
 //! Publishes and settles of a local group.
 //!
-//! `submit` is the hot path. Under the group's lock it admits an entry, logs it, applies it and
-//! logs the settlements that the apply caused.
+//! `publish_and_settle` is the hot path. Under the group's lock it admits an entry, logs it, applies
+//! it and logs the settlements that the apply caused.
 
 use std::sync::Arc;
 
@@ -12,23 +12,10 @@ use leveret_replication::slices::TimedGuard;
 use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
-use crate::Queues;
 use crate::clients::outbox::Outbox;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
-
-/// The result of submitting an entry to a local group.
-#[derive(Debug, Default)]
-pub struct Submitted {
-    /// The journal record to wait for, or `None` if no message was journaled.
-    pub location: Option<leveret_storage::Location>,
-    /// The journal record of the settlements. It precedes the record of the messages.
-    pub settled: Option<leveret_storage::Location>,
-    /// Indexes of the entry's operations that a queue refused.
-    pub refused: Vec<u32>,
-    /// A target queue is congested: its consumers lag behind.
-    pub crowded: bool,
-}
+use crate::{CommitPoint, Queues, Receipt, Submission};
 
 impl QueueGroup {
     /// Whether the disk has space for `entry`, or no part of it would be journaled.
@@ -37,52 +24,50 @@ impl QueueGroup {
         self.store.journal().has_room(entry.len() as u64) || !self.state.lock().machine.keeps(entry)
     }
 
-    /// Applies `settles`, then admits, logs and applies `entry`. `sync` requests an fsync because a
-    /// client waits for durability.
+    /// Applies the settlements, then admits, logs and applies the entry.
     ///
     /// # Errors
     /// Returns an error if the journal is poisoned. The entry was not applied.
-    pub fn submit(
+    pub fn publish_and_settle(
         &self,
-        entry: Option<EntryBuilder>,
-        settles: &[SettleRange],
-        sync: bool,
+        submission: Submission<'_>,
         now_ms: u64,
-    ) -> Result<(Submitted, FollowUp), AppendError> {
+    ) -> Result<(Receipt, FollowUp), AppendError> {
+        let settles = submission.settles;
         let mut guard = self.state.lock_for("publish_and_settle");
-        let mut submitted = Submitted::default();
+        let mut receipt = Receipt::default();
         let mut watched = None;
         // Settlements are logged first, so that a publisher confirm also covers the client's earlier
         // acks.
         if settle_slices::are_many(settles) {
             let settle = || self.settle_in_slices(&mut guard, settles, now_ms);
-            submitted.settled = run_blocking(LONG_BYTES, settle);
+            receipt.settled = run_blocking(LONG_BYTES, settle);
         } else if !settles.is_empty() {
             Self::settle(&mut guard, &self.store, settles, now_ms);
-            submitted.settled = Self::log_settles(&mut guard);
+            receipt.settled = Self::log_settles(&mut guard);
         }
         let state = &mut *guard;
-        if let Some(mut entry) = entry {
+        if let Some(mut entry) = submission.entry {
             self.store.allow_overhead(&mut state.effects);
             let outcome = state
                 .machine
                 .admit(&mut entry, now_ms, &*self.store, &mut state.effects);
-            submitted.refused = outcome.refused;
+            receipt.refused = outcome.refused;
             let durable = entry.is_durable();
             let entry = entry.finish(Some(self.gauge.clone()));
             let mut location = Location::NONE;
             if durable {
-                let at = state.log.append(entry.to_bytes(), sync)?;
-                submitted.location = Some(at);
+                let at = state.log.append(entry.to_bytes(), submission.sync)?;
+                receipt.commit = CommitPoint::Journal(at);
                 location = Location(at.to_u64());
             }
             Self::apply(state, &self.store, &entry, location, now_ms);
-            submitted.crowded = std::mem::take(&mut state.effects.crowded);
+            receipt.congested = std::mem::take(&mut state.effects.crowded);
             watched = self.tracing.has_watches().then_some(entry);
         }
         // Trace the enqueues before `finish` traces the messages that have already left.
         self.trace_entry(watched, now_ms);
-        Ok((submitted, self.finish(guard)))
+        Ok((receipt, self.finish(guard)))
     }
 
     pub(super) fn apply(
@@ -166,15 +151,13 @@ impl Queues {
     pub(crate) fn submit_local(
         &self,
         group: &QueueGroup,
-        mut entry: Option<EntryBuilder>,
-        settles: &[SettleRange],
-        sync: bool,
+        mut submission: Submission<'_>,
         publisher: Option<&Arc<Outbox>>,
         now_ms: u64,
-    ) -> Result<Submitted, AppendError> {
+    ) -> Result<Receipt, AppendError> {
         let journal = self.base.store.journal();
-        let refused = entry.take_if(|e| !group.has_room(e));
-        let (mut submitted, mut follow_up) = group.submit(entry, settles, sync, now_ms)?;
+        let refused = submission.entry.take_if(|entry| !group.has_room(entry));
+        let (mut receipt, mut follow_up) = group.publish_and_settle(submission, now_ms)?;
         if let Some(mut refused) = refused {
             let (offsets, more) =
                 group.with(|machine, _, effects| machine.store_offsets_of(&mut refused, effects));
@@ -195,9 +178,9 @@ impl Queues {
                 );
             }
             group.with_machine(|machine| machine.count_refused(&refused));
-            submitted.refused = (0..refused.ops()).collect();
+            receipt.refused = (0..refused.ops()).collect();
         }
         self.run_follow_up(follow_up, now_ms);
-        Ok(submitted)
+        Ok(receipt)
     }
 }

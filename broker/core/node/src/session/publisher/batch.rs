@@ -9,8 +9,9 @@ use leveret_queue::{EntryBuilder, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::session::Refused;
 use leveret_storage::Location;
 
-use super::{Receipt, SentReply};
+use super::SentReply;
 use crate::CommitPoint;
+use crate::Receipt;
 
 /// Size at which an entry is submitted without waiting for the end of the read.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;

@@ -1,6 +1,6 @@
-//! The interface through which a session publishes and settles messages.
+//! Collects the publishes and settlements of a session, and tracks them until they are committed.
 //!
-//! A connection collects one entry per queue group and submits it. The [`Receipt`] says what must
+//! A connection collects one entry per queue group and submits it. The `Receipt` says what must
 //! be committed before the publishes are confirmed, for a local and a replicated group alike.
 //!
 //! [`Batch`] collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`]
@@ -14,19 +14,17 @@ mod pacing;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_storage::AppendError;
 
 use crate::clients::outbox::Outbox;
 use crate::{Base, Queues};
 
-pub use crate::clients::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
 pub(super) use confirms::GroupScan;
 pub use confirms::{Confirms, Pending, SentReply};
 pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};
 
-/// One connection's handle for publishing.
+/// One connection's view of what the journal and the queue groups have committed.
 #[derive(Debug)]
 pub struct Publisher {
     base: Arc<Base>,
@@ -43,20 +41,6 @@ impl Publisher {
             queues: Arc::clone(queues),
             outbox,
         }
-    }
-
-    /// Submits publishes and settlements to a group.
-    ///
-    /// # Errors
-    /// Returns an error if the journal is poisoned. The entry was not applied.
-    #[inline]
-    pub fn submit(
-        &self,
-        group: GroupId,
-        submission: Submission<'_>,
-        now_ms: u64,
-    ) -> Result<Receipt, AppendError> {
-        self.queues.submit(group, submission, &self.outbox, now_ms)
     }
 
     /// The highest number of a [`crate::CommitPoint::Group`] that `group` has committed.

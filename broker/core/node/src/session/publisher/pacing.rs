@@ -4,7 +4,8 @@ use leveret_cluster::GroupId;
 use leveret_queue::QueueId;
 use leveret_replication::session::BULK_BYTES;
 
-use super::{Confirms, Publisher, Submission};
+use super::{Confirms, Publisher};
+use crate::Submission;
 
 /// The longest pause between two reads, so that heartbeats and methods still get through.
 pub(crate) const PAUSE_MS_MAX: u64 = 500;

@@ -10,7 +10,7 @@ use leveret_topology::{Command, QueueInfo, Refusal};
 
 use super::{BackupError, await_cluster};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::{Backup, DuplicateChecks, Refused};
+use crate::{Backup, DuplicateChecks, Refused, Submission};
 
 impl Backup {
     /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.
@@ -47,9 +47,12 @@ impl Backup {
             let Some(group) = self.queues.group(id) else {
                 return Ok(false);
             };
-            let submitted =
-                self.queues
-                    .submit_local(group, Some(entry), &[], false, None, self.base.now_ms());
+            let submitted = self.queues.submit_local(
+                group,
+                Submission::unawaited(entry),
+                None,
+                self.base.now_ms(),
+            );
             if !submitted?.refused.is_empty() {
                 return Ok(false);
             }

@@ -213,7 +213,7 @@ impl Split {
             );
             match self.forwarding.session(*group) {
                 Some(session) => {
-                    _ = session.submit_finished(entry, &settles, (None, None), origin, Some(self))
+                    _ = session.submit_batch(entry, &settles, None, None, origin, Some(self))
                 }
                 // The part never commits, so nothing is confirmed.
                 None => _ = self.add_part(),
@@ -260,7 +260,7 @@ impl Session {
                     notify,
                     ..Batch::unobserved(Vec::new(), BatchContent::Empty)
                 };
-                let number = inner.submit(placeholder, false);
+                let number = inner.push_batch(placeholder, false);
                 Split::new(self, &mut inner.watermark, number, refused.cloned())
             }
         };
@@ -277,7 +277,7 @@ impl Session {
             return next.submit_released(settle, split);
         }
         let split = Some(split.add_part());
-        inner.submit(
+        inner.push_batch(
             Batch {
                 split,
                 ..Batch::unobserved(vec![settle], BatchContent::Empty)

@@ -244,7 +244,7 @@ impl Session {
             inner.consumers[index] = Some(consumer);
         }
         for batch in handed.batches {
-            inner.submit(batch, false);
+            inner.push_batch(batch, false);
         }
         for mut pending in handed.requests {
             if let ToLeader::Attach { attach, .. } = &mut pending.msg

@@ -18,7 +18,7 @@ use super::files;
 use super::listed::{Obstacle, obstacle};
 use crate::replicas::state_machines::MetadataMachine;
 use crate::wiring::cluster_node::ClusterNode;
-use crate::{Node, Presence};
+use crate::{Node, Presence, Submission};
 
 const DEFINITIONS: &str = r#"{"queues": [
     {"name": "durable", "vhost": "/", "durable": true, "auto_delete": false, "arguments": {"x-max-priority": 2}},
@@ -69,7 +69,7 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
         let mut entry = EntryBuilder::default();
         entry.enqueue(&[queue.id.0], &message, persistent && queue.durable);
         let group = node.queues().group(queue.group).expect("a local group");
-        let submitted = group.submit(Some(entry), &[], false, node.now_ms());
+        let submitted = group.publish_and_settle(Submission::unawaited(entry), node.now_ms());
         drop(submitted.expect("no fault"));
     }
     let journal = node.store().journal();
@@ -227,7 +227,7 @@ fn shared_transient_message_is_copied_once() {
         let mut entry = EntryBuilder::default();
         entry.enqueue(&[transient.id.0, other], &message, false);
         let group = node.queues().group(transient.group).expect("a local group");
-        let submitted = group.submit(Some(entry), &[], false, node.now_ms());
+        let submitted = group.publish_and_settle(Submission::unawaited(entry), node.now_ms());
         drop(submitted.expect("no fault"));
     }
     let pager = node.store().pager();
@@ -310,7 +310,11 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
             entry.enqueue(&[queue.id.0], &message, true);
         }
         let group = node.queues().group(queue.group).expect("a local group");
-        drop(group.submit(Some(entry), &[], false, 1).expect("no fault"));
+        drop(
+            group
+                .publish_and_settle(Submission::unawaited(entry), 1)
+                .expect("no fault"),
+        );
     }
     let index_groups = || {
         let names = checkpoint::list(&disk, Path::new("data/checkpoints")).expect("no fault");
