@@ -1126,7 +1126,7 @@ fn consumers_that_end_together_pass_nothing_to_each_other() {
             slots.reverse();
         }
         for slot in &slots {
-            group.call(|m, now, s, e| m.silence(Q, *slot, now, s, e));
+            group.call(|m, now, s, e| m.stop_deliveries(Q, *slot, now, s, e));
         }
         for slot in &slots {
             group.call(|m, now, s, e| m.release(Q, *slot, now, s, e));

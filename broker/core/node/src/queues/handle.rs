@@ -52,10 +52,10 @@ impl GroupHandle<'_> {
     }
 
     /// Stops deliveries to a consumer whose channel is closing.
-    pub(crate) fn pause(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
+    pub(crate) fn stop_deliveries(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
         match self {
             Self::Local(queues, group) => {
-                queues.run_follow_up(group.pause(queue, slot, now_ms), now_ms)
+                queues.run_follow_up(group.stop_deliveries(queue, slot, now_ms), now_ms)
             }
             Self::Replicated(group) => group.session().stop_deliveries(slot),
         }

@@ -1,6 +1,7 @@
 //! The consumers of a queue, local or replicated.
 //!
-//! A consumer's life is `attach`, `start`, `cancel` or `pause`, and `release`. Deliveries arrive
+//! A consumer's life is `attach`, `start`, `cancel` or `stop_deliveries`, and `release`.
+//! Deliveries arrive
 //! through the link in its [`ConsumerSpec`]; settlements go through the connection's publisher. A
 //! function that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
 
@@ -46,9 +47,9 @@ pub(crate) fn start(queues: &Queues, consumer: &Subscription, now_ms: u64) {
 }
 
 /// Stops deliveries because the channel is closing. [`release`] follows.
-pub(crate) fn pause(queues: &Queues, consumer: &Subscription, now_ms: u64) {
+pub(crate) fn stop_deliveries(queues: &Queues, consumer: &Subscription, now_ms: u64) {
     if let Some(group) = queues.group_handle(consumer.queue.group) {
-        group.pause(consumer.queue.id.0, consumer.slot, now_ms);
+        group.stop_deliveries(consumer.queue.id.0, consumer.slot, now_ms);
     }
 }
 

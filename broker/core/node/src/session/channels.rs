@@ -207,9 +207,9 @@ impl ClientSession {
         run_blocking(
             each(channels).map(SessionChannel::release_bytes).sum(),
             || {
-                // Pause all consumers first, so that requeued messages do not go to another consumer of
-                // this connection.
-                each(channels).for_each(|channel| channel.pause_consumers(self));
+                // Stop all consumers first, so that requeued messages do not go to another consumer
+                // of this connection.
+                each(channels).for_each(|channel| channel.stop_deliveries(self));
                 for mut channel in channels.iter_mut().filter_map(Option::take) {
                     C::borrow_mut(&mut channel).release(self);
                     self.counts.channels_closed += 1;

@@ -191,7 +191,9 @@ impl ReplicatedGroup {
             ToLeader::StopDeliveries { key } => {
                 if let Some((queue, slot)) = leading.consumer(session, key) {
                     let effects = &mut leading.effects;
-                    leading.machine.silence(queue, slot, now_ms, store, effects);
+                    leading
+                        .machine
+                        .stop_deliveries(queue, slot, now_ms, store, effects);
                 }
                 self.send(leading, session, FromLeader::DeliveriesStopped);
             }

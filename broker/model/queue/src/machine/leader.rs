@@ -110,7 +110,7 @@ impl Machine {
     /// Stops deliveries to a consumer whose channel is closing; [`Machine::release`] must follow.
     /// Requeued messages then do not go to the channel's other consumers, and the successor of a
     /// single active consumer gets them first.
-    pub fn silence(
+    pub fn stop_deliveries(
         &mut self,
         id: QueueId,
         slot: ConsumerSlot,
@@ -119,7 +119,7 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.silence(slot, ctx);
+            queue.stop_deliveries(slot, ctx);
         });
     }
 

@@ -63,7 +63,7 @@ impl Queue {
         if self.consumers.find(slot).is_none() {
             return;
         }
-        self.silence(slot, ctx);
+        self.stop_deliveries(slot, ctx);
         if let Some(stream) = &mut self.stream {
             stream.groups.leave(slot.index);
         }
@@ -76,7 +76,7 @@ impl Queue {
 
     /// Stops deliveries to a consumer whose channel is closing. A single active consumer gets no
     /// successor until [`Queue::release`].
-    pub fn silence(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
+    pub fn stop_deliveries(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
         let Some(consumer) = self.consumers.find(slot) else {
             return;
         };

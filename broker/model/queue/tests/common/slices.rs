@@ -222,7 +222,9 @@ fn consumers_that_are_released_together_share_one_slice() {
     run_timers(&mut node);
     assert_eq!(link.take().len() as u64, COUNT);
     node.call(|m, now, s, e| {
-        slots.iter().for_each(|it| m.silence(Q, *it, now, s, e));
+        slots
+            .iter()
+            .for_each(|it| m.stop_deliveries(Q, *it, now, s, e));
         slots.iter().for_each(|it| m.release(Q, *it, now, s, e));
     });
     let view = node.machine.queue(Q).expect("declared").view();

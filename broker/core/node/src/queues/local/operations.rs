@@ -63,9 +63,11 @@ impl QueueGroup {
     }
 
     /// Stops deliveries to a consumer whose channel is closing.
-    pub fn pause(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
-        self.with(|machine, store, effects| machine.silence(id, slot, now_ms, store, effects))
-            .1
+    pub fn stop_deliveries(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
+        self.with(|machine, store, effects| {
+            machine.stop_deliveries(id, slot, now_ms, store, effects)
+        })
+        .1
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacknowledged messages.

@@ -232,9 +232,9 @@ impl SessionChannel {
 
     /// Stops deliveries to all consumers: the first step of [`SessionChannel::release`]. They keep their
     /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
-    pub fn pause_consumers(&self, client: &ClientSession) {
+    pub fn stop_deliveries(&self, client: &ClientSession) {
         for consumer in self.consumers.iter() {
-            crate::queues::subscription::pause(
+            crate::queues::subscription::stop_deliveries(
                 &client.parts.queues,
                 &consumer.subscription,
                 client.now_ms,
@@ -264,7 +264,7 @@ impl SessionChannel {
         for reply_to in self.reply_to.drain(..) {
             client.parts.reply_routes.remove(reply_to.token());
         }
-        self.pause_consumers(client);
+        self.stop_deliveries(client);
         let now_ms = client.now_ms;
         // The last unacknowledged delivery of each consumer.
         let mut sent = FxHashMap::default();
