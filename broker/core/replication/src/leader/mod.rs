@@ -25,6 +25,7 @@ mod capture;
 mod change;
 mod check;
 mod checkpoint;
+mod consumers;
 mod damage;
 mod dedup;
 mod handover;

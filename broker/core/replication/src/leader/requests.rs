@@ -1,15 +1,11 @@
 //! Dispatches a session's messages, and executes its requests on the queue machine.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use leveret_queue::{DeadReason, QueueId, Replica, Seq};
+use leveret_queue::{DeadReason, QueueId, Replica, Seq, StreamQuery};
 
 use super::ReplicatedGroup;
 use super::actions::Action;
-use super::link::session_limiter;
 use super::state::{AfterCommit, Batch, LeaderState, PeerSession};
-use crate::protocol::{ConsumerEvent, ConsumerKey, FromLeader, Item, SessionId, ToLeader};
+use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId, ToLeader};
 
 impl ReplicatedGroup {
     /// Settles a dead letter in its source queue, now that it is committed in its targets. Returns
@@ -83,25 +79,7 @@ impl ReplicatedGroup {
             }
             ToLeader::EarlyAcks { acks } => self.apply_early_acks(leading, session, &acks, now_ms),
             ToLeader::Report { key, event, .. } => {
-                let Some((queue, slot)) = leading.consumer(session, key) else {
-                    return;
-                };
-                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-                let store = &*self.store;
-                match event {
-                    ConsumerEvent::Unsent { first } => machine.mark_unsent(queue, slot, first),
-                    ConsumerEvent::Detached => machine.mark_detached(queue, slot),
-                    ConsumerEvent::Late { timeout_ms } => {
-                        machine.set_late(queue, slot, Some(timeout_ms), now_ms, store, effects);
-                    }
-                    ConsumerEvent::Responded => {
-                        machine.set_late(queue, slot, None, now_ms, store, effects);
-                    }
-                    ConsumerEvent::Lost { count } => machine.add_lost(queue, slot, count),
-                    ConsumerEvent::LostSettled { count } => {
-                        machine.settle_lost(queue, slot, count, now_ms, store, effects);
-                    }
-                }
+                self.apply_report(leading, session, key, event, now_ms);
             }
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
@@ -151,100 +129,27 @@ impl ReplicatedGroup {
                 self.when_committed(leading, session, AfterCommit::Run(msg), now_ms);
             }
             ToLeader::Attach { request, attach } => {
-                let is_admitted = (attach.membership.as_ref())
-                    .is_none_or(|member| leading.machine.admits_member(attach.queue, member));
-                let slot = is_admitted
-                    .then(|| leading.attach(session, &attach, &self.actions, now_ms))
-                    .flatten();
-                let stream_start = slot.and_then(|slot| {
-                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-                    machine.goes_on_with(attach.queue, slot, now_ms, store, effects)
-                });
-                let reply = match leading.machine.queue(attach.queue) {
-                    Some(_) => FromLeader::Attached {
-                        request,
-                        is_accepted: slot.is_some(),
-                        stream_start,
-                    },
-                    None => FromLeader::Ended { request },
-                };
-                if let FromLeader::Attached {
-                    is_accepted: false, ..
-                } = reply
-                {
-                    // The exclusive consumer may have left under a later leader.
-                    self.answer_read(leading, session, reply);
-                } else {
-                    self.send(leading, session, reply);
-                }
-                leading
-                    .machine
-                    .run(attach.queue, now_ms, store, &mut leading.effects);
+                self.attach_consumer(leading, session, request, &attach, now_ms);
             }
             ToLeader::Cancel { request, key } => {
-                if let Some((queue, slot)) = leading.consumer(session, key) {
-                    let effects = &mut leading.effects;
-                    leading.machine.cancel(queue, slot, now_ms, store, effects);
-                }
+                leading.with_consumer(session, key, |machine, queue, slot, effects| {
+                    machine.cancel(queue, slot, now_ms, store, effects);
+                });
                 self.send(leading, session, FromLeader::Ended { request });
             }
             ToLeader::StopDeliveries { key } => {
-                if let Some((queue, slot)) = leading.consumer(session, key) {
-                    let effects = &mut leading.effects;
-                    leading
-                        .machine
-                        .stop_deliveries(queue, slot, now_ms, store, effects);
-                }
+                leading.with_consumer(session, key, |machine, queue, slot, effects| {
+                    machine.stop_deliveries(queue, slot, now_ms, store, effects);
+                });
                 self.send(leading, session, FromLeader::DeliveriesStopped);
             }
-            ToLeader::Release { key } => {
-                let peer = leading.peers.get_mut(&session);
-                if let Some(gone) = peer.and_then(|p| p.consumers.remove(&key)) {
-                    leading.machine.release(
-                        gone.queue,
-                        gone.slot,
-                        now_ms,
-                        store,
-                        &mut leading.effects,
-                    );
-                }
-            }
+            ToLeader::Release { key } => self.release_consumer(leading, session, key, now_ms),
             ToLeader::Credit { key, bytes } => {
-                let Some(peer) = leading.peers.get_mut(&session) else {
-                    return;
-                };
-                let Some(link) = peer.consumers.get(&key).map(|c| Arc::clone(&c.link)) else {
-                    if peer.early_credit.len() < peer.claims.as_ref().map_or(0, Vec::len) {
-                        peer.early_credit.push((key, bytes));
-                    }
-                    return;
-                };
-                link.credit.fetch_add(i64::from(bytes), Ordering::AcqRel);
-                if let Some(pool) = &link.pool {
-                    let round_trip = || self.host.round_trip(session.node);
-                    pool.measure(bytes as usize, store.memory_budget(), round_trip);
-                }
-                link.refund(bytes as usize);
-                // The consumers that wait for the pool go first.
-                leading.resume_pooled(store, now_ms);
-                let waiter = link.waiter.lock().take();
-                if let Some(waiter) = waiter {
-                    leading
-                        .machine
-                        .resume(waiter, now_ms, store, &mut leading.effects);
-                }
+                self.add_credit(leading, session, key, bytes, now_ms)
             }
             ToLeader::Grant { key, slots } => self.grant(leading, session, key, slots, now_ms),
             ToLeader::WindowFull { key } => self.grant(leading, session, key, 0, now_ms),
-            ToLeader::ShareWindow { key } => {
-                let peer = leading.peers.get(&session);
-                if let Some(shared) = peer.and_then(|p| p.consumers.get(&key)) {
-                    let window = session_limiter(&shared.link);
-                    leading
-                        .machine
-                        .share_window(shared.queue, shared.slot, &window);
-                }
-            }
+            ToLeader::ShareWindow { key } => leading.share_window(session, key),
             ToLeader::Get {
                 request,
                 queue,
@@ -266,17 +171,7 @@ impl ReplicatedGroup {
                 request,
                 queue,
                 key,
-            } => {
-                let reply = match leading.backlog(session, queue, key) {
-                    Some(ready) => FromLeader::Counts {
-                        request,
-                        ready,
-                        consumers: 1,
-                    },
-                    None => FromLeader::Empty { request },
-                };
-                self.answer_read(leading, session, reply);
-            }
+            } => self.answer_backlog(leading, session, request, queue, key),
             ToLeader::LeaseProbe { request } => {
                 self.send(leading, session, FromLeader::Empty { request });
             }
@@ -291,27 +186,7 @@ impl ReplicatedGroup {
                 request,
                 queue,
                 touch,
-            } => {
-                if touch && leading.machine.queue(queue).is_none() {
-                    return self.await_past_delete(leading, (session, request), queue);
-                }
-                if touch {
-                    if store.has_feature(leveret_bytes::DataFeature::ForgottenUse) {
-                        leading.machine.forget_use(queue, &mut leading.effects);
-                    }
-                    leading.machine.touch(queue, now_ms);
-                }
-                let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |q| {
-                    let depth = q.depth();
-                    (depth.ready, depth.consumers)
-                });
-                let reply = FromLeader::Counts {
-                    request,
-                    ready,
-                    consumers,
-                };
-                self.answer_read(leading, session, reply);
-            }
+            } => self.answer_counts(leading, session, request, queue, touch, now_ms),
             ToLeader::Delete {
                 request,
                 queue,
@@ -332,47 +207,92 @@ impl ReplicatedGroup {
                 request,
                 queue,
                 query,
-            } => {
-                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-                let answer = machine.query_stream(queue, &query, now_ms, store, effects);
-                let reply = FromLeader::StreamAnswer { request, answer };
-                if query.awaits_commit() {
-                    self.when_committed(leading, session, AfterCommit::Answer(reply), now_ms);
-                } else {
-                    self.answer_read(leading, session, reply);
-                }
-            }
+            } => self.answer_stream_query(leading, session, request, queue, &query, now_ms),
             ToLeader::Replayed { key, seqs } => {
-                if let Some((queue, slot)) = leading.consumer(session, key) {
-                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                leading.with_consumer(session, key, |machine, queue, slot, effects| {
                     machine.skip_replayed(queue, slot, seqs, now_ms, store, effects);
-                }
+                });
             }
             ToLeader::Deactivated { key } => {
-                if let Some((queue, slot)) = leading.consumer(session, key) {
-                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                leading.with_consumer(session, key, |machine, queue, slot, effects| {
                     machine.end_deactivation(queue, slot, now_ms, store, effects);
-                }
+                });
             }
         }
     }
 
-    /// Gives a consumer prefetch slots, and returns the unused ones to its session.
-    fn grant(
+    /// Answers with the number of messages that a consumer could get.
+    fn answer_backlog(
         &self,
         leading: &mut LeaderState,
         session: SessionId,
+        request: u64,
+        queue: QueueId,
         key: ConsumerKey,
-        slots: u32,
+    ) {
+        let reply = match leading.backlog(session, queue, key) {
+            Some(ready) => FromLeader::Counts {
+                request,
+                ready,
+                consumers: 1,
+            },
+            None => FromLeader::Empty { request },
+        };
+        self.answer_read(leading, session, reply);
+    }
+
+    /// Answers with a queue's ready messages and consumers. `touch` counts as a use of the queue.
+    fn answer_counts(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        request: u64,
+        queue: QueueId,
+        touch: bool,
         now_ms: u64,
     ) {
-        let Some((queue, slot)) = leading.consumer(session, key) else {
-            return;
+        if touch {
+            if leading.machine.queue(queue).is_none() {
+                return self.await_past_delete(leading, (session, request), queue);
+            }
+            if self
+                .store
+                .has_feature(leveret_bytes::DataFeature::ForgottenUse)
+            {
+                leading.machine.forget_use(queue, &mut leading.effects);
+            }
+            leading.machine.touch(queue, now_ms);
+        }
+        let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |queue| {
+            let depth = queue.depth();
+            (depth.ready, depth.consumers)
+        });
+        let reply = FromLeader::Counts {
+            request,
+            ready,
+            consumers,
         };
-        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-        let slots = machine.grant(queue, slot, slots, now_ms, &*self.store, effects);
-        if slots > 0 {
-            self.send(leading, session, FromLeader::SlotsUnused { key, slots });
+        self.answer_read(leading, session, reply);
+    }
+
+    fn answer_stream_query(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        request: u64,
+        queue: QueueId,
+        query: &StreamQuery,
+        now_ms: u64,
+    ) {
+        let effects = &mut leading.effects;
+        let answer = leading
+            .machine
+            .query_stream(queue, query, now_ms, &*self.store, effects);
+        let reply = FromLeader::StreamAnswer { request, answer };
+        if query.awaits_commit() {
+            self.when_committed(leading, session, AfterCommit::Answer(reply), now_ms);
+        } else {
+            self.answer_read(leading, session, reply);
         }
     }
 
