@@ -1,17 +1,106 @@
 //! Assigns delivery tags and adds the headers of a delivery.
 
+use std::borrow::Cow;
+
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_protocol::PropertiesRef;
-use leveret_queue::{Delivery, Settle, UnackedRange};
+use leveret_queue::{Delivery, Message, Settle, UnackedRange};
+use leveret_topology::QueueInfo;
 
 use super::consume::with_header;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
-use super::{SessionChannel, stream};
+use super::{SessionChannel, intercept, mover, stream};
 use crate::Subscription;
 use crate::clients::outbox::Outbox;
 use crate::queues::amended::with_counts;
-use crate::session::{ClientSession, Encoder, Outgoing, Recipient, amended_properties};
+use crate::session::{ClientSession, Content, Encoder, Outgoing, Recipient, amended_properties};
+
+/// The parts of a delivery that differ between a stream and a queue.
+struct Prepared<'a> {
+    properties: Cow<'a, [u8]>,
+    redelivered: bool,
+    is_leased: bool,
+}
+
+impl<'a> Prepared<'a> {
+    #[inline]
+    fn from_stream(client: &ClientSession, delivery: &'a Delivery, content: Content<'a>) -> Self {
+        let visible = visible_properties(client, &delivery.message, content.2);
+        let offset = stream::offset(delivery.seq);
+        let mut properties = Cow::Owned(with_header(&visible, stream::OFFSET, offset));
+        stamp(client, &mut properties);
+        Prepared {
+            properties,
+            // Every consumer of a stream gets its own copy, whatever happens to this node.
+            redelivered: delivery.message.may_be_again(),
+            is_leased: false,
+        }
+    }
+
+    /// Also adds the delivery to the allowance of a client whose virtual host is full.
+    #[inline]
+    fn from_queue(
+        client: &mut ClientSession,
+        queue: &QueueInfo,
+        delivery: &'a Delivery,
+        content: Content<'a>,
+    ) -> Self {
+        let (exchange, routing_key, stored, body) = content;
+        let message = &delivery.message;
+        let mut properties = visible_properties(client, message, stored);
+        if let Some(counted) = with_counts(&properties, queue, message, delivery.delivery_count) {
+            properties = Cow::Owned(counted);
+        }
+        if client.is_mover
+            && let Some(counted) = mover::count_move(client, queue, &properties)
+        {
+            properties = Cow::Owned(counted);
+        }
+        stamp(client, &mut properties);
+        client.earn_allowance(exchange.len() + routing_key.len() + properties.len() + body.len());
+        Prepared {
+            properties,
+            redelivered: delivery.redelivered,
+            // Only a cluster member can lose its hold on a delivery.
+            is_leased: !delivery.redelivered && client.parts.queues.is_replicated(),
+        }
+    }
+}
+
+/// A message's `stored` properties with its amendments, and without what the client may not see.
+#[inline(always)]
+fn visible_properties<'a>(
+    client: &ClientSession,
+    message: &'a Message,
+    stored: &'a [u8],
+) -> Cow<'a, [u8]> {
+    let mut properties = Cow::Borrowed(stored);
+    if message.amendment().is_some() {
+        properties = amended_properties(message);
+    }
+    if client.gets_hidden_keys
+        && let Some(revealed) = mover::with_bcc(&properties)
+    {
+        properties = Cow::Owned(revealed);
+    }
+    let plain = if client.gets_originals {
+        without_hidden_keys(&properties)
+    } else {
+        PropertiesRef::new(&properties).without_original()
+    };
+    plain.map_or(properties, Cow::Owned)
+}
+
+/// Adds the time of the delivery, if the node is configured to.
+#[inline]
+fn stamp(client: &ClientSession, properties: &mut Cow<'_, [u8]>) {
+    if client.base.config.stamps_deliveries
+        && let Some(stamped) = intercept::with_sent_time(client, properties)
+    {
+        *properties = Cow::Owned(stamped);
+    }
+}
 
 impl SessionChannel {
     /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
@@ -31,55 +120,28 @@ impl SessionChannel {
             return;
         };
         let Subscription { queue, slot } = &consumer.subscription;
-        if !consumer.is_stream {
+        let content = delivery.message.content();
+        let prepared = if consumer.is_stream {
+            let is_excluded = self.consumers.filters_out(client, index, content.2);
+            if is_excluded != Some(false) {
+                self.skip_filtered(client, index, delivery, is_excluded.is_none());
+                return;
+            }
+            Prepared::from_stream(client, delivery, content)
+        } else {
             if client.withholds(queue, *slot, delivery) {
                 return;
             }
             // A session that loses a message marks the unsent deliveries of its connection.
             let needs_check = consumer.no_ack || delivery.redelivered || client.outbox.is_marked();
             if needs_check && !client.still_holds(queue, *slot, delivery.number, consumer.no_ack) {
-                if let Some(credit) = self.consumers.credits.get(&index) {
-                    credit.limiter.add_credit(1);
-                }
-                return;
+                return self.refund_credit(index);
             }
-        }
-        let (exchange, routing_key, properties, body) = delivery.message.content();
-        if consumer.is_stream
-            && let excluded @ (Some(true) | None) =
-                self.consumers.filters_out(client, index, properties)
-        {
-            // The ack only frees the prefetch slot.
-            let range = UnackedRange {
-                slot: *slot,
-                first: delivery.number,
-                count: 1,
-            };
-            client
-                .batch
-                .settle(queue.group, queue.id.0, Settle::Ack, range);
-            client.has_filtered = true;
-            if let Some(credit) = self.consumers.credits.get(&index) {
-                credit.limiter.add_credit(1);
-            }
-            if excluded.is_none() {
-                self.fail_filter(client, index, stream::offset(delivery.seq));
-            }
-            return;
-        }
-        let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
-        let properties = amended.as_deref().unwrap_or(properties);
-        let revealed = client
-            .gets_hidden_keys
-            .then(|| super::mover::with_bcc(properties));
-        let revealed = revealed.flatten();
-        let properties = revealed.as_deref().unwrap_or(properties);
-        let plain = if client.gets_originals {
-            without_hidden_keys(properties)
-        } else {
-            PropertiesRef::new(properties).without_original()
+            Prepared::from_queue(client, queue, delivery, content)
         };
-        let properties = plain.as_deref().unwrap_or(properties);
+        let (exchange, routing_key, _, body) = content;
+        let properties = &*prepared.properties;
+        let redelivered = prepared.redelivered;
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()
         } else {
@@ -97,48 +159,16 @@ impl SessionChannel {
                 at_s: client.uptime_s,
             })
         };
-        let mut counted = match consumer.is_stream {
-            true => Some(with_header(
-                properties,
-                stream::OFFSET,
-                stream::offset(delivery.seq),
-            )),
-            false => with_counts(
-                properties,
-                queue,
-                &delivery.message,
-                delivery.delivery_count,
-            ),
-        };
-        if client.is_mover && !consumer.is_stream {
-            let so_far = counted.as_deref().unwrap_or(properties);
-            counted = super::mover::count_move(client, queue, so_far).or(counted);
-        }
-        if client.base.config.stamps_deliveries {
-            let so_far = counted.as_deref().unwrap_or(properties);
-            counted = super::intercept::with_sent_time(client, so_far).or(counted);
-        }
-        // Every consumer of a stream gets its own copy, whatever happens to this node.
-        let redelivered = match consumer.is_stream {
-            true => delivery.message.may_be_again(),
-            false => delivery.redelivered,
-        };
-        let properties = counted.as_deref().unwrap_or(properties);
         out.deliver(&Outgoing {
             channel: self.number,
             seq: delivery.seq,
             recipient: Recipient::Consumer(&consumer.tag),
             delivery_tag,
             redelivered,
-            // Only a cluster member can lose its hold on a delivery.
-            is_leased: !redelivered && !consumer.is_stream && client.parts.queues.is_replicated(),
+            is_leased: prepared.is_leased,
             content: (exchange, routing_key, properties, body),
             message: &delivery.message,
         });
-        if !consumer.is_stream {
-            let names = exchange.len() + routing_key.len();
-            client.earn_allowance(names + properties.len() + body.len());
-        }
         client.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
             client.counted.push(self.number);
@@ -160,6 +190,41 @@ impl SessionChannel {
         }
         if let Some(credit) = self.consumers.credits.get_mut(&index) {
             credit.left -= 1;
+        }
+    }
+
+    /// Drops a stream's message that the consumer's filter excludes, or has failed on.
+    fn skip_filtered(
+        &mut self,
+        client: &mut ClientSession,
+        index: u32,
+        delivery: &Delivery,
+        has_failed: bool,
+    ) {
+        let Some(consumer) = self.consumers.get(index) else {
+            return;
+        };
+        let Subscription { queue, slot } = &consumer.subscription;
+        // The ack only frees the prefetch slot.
+        let range = UnackedRange {
+            slot: *slot,
+            first: delivery.number,
+            count: 1,
+        };
+        client
+            .batch
+            .settle(queue.group, queue.id.0, Settle::Ack, range);
+        client.has_filtered = true;
+        self.refund_credit(index);
+        if has_failed {
+            self.fail_filter(client, index, stream::offset(delivery.seq));
+        }
+    }
+
+    /// Returns the credit of a delivery that is not sent, if the consumer has credit.
+    fn refund_credit(&self, index: u32) {
+        if let Some(credit) = self.consumers.credits.get(&index) {
+            credit.limiter.add_credit(1);
         }
     }
 
