@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_shovel::federation::UPSTREAM;
+use leveret_client::link::federation::UPSTREAM;
 use leveret_stats::LinkReport;
 use leveret_topology::{
     ExchangeInfo, LINK_IS_PAUSED, LinkId, Name, QueueInfo, QueueType, Topology, VHost,
@@ -158,7 +158,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use leveret_shovel::definition::AckMode;
-    use leveret_topology::{ImportOptions, plan_import};
+    use leveret_topology::{HashingAlgorithm, ImportOptions, ImportPlan};
     use serde_json::{Value, json};
 
     use super::*;
@@ -196,7 +196,9 @@ pub(crate) mod tests {
             user: None,
             salt: &mut Default::default,
         };
-        let steps = plan_import(&definitions.to_string(), options).unwrap();
+        let file = definitions.to_string();
+        let imported = ImportPlan::new(&file, options, HashingAlgorithm::default());
+        let steps = imported.unwrap().steps;
         for (index, step) in (1..).zip(steps) {
             step.command.apply(&mut topology, index).unwrap();
         }

@@ -6,7 +6,7 @@ use leveret_topology::Compatibility;
 use std::path::Path;
 
 use leveret_config::Config;
-use leveret_topology::{Command, ImportOptions, ImportPlan, Topology, plan_import};
+use leveret_topology::{Command, HashingAlgorithm, ImportOptions, ImportPlan, Topology};
 
 use crate::Rules;
 use crate::base::cluster_config::founders;
@@ -49,7 +49,8 @@ fn check_definitions(path: &Path) -> Result<(), String> {
         };
         let text =
             decode_text(&bytes).map_err(|e| format!("definitions {}: {e}", file.display()))?;
-        plan_import(&text, options).map_err(|e| format!("definitions {}: {e}", file.display()))?;
+        ImportPlan::new(&text, options, HashingAlgorithm::default())
+            .map_err(|e| format!("definitions {}: {e}", file.display()))?;
     }
     Ok(())
 }

@@ -16,8 +16,9 @@ use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::codec::arguments::RESERVED as RESERVED_ARGUMENTS;
 use crate::command::{
-    ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
-    SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
+    ChangeBinding, Command, DeclareExchange, DeclareQueue, DelayChoices, PutUser, PutVhost,
+    SetGlobalParameter, SetParameter, SetPermissions, SetPolicy, SetTopicPermissions,
+    SetUserLimits,
 };
 use crate::json_input::excerpt;
 use crate::model::{Arguments, Destination, Key, Name};
@@ -121,25 +122,16 @@ pub struct DefinitionsError {
     pub reason: String,
 }
 
-/// Returns the commands that import a file, in order.
-///
-/// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
-/// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are skipped.
-///
-/// # Errors
-/// Names the first malformed object. A command may still be refused when it is applied.
-pub fn plan_import(
-    text: &str,
-    options: ImportOptions<'_>,
-) -> Result<Vec<ImportStep>, DefinitionsError> {
-    ImportPlan::new(text, options, HashingAlgorithm::default()).map(|plan| plan.steps)
-}
-
 impl ImportPlan {
-    /// Plans an import like [`plan_import`]. Clear-text passwords are hashed with `hashing`.
+    /// Plans the commands that import a file, in order. Clear-text passwords are hashed with
+    /// `hashing`.
+    ///
+    /// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
+    /// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are
+    /// skipped.
     ///
     /// # Errors
-    /// Names the first malformed object.
+    /// Names the first malformed object. A command may still be refused when it is applied.
     pub fn new(
         text: &str,
         options: ImportOptions<'_>,
@@ -517,6 +509,7 @@ impl Plan<'_, '_> {
             arguments: self.declared_arguments(item)?,
             user: self.options.user.map(Name::from),
             keep_existing: true,
+            choices: DelayChoices::default(),
         };
         self.add(item, declare.into());
         Ok(())
