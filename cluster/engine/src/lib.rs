@@ -17,17 +17,16 @@ use leveret_cluster::{LogStore, RecoveredGroup};
 /// The start of a group.
 pub type Starting = Pin<Box<dyn Future<Output = Result<Arc<NodeGroup>, StartError>> + Send>>;
 
-/// Boxes [`node::start_group_electing`]. Inlining would move openraft into the caller's crate.
+/// Boxes [`node::start_group`]. Inlining would move openraft into the caller's crate.
 #[inline(never)]
-pub fn start_group_electing(
-    elects: bool,
+pub fn start_group(
     config: GroupConfig,
     store: Arc<LogStore>,
     recovered: RecoveredGroup,
     machine: Box<dyn Machine>,
     network: GroupNetwork,
 ) -> Starting {
-    Box::pin(node::start_group_electing(
-        elects, config, store, recovered, machine, network,
+    Box::pin(node::start_group(
+        config, store, recovered, machine, network,
     ))
 }

@@ -55,7 +55,9 @@ impl Machine for AnyMachine {
     }
 }
 
-/// Calls [`RaftGroup::start`] with the node's runtime and network.
+/// Starts a group with the node's runtime and network. The member starts no election before
+/// [`RaftGroup::guard`] allows it. An only voter would otherwise elect itself at once, even if
+/// damage has removed the others from its log.
 ///
 /// # Errors
 /// See [`StartError`].
@@ -66,26 +68,9 @@ pub async fn start_group(
     machine: Box<dyn Machine>,
     network: GroupNetwork,
 ) -> Result<Arc<NodeGroup>, StartError> {
-    start_group_electing(true, config, store, recovered, machine, network).await
-}
-
-/// Like [`start_group`]. Unless it `elects`, the member starts no election before
-/// [`RaftGroup::guard`] allows it. An only voter would otherwise elect itself at once.
-///
-/// # Errors
-/// See [`StartError`].
-pub async fn start_group_electing(
-    elects: bool,
-    config: GroupConfig,
-    store: Arc<LogStore>,
-    recovered: RecoveredGroup,
-    machine: Box<dyn Machine>,
-    network: GroupNetwork,
-) -> Result<Arc<NodeGroup>, StartError> {
     let (group, members) = (config.group, network.clone());
     let machine = AnyMachine(machine);
-    let raft =
-        RaftGroup::start_electing(elects, config, store, recovered, machine, network).await?;
+    let raft = RaftGroup::start_electing(false, config, store, recovered, machine, network).await?;
     raft.follow_timings(members.timing_source());
     members.share_leases(&raft);
     // Metadata changes must reach every node before they are answered, so no member is spare.

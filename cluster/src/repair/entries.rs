@@ -78,19 +78,12 @@ pub(super) fn collect(
     entries
 }
 
-/// Answers a peer from a running group. `salvage` is what repaired this node's store at its start:
-/// it still finds the entries that the repair purged. Blocks.
-pub fn answer_entries<R: AsyncRuntime, M: Machine>(
-    raft: &RaftGroup<R, M>,
-    salvage: Option<&Salvage>,
-    wanted: &WantedEntries,
-) -> Vec<u8> {
-    offer(raft, salvage, wanted).encode()
-}
-
 impl Standing {
-    /// Like [`answer_entries`]. If the encoded `request` shows that this node is an older copy, the
-    /// answer does not let the peer cut its log, which may have the only copies of later entries.
+    /// Answers a peer from a running group. `salvage` is what repaired this node's store at its
+    /// start: it still finds the entries that the repair purged. Blocks.
+    ///
+    /// If the encoded `request` shows that this node is an older copy, the answer does not let the
+    /// peer cut its log, which may have the only copies of later entries.
     pub fn answer_entries<R: AsyncRuntime, M: Machine>(
         &self,
         raft: &RaftGroup<R, M>,

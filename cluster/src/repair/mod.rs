@@ -20,7 +20,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 
-pub use entries::{Supplied, Unread, answer_as_outsider, answer_entries, proven_entries};
+pub use entries::{Supplied, Unread, answer_as_outsider, proven_entries};
 pub use lineage::AppliedMembers;
 pub(crate) use progress::require_recovery;
 pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};

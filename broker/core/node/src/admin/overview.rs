@@ -67,7 +67,7 @@ impl Overview {
     /// The cluster's id in RabbitMQ's format. It derives from the cluster's uuid, or from the
     /// journal's on a standalone node, so all members agree without storing it.
     pub fn cluster_id(&self) -> String {
-        let of_cluster = self.mode.member().and_then(|c| c.directory.cluster_uuid());
+        let of_cluster = self.mode.member().map(|c| c.directory.identity().cluster);
         let uuid = of_cluster.unwrap_or_else(|| self.base.store().journal().uuid());
         let digest = Sha256::digest(uuid);
         let id = URL_SAFE_NO_PAD.encode(digest.get(..uuid.len()).unwrap_or_default());

@@ -54,7 +54,7 @@ impl Peers {
 
     /// The peers that run but with which handshakes keep failing, by name, with the reason.
     pub fn rejections(&self) -> BTreeMap<String, String> {
-        let Some(peers) = self.rpc().and_then(|rpc| rpc.peers()) else {
+        let Some(peers) = self.rpc().map(|rpc| rpc.peers()) else {
             return BTreeMap::new();
         };
         let one = |id| Some((self.name_of(id), peers.rejection(id)?));
@@ -63,7 +63,7 @@ impl Peers {
 
     /// The names of the peers that run and have not finished starting.
     pub fn starting(&self) -> Vec<String> {
-        let Some(peers) = self.rpc().and_then(|rpc| rpc.peers()) else {
+        let Some(peers) = self.rpc().map(|rpc| rpc.peers()) else {
             return Vec::new();
         };
         let starting = peers

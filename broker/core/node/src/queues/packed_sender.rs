@@ -76,7 +76,7 @@ impl PackedSenders {
             return false;
         }
         let connection = &mut *peer.connection.lock();
-        let (Some(link), Some(runtime)) = (rpc.link(to), rpc.runtime()) else {
+        let Some(link) = rpc.link(to) else {
             return true;
         };
         if !connection
@@ -100,13 +100,13 @@ impl PackedSenders {
         });
         push_parts(&link, kind::PACKED, (group, sequence), packed.parts);
         if let Some(on_done) = refused {
-            leveret_host::spawn_on(runtime, async move { on_done(None) });
+            leveret_host::spawn_on(rpc.runtime(), async move { on_done(None) });
         }
         if let Some(last) = connection.packer.excess() {
             connection.revoke(last);
         }
         if !connection.packer.is_empty() && !std::mem::replace(&mut connection.has_timer, true) {
-            leveret_host::spawn_on(runtime, Arc::clone(&peer).revoke_old_tokens());
+            leveret_host::spawn_on(rpc.runtime(), Arc::clone(&peer).revoke_old_tokens());
         }
         true
     }

@@ -63,13 +63,12 @@ impl<'a> GroupMember<'a> {
     /// Whether a majority confirms that this node leads the group. It blocks for a round trip, so
     /// runtime threads must not call it.
     pub(crate) fn is_confirmed_leader(self) -> bool {
-        let (Some(runtime), Some(raft)) = (self.cluster.rpc.runtime(), self.member.raft.get())
-        else {
+        let Some(raft) = self.member.raft.get() else {
             return false;
         };
         let term = raft_term(self.replica().leader_term());
         let (sender, outcome) = crossbeam_channel::bounded(1);
-        leveret_host::spawn_on(runtime, async move {
+        leveret_host::spawn_on(self.cluster.rpc.runtime(), async move {
             // The caller may have timed out.
             let _ = sender.send(raft.confirm_leadership(term).await);
         });
@@ -277,7 +276,7 @@ impl Queues {
     /// for one.
     fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
         if !group.delete_finished(id, self.base.now_ms())
-            && let Some(runtime) = self.cluster().and_then(|cluster| cluster.rpc.runtime())
+            && let Some(runtime) = self.cluster().map(|cluster| cluster.rpc.runtime())
         {
             leveret_host::spawn_on(runtime, async move {
                 tokio::time::sleep(DELETE_RETRY_DELAY).await;

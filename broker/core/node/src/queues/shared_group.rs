@@ -60,7 +60,7 @@ impl Queues {
         let cluster = self.cluster()?;
         let explicit = &self.base.config.explicit;
         let groups = &cluster.groups;
-        let peers = cluster.rpc.peers()?;
+        let peers = cluster.rpc.peers();
         if usage == QueueUse::Bulk
             || explicit.leader_locator
             || explicit.queue_groups

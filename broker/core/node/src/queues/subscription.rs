@@ -1,9 +1,9 @@
 //! The consumers of a queue, local or replicated.
 //!
 //! A consumer's life is `attach`, `start`, `cancel` or `stop_deliveries`, and `release`.
-//! Deliveries arrive
-//! through the link in its [`ConsumerSpec`]; settlements go through the connection's publisher. A
-//! function that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
+//! Deliveries arrive through the link in its [`ConsumerSpec`]; settlements go through the
+//! connection's batch. A function that returns `Option<Answer>` returns `None` if the answer comes
+//! later, through `reply`.
 
 use std::sync::Arc;
 

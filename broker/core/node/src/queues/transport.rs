@@ -38,7 +38,7 @@ pub(crate) struct Endpoints {
 }
 
 /// Implements the replication crate's transport and host traits. The groups own it, so it is built
-/// before them, and refers to them weakly. The cell is empty until a node adopts the groups.
+/// before them, and refers to them weakly. The cell is empty until the parts are built.
 #[derive(Default)]
 pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>, PackedSenders, Arc<Forwarding>);
 
@@ -173,12 +173,11 @@ impl Transport for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(session)) = (ends.rpc.runtime(), ends.groups.session(group))
-        else {
+        let Some(session) = ends.groups.session(group) else {
             return false;
         };
         let session = Arc::clone(session);
-        leveret_host::spawn_on(runtime, async move { session.resume_sending() });
+        leveret_host::spawn_on(ends.rpc.runtime(), async move { session.resume_sending() });
         true
     }
 }
@@ -314,8 +313,7 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
-        else {
+        let Some(mirrored) = ends.groups.mirrored(group) else {
             return false;
         };
         let Some(raft) = mirrored.raft.get().filter(|raft| has_other_voters(raft)) else {
@@ -323,7 +321,7 @@ impl GroupHost for ClusterTransport {
         };
         let (state, base) = (Arc::clone(&mirrored.group), Arc::clone(&ends.base));
         let term = raft_term(leader.term);
-        leveret_host::spawn_on(runtime, async move {
+        leveret_host::spawn_on(ends.rpc.runtime(), async move {
             while !raft.confirm_leadership(term).await {
                 // The sessions resend their reads to the next leader.
                 if raft.role() == Role::Stopped || state.leader() != Some(leader) {
@@ -359,7 +357,7 @@ impl GroupHost for ClusterTransport {
 
     fn round_trip(&self, node: u64) -> std::time::Duration {
         let ends = self.ends().filter(|ends| node != ends.groups.id());
-        let timing = ends.and_then(|ends| ends.rpc.peers()?.timings().nodes.remove(&node));
+        let timing = ends.and_then(|ends| ends.rpc.peers().timings().nodes.remove(&node));
         timing.unwrap_or_default().round_trip
     }
 
@@ -378,12 +376,11 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
-        else {
+        let Some(mirrored) = ends.groups.mirrored(group) else {
             return false;
         };
         let state = Arc::clone(&mirrored.group);
-        leveret_host::spawn_on(runtime, async move { state.pump() });
+        leveret_host::spawn_on(ends.rpc.runtime(), async move { state.pump() });
         true
     }
 }

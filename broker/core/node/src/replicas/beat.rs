@@ -49,9 +49,7 @@ impl Beats {
 
     /// Collects the groups' offers. Call this once on every beat, before the lease polls.
     pub(crate) fn collect_offers(&self) {
-        if let Some((network, _)) = self.groups.generations().network() {
-            *self.offers.lock() = network.beat();
-        }
+        *self.offers.lock() = self.groups.generations().network.beat();
     }
 
     /// Sends a beat to `node`. `on_lease` gets the response to the lease poll.
@@ -65,8 +63,8 @@ impl Beats {
         let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());
         let on_response = move |response: Option<Bytes>| {
             let parts = response.and_then(decode_response);
-            if let (Some([clock, ..]), Some(peers)) = (&parts, this.rpc.peers()) {
-                peers.beat_answered(node, sent.age());
+            if let Some([clock, ..]) = &parts {
+                this.rpc.peers().beat_answered(node, sent.age());
                 this.clocks.record_response(node, asked_ms, clock);
             }
             if let Some(offers) = offers {
@@ -80,13 +78,8 @@ impl Beats {
 
     /// Builds the response to a beat around `lease`, the response to the lease poll.
     pub(crate) fn answer(&self, offers: &[u8], lease: &[u8]) -> Vec<u8> {
-        let network = self.groups.generations().network();
-        let replies = network.map(|(_, service)| service.extend_leases(offers));
-        encode_response(
-            &self.clocks.encode_clock(),
-            &replies.unwrap_or_default(),
-            lease,
-        )
+        let replies = self.groups.generations().service.extend_leases(offers);
+        encode_response(&self.clocks.encode_clock(), &replies, lease)
     }
 }
 

@@ -67,7 +67,7 @@ impl Checkpoints {
         relocate_bytes_max: u64,
         log_keep_bytes: u64,
     ) -> Result<usize, CheckpointError> {
-        let (Some(_), Some(metadata)) = (self.rpc.runtime(), self.groups.metadata_raft()) else {
+        let Some(metadata) = self.groups.metadata_raft() else {
             return Ok(0);
         };
         if self.groups.generations().is_switching() {

@@ -64,7 +64,7 @@ impl Peers {
 
     /// The measured syncs and round trips of the cluster.
     pub(super) fn timings(&self) -> Timings {
-        let peers = self.mode.member().and_then(|cluster| cluster.rpc.peers());
+        let peers = self.mode.member().map(|cluster| cluster.rpc.peers());
         peers.map(|peers| peers.timings()).unwrap_or_default()
     }
 

@@ -14,9 +14,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
     pub(crate) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
-        let Some(connections) = self.rpc.peers() else {
-            return;
-        };
+        let connections = self.rpc.peers();
         let is_removed = |peer: &&Peer| !peers.iter().any(|p| p.node == peer.node);
         // After a start, `before` is empty, and the connections are those of the address book.
         for node in self.rpc.others() {
@@ -52,9 +50,9 @@ impl Membership {
     pub(super) async fn write_address_book(self: &Arc<Self>, peers: Vec<Peer>) -> bool {
         let this = Arc::clone(self);
         let nodes = peers.iter().map(|peer| peer.node).collect();
-        let written = leveret_host::spawn_blocking(move || match this.directory.sources() {
-            Some(sources) => address_book::write(&*sources.disk, &sources.dir, &peers),
-            None => Ok(()),
+        let written = leveret_host::spawn_blocking(move || {
+            let sources = this.directory.sources();
+            address_book::write(&*sources.disk, &sources.dir, &peers)
         });
         match written.await {
             Ok(Ok(())) => {

@@ -39,7 +39,7 @@ impl Membership {
                     && known.disk_id() == joiner.disk_id()
                     && known.state != NodeState::Leaving
                 {
-                    return self.join_response(&topology, known.id);
+                    return Ok(self.join_response(&topology, known.id));
                 }
                 topology.last_node() + 1
             };
@@ -61,19 +61,9 @@ impl Membership {
         }
     }
 
-    pub(super) fn join_response(
-        &self,
-        topology: &Topology,
-        node: u64,
-    ) -> Result<Joined, MembershipError> {
-        let cluster = self
-            .rpc
-            .peers()
-            .ok_or(MembershipError::Starting)?
-            .me()
-            .cluster;
+    pub(super) fn join_response(&self, topology: &Topology, node: u64) -> Joined {
         let mut joined = Joined {
-            cluster,
+            cluster: self.rpc.peers().me().cluster,
             queue_groups: self.groups.queue_groups(),
             node,
             members: Vec::new(),
@@ -87,7 +77,7 @@ impl Membership {
             });
             joined.places.push((peer.address.host, peer.address.port));
         }
-        Ok(joined)
+        joined
     }
 }
 

@@ -18,8 +18,6 @@ pub enum MembershipError {
     MemberLeaving,
     #[error("the cluster has used all 65,535 node ids")]
     NoFreeId,
-    #[error("this node is still starting")]
-    Starting,
     #[error("{0} is no member of this cluster")]
     NotAMember(String),
     #[error("{0} cannot remove itself: use another member of the cluster")]

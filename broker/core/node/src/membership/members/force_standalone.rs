@@ -170,7 +170,7 @@ impl Membership {
     /// The name of a member that has already formed a new cluster, if one says so. Clients must not
     /// be served by two clusters.
     fn already_standalone(&self) -> Option<String> {
-        let connections = self.rpc.peers()?;
+        let connections = self.rpc.peers();
         let own = connections.me().cluster;
         let members = self.directory.peers(&self.base.topology());
         let others = members.iter().filter(|peer| peer.node != self.groups.id());

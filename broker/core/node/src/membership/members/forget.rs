@@ -121,17 +121,10 @@ impl Membership {
     /// Asks the known members whether this node was removed, which would explain why none is
     /// reachable.
     pub(super) async fn ask_whether_forgotten(&self) {
-        let (Some(peers), Some(identity), Some(sources)) = (
-            self.rpc.peers(),
-            self.directory.identity(),
-            self.directory.sources(),
-        ) else {
-            return;
-        };
         let known = self.directory.known(&self.base.topology());
         let mut addresses: Vec<NodeAddress> = known.into_iter().map(|p| p.address).collect();
-        addresses.extend(sources.configured.iter().cloned());
-        if is_forgotten(peers, identity, &addresses).await {
+        addresses.extend(self.directory.sources().configured.iter().cloned());
+        if is_forgotten(self.rpc.peers(), self.directory.identity(), &addresses).await {
             self.mark_forgotten();
         }
     }

@@ -97,7 +97,6 @@ impl Membership {
 
     /// Proposes this node's removal and waits until it is complete.
     fn request_removal(&self, forget: &Command, until: Instant) -> Result<(), MembershipError> {
-        self.rpc.runtime().ok_or(MembershipError::Starting)?;
         let (sender, outcome) = crossbeam_channel::bounded(1);
         let on_done = move |result: Result<_, leveret_topology::Refusal>| {
             // The caller may have timed out.
@@ -123,7 +122,6 @@ impl Membership {
     /// Withdraws the removal. Returns an error with the reason `why`, unless the node has been
     /// removed in the meantime.
     fn withdraw_removal(&self, why: MembershipError) -> Result<(), MembershipError> {
-        self.rpc.runtime().ok_or(MembershipError::Starting)?;
         let keep = Command::KeepNode(ChangeNode {
             node: self.groups.id(),
         });

@@ -406,10 +406,7 @@ impl<'a> Driver<'a> {
     }
 
     fn round_trip(&self) -> Duration {
-        let peers = self.mover.rpc.peers();
-        peers.map_or(Duration::ZERO, |peers| {
-            peers.timings().majority_round_trip()
-        })
+        self.mover.rpc.peers().timings().majority_round_trip()
     }
 
     fn add(&mut self, entry: Bytes) -> Moved {

@@ -93,8 +93,6 @@ impl Placement {
     /// # Errors
     /// The cluster version is too low, the table refuses the change, or no majority commits it.
     pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
-        let not_running = || Refusal::precondition("this node is not running");
-        self.rpc.runtime().ok_or_else(not_running)?;
         self.base
             .require_version(ClusterFeature::Placement.since(), "placing replicas")?;
         if let Some(reason) = self.detector.missing_majority() {
@@ -103,6 +101,7 @@ impl Placement {
         let outcome = self
             .rpc
             .block_on(self.groups.submit(&change.into(), CHANGE_TIMEOUT));
+        let not_running = || Refusal::precondition("this node is not running");
         outcome.ok_or_else(not_running)?.map(drop)
     }
 }

@@ -63,9 +63,8 @@ impl Upgrade {
         let version_of = |id: u64, name: &str| {
             let mut version = NodeVersion::default();
             version.name = name.to_owned();
-            if let Some(peers) = rpc.peers()
-                && let Some(release) = peers.release(id)
-            {
+            let peers = rpc.peers();
+            if let Some(release) = peers.release(id) {
                 let (state, process) = peers.state(id);
                 version.running =
                     state == PeerState::Up && process.is_some_and(|p| p.boot == release.boot);

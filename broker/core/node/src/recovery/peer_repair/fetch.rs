@@ -17,9 +17,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::message::{Fetch, Report, put_committed, take_committed};
 use leveret_cluster::repair::table::{Action, Finding, Message, decide};
-use leveret_cluster::repair::{
-    Supplied, Unread, answer_as_outsider, answer_entries, proven_entries,
-};
+use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, proven_entries};
 use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
 use leveret_replication::damage::visit_messages;
@@ -105,9 +103,7 @@ impl Repair {
             Fetch::Entries(wanted) if self.lacks_replica(wanted.group) => Ok(answer_as_outsider()),
             Fetch::Entries(wanted) => {
                 let raft = running(wanted.group)?;
-                let Some(state) = &self.state else {
-                    return Ok(answer_entries(&raft, None, &wanted));
-                };
+                let state = &self.state;
                 let salvage = state.repaired.as_ref().map(|(salvage, _)| &**salvage);
                 Ok(state
                     .standing
@@ -148,10 +144,10 @@ impl Repair {
         }
         others.retain(|peer| peer.node != self.groups.id());
         let members = others.len();
-        let may_ask = DataFeature::PeerRepair.is_on(&self.base);
-        let Some(peers) = self.rpc.peers().filter(|_| may_ask) else {
+        if !DataFeature::PeerRepair.is_on(&self.base) {
             return (Vec::new(), members == 0);
-        };
+        }
+        let peers = self.rpc.peers();
         others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);
         let addresses: Vec<_> = others.iter().map(|peer| peer.address.clone()).collect();
         let answers = others.iter().zip(ask_all(peers, &addresses, request).await);
@@ -179,14 +175,11 @@ impl Repair {
         request: Vec<u8>,
     ) -> (Vec<(u64, Bytes)>, bool) {
         let (sender, answers) = crossbeam_channel::unbounded();
-        if let Some(runtime) = self.rpc.runtime() {
-            let this = Arc::clone(self);
-            leveret_host::spawn_on(runtime, async move {
-                sender.send(this.ask_members(group, &request).await)
-            });
-            return leveret_host::sync::receive(&answers, Duration::MAX).unwrap_or_default();
-        }
-        Default::default()
+        let this = Arc::clone(self);
+        leveret_host::spawn_on(self.rpc.runtime(), async move {
+            sender.send(this.ask_members(group, &request).await)
+        });
+        leveret_host::sync::receive(&answers, Duration::MAX).unwrap_or_default()
     }
 
     /// Asks the reachable holders of a group where their logs end. Blocks.
@@ -268,9 +261,7 @@ impl Repair {
 
     /// The task that fetches the log entries that readers wait for.
     pub(crate) async fn fetch_entries(self: Arc<Self>) {
-        let Some(state) = &self.state else {
-            return;
-        };
+        let state = &self.state;
         if let Some((_, salvaged)) = &state.repaired {
             self.report_repair(salvaged);
         }

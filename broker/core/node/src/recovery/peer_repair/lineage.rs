@@ -10,7 +10,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{AppliedMembers, Standing};
 use leveret_host::Age;
 
-use super::{Repair, State};
+use super::Repair;
 use crate::replicas::rpc::kind;
 
 /// How long a start waits for the file `progress`. A node with a full disk must start too.
@@ -19,7 +19,8 @@ const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Repair {
     /// Sets the membership that peers must have. Call when the metadata group has started.
-    pub(super) fn begin_lineage(&self, state: &State, metadata: &NodeGroup) {
+    pub(super) fn begin_lineage(&self, metadata: &NodeGroup) {
+        let state = &self.state;
         let (committed, logged) = metadata.membership_indexes();
         state.standing.set_logged_membership(logged);
         if state.is_forced {
@@ -51,9 +52,7 @@ impl Repair {
 
     /// Updates and returns the latest members that this node has applied, in any of its processes.
     pub(crate) async fn applied_members(&self) -> AppliedMembers {
-        let Some(State { standing, .. }) = &self.state else {
-            return AppliedMembers::default();
-        };
+        let standing = &self.state.standing;
         if DataFeature::AppliedMembers.is_on(&self.base)
             && let Some(applied) = self.read_applied(&standing.applied()).await
         {
@@ -65,9 +64,7 @@ impl Repair {
     /// Waits until the disk records that the metadata have this boot, or for [`SAVE_TIMEOUT`]. If
     /// the node then confirms messages in a fork, it can recognise that fork after a restart.
     pub(crate) async fn save_applied_boot(&self) {
-        let Some(state) = &self.state else {
-            return;
-        };
+        let state = &self.state;
         self.applied_members().await;
         let started = leveret_host::now();
         while state.standing.has_unsaved_boot() && started.age() < SAVE_TIMEOUT {
@@ -84,30 +81,27 @@ impl Repair {
 
     /// Keeps this node from forming a majority with peers that lack the membership at `index`.
     pub(crate) fn learn_membership(&self, index: u64) {
-        if let Some(state) = &self.state {
-            state.standing.learn_membership(index);
-            state.review_due.notify_one();
-        }
+        self.state.standing.learn_membership(index);
+        self.review();
     }
 
     /// Whether this node is recovering because a peer remembers more than its disk has.
     pub(crate) fn is_older_copy(&self) -> bool {
-        let state = self.state.as_ref();
-        state.is_some_and(|state| state.standing.is_older_copy())
+        self.state.standing.is_older_copy()
     }
 
     /// Whether `peer` has shown that this node has committed metadata without the cluster.
     pub(crate) fn has_forked_from(&self, peer: u64) -> bool {
-        let state = self.state.as_ref();
-        state.is_some_and(|state| state.standing.has_forked_from(peer))
+        self.state.standing.has_forked_from(peer)
     }
 
     /// Whether the sessions follow a leadership that `peer` announces. If not, the peer is asked
     /// again once they do.
     pub(crate) fn takes_announcement(&self, peer: u64) -> bool {
-        let Some(state) = self.state.as_ref().filter(|s| !s.standing.trusts(peer)) else {
+        let state = &self.state;
+        if state.standing.trusts(peer) {
             return true;
-        };
+        }
         if state.ignored.lock().insert(peer) {
             state.review_due.notify_one();
         }
@@ -116,12 +110,8 @@ impl Repair {
 
     /// Updates this node's position, and acts on those of `others`. `reported` has the peers whose
     /// refusal is in the log.
-    pub(super) async fn review_lineage(
-        &self,
-        state: &State,
-        others: &[u64],
-        reported: &mut BTreeSet<u64>,
-    ) {
+    pub(super) async fn review_lineage(&self, others: &[u64], reported: &mut BTreeSet<u64>) {
+        let state = &self.state;
         let standing = &state.standing;
         self.applied_members().await;
         self.note_logged_membership(standing);

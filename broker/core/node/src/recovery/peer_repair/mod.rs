@@ -78,8 +78,7 @@ pub(crate) struct Repair {
     directory: Arc<Directory>,
     rpc: Arc<PeerRpc>,
     damage: Arc<Damage>,
-    /// `None` only in unit tests. No group is restricted then.
-    state: Option<State>,
+    state: State,
 }
 
 impl Repair {
@@ -90,7 +89,7 @@ impl Repair {
         directory: Arc<Directory>,
         rpc: Arc<PeerRpc>,
         damage: Arc<Damage>,
-        state: Option<State>,
+        state: State,
     ) -> Arc<Repair> {
         Arc::new(Repair {
             state,
@@ -105,34 +104,26 @@ impl Repair {
 
     /// Makes this node recovering. Returns whether that is on disk.
     pub(crate) fn require_recovery(&self) -> bool {
-        self.state.as_ref().is_none_or(|state| {
-            state.review_due.notify_one();
-            state.standing.require_recovery()
-        })
-    }
-
-    /// Whether [`Self::guard`] decides when a group may start elections.
-    pub(crate) fn guards_elections(&self) -> bool {
-        self.state.is_some()
+        self.review();
+        self.state.standing.require_recovery()
     }
 
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
-        if let Some(state) = &self.state {
-            if raft.group() == METADATA_GROUP {
-                self.begin_lineage(state, raft);
-            }
-            let key = (raft.group(), raft.member());
-            if !state.is_forced && self.needs_check(raft, &state.standing) {
-                state.standing.set_hold(key, Some(Hold::Votes));
-            } else if !state.is_forced && self.awaits_metadata(raft) {
-                state.resumed.lock().insert(key);
-                state.standing.set_hold(key, Some(Hold::Elections));
-            }
-            let wanted = Arc::clone(&state.wanted);
-            raft.guard(&state.standing, move || wanted.notify_one());
-            state.review_due.notify_one();
+        let state = &self.state;
+        if raft.group() == METADATA_GROUP {
+            self.begin_lineage(raft);
         }
+        let key = (raft.group(), raft.member());
+        if !state.is_forced && self.needs_check(raft, &state.standing) {
+            state.standing.set_hold(key, Some(Hold::Votes));
+        } else if !state.is_forced && self.awaits_metadata(raft) {
+            state.resumed.lock().insert(key);
+            state.standing.set_hold(key, Some(Hold::Elections));
+        }
+        let wanted = Arc::clone(&state.wanted);
+        raft.guard(&state.standing, move || wanted.notify_one());
+        self.review();
     }
 
     /// Reports what the repair at the start did, and has the live messages in the damaged records
@@ -157,9 +148,7 @@ impl Repair {
 
     /// Has the groups' restrictions reviewed at once.
     pub(crate) fn review(&self) {
-        if let Some(state) = &self.state {
-            state.review_due.notify_one();
-        }
+        self.state.review_due.notify_one();
     }
 }
 
@@ -172,8 +161,6 @@ pub(crate) enum AnswerError {
     NoQueues,
     #[error("the replica of group {0} is being replaced")]
     BeingReplaced(GroupId),
-    #[error("this node is not running")]
-    NotRunning,
     #[error(transparent)]
     Malformed(#[from] Malformed),
     #[error(transparent)]

@@ -17,8 +17,7 @@ use litemap::LiteMap;
 use tokio::task::JoinHandle;
 
 use super::voters::VoterCheck;
-use super::{Repair, State};
-use crate::recovery::peer_repair::AnswerError;
+use crate::recovery::peer_repair::{AnswerError, Repair};
 
 /// Interval at which a node sends its status and saves its peers', while they change.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +51,7 @@ impl Paced {
 impl Repair {
     /// Answers a peer's status request.
     pub(crate) fn answer_status(&self, peer: u64, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
-        let state = self.state.as_ref().ok_or(AnswerError::NotRunning)?;
+        let state = &self.state;
         let (standing, journal) = (&state.standing, self.base.store().journal());
         let reports = || self.groups.rafts().map(|raft| Report::of(&raft)).collect();
         self.note_logged_membership(standing);
@@ -64,9 +63,10 @@ impl Repair {
 
     async fn ask_status(self: Arc<Self>, link: Link, request: Vec<u8>) {
         let asked = link.request(Lane::Urgent, kind::STATUS, 0, request, REQUEST_TIMEOUT);
-        let (Ok(answer), Some(state)) = (asked.await, self.state.as_ref()) else {
+        let Ok(answer) = asked.await else {
             return;
         };
+        let state = &self.state;
         let (standing, peer) = (&state.standing, link.peer().node);
         let is_new = !standing.has_heard(peer) || !standing.trusts(peer);
         let taken = standing.answered(peer, &answer.body, self.base.store().journal());
@@ -77,9 +77,7 @@ impl Repair {
 
     /// The task that keeps this node's standing up to date.
     pub(crate) async fn exchange_statuses(self: Arc<Self>, peers: Peers) {
-        let Some(state) = &self.state else {
-            return;
-        };
+        let state = &self.state;
         let standing = &state.standing;
         let mut asking: LiteMap<u64, Paced> = LiteMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
@@ -88,10 +86,9 @@ impl Repair {
         while !self.groups.is_stopping() {
             let mut others = peers.nodes();
             others.retain(|peer| *peer != self.groups.id());
-            self.review_lineage(state, &others, &mut refused).await;
-            self.check_voters(&mut voters, state).await;
-            self.review_groups(state, &others, &mut was_recovering)
-                .await;
+            self.review_lineage(&others, &mut refused).await;
+            self.check_voters(&mut voters).await;
+            self.review_groups(&others, &mut was_recovering).await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {
                 false if started.age() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
                 _ if standing.is_recovering() || started.age() < CONNECT_PERIOD => SHORT_INTERVAL,
@@ -140,8 +137,8 @@ impl Repair {
         }
     }
 
-    async fn review_groups(&self, state: &State, others: &[u64], was_recovering: &mut bool) {
-        let standing = &state.standing;
+    async fn review_groups(&self, others: &[u64], was_recovering: &mut bool) {
+        let standing = &self.state.standing;
         if standing.is_recovering() && !std::mem::replace(was_recovering, true) {
             tracing::warn!(
                 "this node may lack data that it acknowledged, because its data directory is damaged or is an older copy; it does not vote until it has caught up. Keep all other nodes running"

@@ -14,7 +14,7 @@ use leveret_cluster::repair::{Hold, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_durable, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
-use crate::recovery::peer_repair::{Repair, State};
+use crate::recovery::peer_repair::Repair;
 
 type Nodes = BTreeSet<u64>;
 
@@ -189,8 +189,8 @@ impl Repair {
     }
 
     /// Judges each held member, once the metadata have caught up.
-    pub(super) async fn check_voters(&self, check: &mut VoterCheck, state: &State) {
-        let standing = &*state.standing;
+    pub(super) async fn check_voters(&self, check: &mut VoterCheck) {
+        let standing = &*self.state.standing;
         if !self.groups.is_ready() {
             return;
         }
@@ -204,7 +204,7 @@ impl Repair {
                     continue;
                 }
             };
-            if state.resumed.lock().contains(&key) {
+            if self.state.resumed.lock().contains(&key) {
                 // A transient group may have been recreated with fewer voters.
                 let facts = Facts::gather(self.groups.id(), &raft, &self.base.topology(), standing);
                 if !is_durable(group) || facts.logged.is_superset(&facts.voters) {

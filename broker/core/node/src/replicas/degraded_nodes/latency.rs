@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use leveret_cluster::METADATA_GROUP;
-use leveret_cluster::peers::Peers;
 use leveret_host::Age;
 use leveret_storage::disk::{Disk, RealDisk, small};
 use litemap::LiteMap;
@@ -138,7 +137,7 @@ impl LatencyWatch {
         self.disk.observe(disk);
 
         // The heartbeat thread measures the round trips, so busy workers do not raise them.
-        let timings = degraded.rpc.peers().map(Peers::timings).unwrap_or_default();
+        let timings = degraded.rpc.peers().timings();
         let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
         // A node that is starting or short of CPU delays that thread too.
         let own = timings.nodes.get(&degraded.groups.id());
@@ -166,11 +165,7 @@ impl LatencyWatch {
     /// Idle peers report their last sync time. Later load on shared storage can therefore prolong
     /// this node's probation until they write again.
     fn measure_disk(&mut self, degraded: &DegradedNodes) -> Option<u64> {
-        let measured = degraded
-            .rpc
-            .peers()
-            .and_then(Peers::current_sync)
-            .map(micros);
+        let measured = degraded.rpc.peers().current_sync().map(micros);
         let finished = self.probe.take_if(|probe| probe.is_finished());
         if measured.is_some() || !self.disk.needs_samples() {
             return measured;

@@ -239,9 +239,6 @@ impl Failover {
     /// Handles the cluster marking this running node down. The exclusive queues of its connections
     /// are gone, so it closes the connections and announces itself again.
     pub fn handle_marked_down(&self) {
-        let Some(runtime) = self.rpc.runtime() else {
-            return;
-        };
         tracing::warn!(
             "the cluster marked this node down while it was unreachable; clients are disconnected, \
              and their exclusive queues are lost with their messages. The node rejoins by itself"
@@ -265,10 +262,9 @@ impl Failover {
             }
         });
         let groups = Arc::clone(&self.groups);
-        leveret_host::spawn_on(
-            runtime,
-            async move { groups.proposals().submit(&up, on_done) },
-        );
+        leveret_host::spawn_on(self.rpc.runtime(), async move {
+            groups.proposals().submit(&up, on_done)
+        });
     }
 
     /// Handles a metadata snapshot by making up for the side effects of the commands that it

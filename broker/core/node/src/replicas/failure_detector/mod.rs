@@ -70,9 +70,7 @@ impl FailureDetector {
     /// Whether a peer's process has exited, which also closed its client connections. A refused
     /// connection counts only after the peer's leases have expired.
     pub fn has_exited(&self, node: u64) -> bool {
-        self.rpc
-            .peers()
-            .is_some_and(|peers| peers.is_presumed_exited(node))
+        self.rpc.peers().is_presumed_exited(node)
     }
 
     /// Whether every node is connected, so that none is likely to need old log entries.
@@ -131,7 +129,7 @@ impl FailureDetector {
     }
 
     fn reported_ids(&self, node: u64) -> impl Iterator<Item = u64> {
-        let status = self.rpc.peers().and_then(|peers| peers.status(node));
+        let status = self.rpc.peers().status(node);
         let blob = status.map(|status| status.blob).unwrap_or_default();
         let id = move |at: usize| {
             let bytes = blob.get(at * 8..at * 8 + 8)?;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeAddress;
@@ -31,10 +31,9 @@ pub struct AddressSources {
 }
 
 /// This node's identity and the addresses of the members.
-#[derive(Default)]
 pub struct Directory {
-    /// Empty only in unit tests.
-    pub(crate) stored: OnceLock<(AddressSources, Identity)>,
+    sources: AddressSources,
+    identity: Identity,
     /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,
     changed: Notify,
@@ -43,14 +42,11 @@ pub struct Directory {
 impl Directory {
     pub(crate) fn new(sources: AddressSources, identity: Identity) -> Directory {
         Directory {
-            stored: (sources, identity).into(),
-            ..Directory::default()
+            sources,
+            identity,
+            learned: Mutex::default(),
+            changed: Notify::new(),
         }
-    }
-
-    /// The cluster's uuid, once this node's identity is known.
-    pub(crate) fn cluster_uuid(&self) -> Option<[u8; 16]> {
-        self.identity().map(|identity| identity.cluster)
     }
 
     /// Wakes the membership driver because the nodes in the metadata may have changed.
@@ -63,12 +59,12 @@ impl Directory {
         self.changed.notified().await;
     }
 
-    pub(crate) fn sources(&self) -> Option<&AddressSources> {
-        self.stored.get().map(|(sources, _)| sources)
+    pub(crate) fn sources(&self) -> &AddressSources {
+        &self.sources
     }
 
-    pub(crate) fn identity(&self) -> Option<&Identity> {
-        self.stored.get().map(|(_, identity)| identity)
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
     }
 
     /// Adds the members of a roster that is later than this node's log.
@@ -98,7 +94,7 @@ impl Directory {
     }
 
     fn look_up(&self, peers: &mut [Peer]) {
-        let configured = self.sources().map_or(&[][..], |p| &p.configured);
+        let configured = &self.sources.configured;
         for peer in peers {
             let name = &peer.address.name;
             if let Some(listed) = configured.iter().find(|a| a.name == *name) {
@@ -117,11 +113,9 @@ impl Directory {
 
     /// The members from the metadata, the address book and rosters, with their advertised addresses.
     pub(crate) fn known(&self, topology: &Topology) -> Vec<Peer> {
-        let Some(sources) = self.sources() else {
-            return Vec::new();
-        };
         let learned = self.learned.lock().clone();
-        let mut peers: BTreeMap<u64, Peer> = sources
+        let mut peers: BTreeMap<u64, Peer> = self
+            .sources
             .known
             .iter()
             .chain(&learned)

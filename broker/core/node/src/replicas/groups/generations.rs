@@ -18,8 +18,8 @@
 //! used, and it lets an unknown session continue at its current position. Sessions on surviving
 //! nodes only see a new leader that lacks their messages.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::GroupId;
 use leveret_cluster::power::Power;
@@ -28,16 +28,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::replicas::groups::log_reports::{LogReport, LossReports};
 
-/// This node's log epoch, and the reports about lost logs. Clones share their state.
-#[derive(Clone, Default)]
-pub struct Generations(pub(crate) Arc<Shared>);
-
-#[derive(Default)]
-pub(crate) struct Shared {
-    /// Empty only in unit tests.
-    pub power: OnceLock<Power>,
-    /// Empty only in unit tests.
-    pub network: OnceLock<(Network, Arc<RaftService>)>,
+/// This node's log epoch, and the reports about lost logs.
+pub struct Generations {
+    power: Power,
+    /// The network of groups that start after the node has.
+    pub(crate) network: Network,
+    /// Serves the Raft requests of peers to those groups.
+    pub(crate) service: Arc<RaftService>,
     losses: Mutex<LossReports>,
     /// Number of groups that are being recreated. No journal segment is removed while it is
     /// nonzero.
@@ -55,58 +52,56 @@ impl Drop for ReclaimHold<'_> {
 
 impl Generations {
     pub(crate) fn new(power: Power, network: Network, service: Arc<RaftService>) -> Generations {
-        Generations(Arc::new(Shared {
-            power: power.into(),
-            network: (network, service).into(),
-            ..Shared::default()
-        }))
+        Generations {
+            power,
+            network,
+            service,
+            losses: Mutex::default(),
+            switching_count: AtomicU32::new(0),
+        }
     }
 
     /// The log epoch of this node's transient groups.
     pub fn epoch(&self) -> u16 {
-        self.0.power.get().map_or(0, Power::epoch)
+        self.power.epoch()
     }
 
     /// Makes the next start use a log epoch above `known`, if this one's is below it. Returns
     /// whether it is: the leaders then replicate to a member that this process does not run.
     pub(crate) fn skip_stale_epoch(&self, known: u16) -> std::io::Result<bool> {
-        let stale = self.0.power.get().filter(|power| power.epoch() < known);
-        stale.map_or(Ok(false), |power| power.skip_past(known).map(|()| true))
+        let is_stale = self.epoch() < known;
+        if is_stale {
+            self.power.skip_past(known)?;
+        }
+        Ok(is_stale)
     }
 
     /// Records a clean shutdown. Call after the last write of this process is synced.
     pub fn mark_clean_shutdown(&self) {
-        if let Some(power) = self.0.power.get()
-            && let Err(error) = power.end_clean()
-        {
+        if let Err(error) = self.power.end_clean() {
             tracing::warn!(%error, "cannot record the clean shutdown; after a reboot this node will fetch its non-durable queues from its peers again. Check the disk");
         }
     }
 
-    /// The network and the service of groups that start after the node has.
-    pub(crate) fn network(&self) -> Option<&(Network, Arc<RaftService>)> {
-        self.0.network.get()
-    }
-
     /// Keeps all journal segments while the result lives, for a replica that starts or stops.
     pub(crate) fn hold_reclaim(&self) -> ReclaimHold<'_> {
-        self.0.switching_count.fetch_add(1, Ordering::AcqRel);
-        ReclaimHold(&self.0.switching_count)
+        self.switching_count.fetch_add(1, Ordering::AcqRel);
+        ReclaimHold(&self.switching_count)
     }
 
     /// Whether any group is between two generations, or a placed replica starts or stops.
     pub fn is_switching(&self) -> bool {
-        self.0.switching_count.load(Ordering::Acquire) > 0
+        self.switching_count.load(Ordering::Acquire) > 0
     }
 
     /// The recent reports of all nodes.
     pub(crate) fn reports(&self) -> MutexGuard<'_, LossReports> {
-        self.0.losses.lock()
+        self.losses.lock()
     }
 
     /// Records a node's report about one generation of a group.
     pub fn record_report(&self, group: GroupId, node: u64, generation: u32, report: LogReport) {
-        let mut losses = self.0.losses.lock();
+        let mut losses = self.losses.lock();
         losses.record(group, node, (generation, report), leveret_host::now());
     }
 }

@@ -124,12 +124,7 @@ impl Leadership {
     /// backoff.
     pub(crate) async fn balance_step(&self, by_operator: bool) -> BalanceStep {
         // A transfer takes several syncs, for which the group's clients would wait.
-        if !by_operator
-            && self
-                .rpc
-                .peers()
-                .is_some_and(|p| p.timings().has_slow_disks())
-        {
+        if !by_operator && self.rpc.peers().timings().has_slow_disks() {
             return BalanceStep::Later;
         }
         self.forget_choices(by_operator);

@@ -178,9 +178,9 @@ impl Leadership {
     /// nodes take turns as candidates.
     fn start_elections(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
         for raft in self.groups.rafts() {
-            let (alive, peers) = (alive.clone(), self.rpc.peers().cloned());
+            let (alive, peers) = (alive.clone(), self.rpc.peers().clone());
             leveret_host::spawn(async move {
-                let is_back = || peers.as_ref().is_some_and(|it| it.is_back(node));
+                let is_back = || peers.is_back(node);
                 if let Err(error) = raft.replace_leader(node, state, &alive, is_back).await {
                     tracing::debug!(%error, "no election");
                 }

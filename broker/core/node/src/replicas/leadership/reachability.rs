@@ -77,13 +77,11 @@ impl Leadership {
 
     /// Advertises to the peers which nodes this node reaches.
     pub(crate) fn advertise_reachability(&self, up: &BTreeSet<u64>) {
-        if let Some(peers) = self.rpc.peers() {
-            let ids = self
-                .reachability_report(up)
-                .into_iter()
-                .flat_map(u64::to_le_bytes);
-            peers.set_status(ids.collect::<Vec<u8>>().into());
-        }
+        let ids = self
+            .reachability_report(up)
+            .into_iter()
+            .flat_map(u64::to_le_bytes);
+        self.rpc.peers().set_status(ids.collect::<Vec<u8>>().into());
     }
 
     /// Encodes the reachability report. While this node starts, shuts down, is sick or cannot read
@@ -96,7 +94,7 @@ impl Leadership {
         let peers = self.rpc.peers();
         let is_direct = |node: u64| match node == self.groups.id() {
             true => is_here && reads && !self.is_sick.load(Ordering::Acquire),
-            false => peers.is_none_or(|peers| peers.through(node).is_none()),
+            false => peers.through(node).is_none(),
         };
         let id = |node: &u64| match is_direct(*node) {
             true => *node,

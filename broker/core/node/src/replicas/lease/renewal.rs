@@ -260,7 +260,7 @@ impl ClusterView for Leases {
     }
 
     fn boot(&self, node: u64) -> Option<u64> {
-        Some(self.rpc.peers()?.state(node).1?.boot)
+        Some(self.rpc.peers().state(node).1?.boot)
     }
 
     fn polled_ms(&self, node: u64) -> Option<u64> {

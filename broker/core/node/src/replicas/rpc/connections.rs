@@ -23,9 +23,6 @@ impl PeerRpc {
         vhost: &str,
         on_done: impl FnOnce(InUse) + Send + 'static,
     ) {
-        let Some(runtime) = self.runtime() else {
-            return on_done(InUse::default());
-        };
         let (user, vhost) = (user.into(), vhost.into());
         let request = PeerRequest::InUse { user, vhost };
         let (sender, mut answers) = tokio::sync::mpsc::unbounded_channel();
@@ -39,7 +36,7 @@ impl PeerRpc {
             self.send(node, &request, Box::new(on_response));
         }
         drop(sender);
-        leveret_host::spawn_on(runtime, async move {
+        leveret_host::spawn_on(self.runtime(), async move {
             let mut sum = InUse::default();
             let add_up = async {
                 while let Some(answer) = answers.recv().await {
@@ -57,9 +54,7 @@ impl PeerRpc {
     /// connection is closed or its node does not respond, it gets `false` after a short delay, in
     /// which the connection's exclusive queues should be deleted.
     pub fn find_owner(&self, owner: OwnerId, on_done: impl FnOnce(bool) + Send + 'static) {
-        let Some(runtime) = self.runtime().cloned() else {
-            return on_done(true);
-        };
+        let runtime = self.runtime().clone();
         let found = move |open: bool| {
             if open {
                 return on_done(true);

@@ -14,8 +14,8 @@ mod queries;
 mod request;
 pub(crate) mod sequence;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::peers::{Link, PeerState, Peers};
 use leveret_cluster::wire::hello::{NodeId, Purpose};
@@ -48,8 +48,7 @@ pub(crate) struct PeerNetwork {
 pub struct PeerRpc {
     base: Arc<Base>,
     id: u64,
-    /// Empty only in unit tests.
-    pub(crate) network: OnceLock<PeerNetwork>,
+    pub(crate) network: PeerNetwork,
     requests: PendingRequests,
     /// Counter that numbers the `session` connections.
     connections: AtomicU64,
@@ -60,11 +59,11 @@ pub struct PeerRpc {
 }
 
 impl PeerRpc {
-    pub(crate) fn new(base: Arc<Base>, id: u64, network: Option<PeerNetwork>) -> Arc<Self> {
+    pub(crate) fn new(base: Arc<Base>, id: u64, network: PeerNetwork) -> Arc<Self> {
         Arc::new(Self {
             base,
             id,
-            network: network.map(OnceLock::from).unwrap_or_default(),
+            network,
             requests: PendingRequests::default(),
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
@@ -77,17 +76,17 @@ impl PeerRpc {
         self.id
     }
 
-    pub(crate) fn peers(&self) -> Option<&Peers> {
-        self.network.get().map(|network| &network.peers)
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.network.peers
     }
 
-    pub(crate) fn runtime(&self) -> Option<&Handle> {
-        self.network.get().map(|network| &network.runtime)
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.network.runtime
     }
 
-    /// Blocks until `future` completes. Returns `None` before the node's start and after its stop.
+    /// Blocks until `future` completes. Returns `None` after the node's stop.
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        self.base.stop().block_on(self.runtime()?, future)
+        self.base.stop().block_on(self.runtime(), future)
     }
 
     pub(crate) fn requests(&self) -> &PendingRequests {
@@ -96,23 +95,22 @@ impl PeerRpc {
 
     /// The ids of all peers, reachable or not.
     pub(crate) fn others(&self) -> Vec<u64> {
-        self.peers().map(Peers::nodes).unwrap_or_default()
+        self.peers().nodes()
     }
 
     /// A peer's state according to its heartbeats.
     pub(crate) fn state(&self, node: u64) -> PeerState {
-        self.peers().map_or(PeerState::Unknown, |p| p.state(node).0)
+        self.peers().state(node).0
     }
 
     /// Like [`Self::state`], but a refused connection counts as a cut link and not as an exit.
     pub(crate) fn proven_state(&self, node: u64) -> PeerState {
-        let state = |peers: &Peers| peers.proven_state(node);
-        self.peers().map_or(PeerState::Unknown, state)
+        self.peers().proven_state(node)
     }
 
     /// The outbound `session` connection to a peer.
     pub(crate) fn link(&self, node: u64) -> Option<Link> {
-        self.peers()?.link(node, Purpose::Session)
+        self.peers().link(node, Purpose::Session)
     }
 
     /// Allocates the number of a new `session` connection.
@@ -148,7 +146,7 @@ impl PeerRpc {
         if id == self.id {
             return self.base.name().to_owned();
         }
-        let peer = self.peers().and_then(|peers| peers.state(id).1);
+        let peer = self.peers().state(id).1;
         peer.map_or_else(|| format!("node {id}"), |peer| peer.name.to_string())
     }
 

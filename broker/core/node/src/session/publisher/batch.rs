@@ -10,8 +10,7 @@ use leveret_replication::session::Refused;
 use leveret_storage::Location;
 
 use super::SentReply;
-use crate::CommitPoint;
-use crate::Receipt;
+use crate::{CommitPoint, Receipt};
 
 /// Size at which an entry is submitted without waiting for the end of the read.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;

@@ -10,7 +10,6 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
-use leveret_queue::SessionId;
 use tokio::sync::Notify;
 
 use super::first_pod::request_conversion;
@@ -154,26 +153,11 @@ impl Joining {
                 identity.queue_groups
             );
         }
-        let session = SessionId {
-            node: identity.node,
-            incarnation: self.boot,
-        };
-        let groups_per_class = identity.queue_groups.into();
         let directory = Directory::new(sources, identity.clone());
-        let cluster = ClusterNode::with_groups(
-            session,
-            groups_per_class,
-            node.bodies(),
-            generations,
-            directory,
-        );
-        node.adopt(
-            &cluster,
-            Some(peer_network(node, peers.clone())),
-            Some(recovery),
-        );
+        let network = peer_network(node, peers.clone());
+        let cluster = node.build_member(self.boot, directory, generations, network, recovery);
+        node.join(&cluster);
         // Cannot fail: this is the only place that sets them.
-        let _ = node.cluster.set(Arc::clone(&cluster));
         let _ = self.services.session.0.set(Arc::clone(&cluster));
         let _ = self.host.mirror.set(Arc::clone(&cluster));
         node.base

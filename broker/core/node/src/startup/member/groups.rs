@@ -9,7 +9,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 use leveret_queue::find_copies;
-use leveret_raft_engine::start_group_electing;
+use leveret_raft_engine::start_group;
 
 use crate::Node;
 use crate::base::cluster_config::group_config;
@@ -61,9 +61,7 @@ pub(crate) async fn start(
 ) -> Result<(), String> {
     let groups = cluster.raft_groups();
     let me = groups.own_member(METADATA_GROUP, 0);
-    // An only voter would elect itself at once, even if damage has removed the others from its log.
-    let metadata = start_group_electing(
-        !cluster.repair().guards_elections(),
+    let metadata = start_group(
         group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),

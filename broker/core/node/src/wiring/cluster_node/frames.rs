@@ -189,7 +189,7 @@ pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 
 impl SessionService {
     fn parts(&self) -> Option<&Parts> {
-        self.0.get()?.attached()
+        Some(&self.0.get()?.parts)
     }
 }
 
@@ -198,7 +198,7 @@ impl Handler for SessionService {
         let cluster = self.0.get().cloned();
         Box::pin(async move {
             // A peer that connects too early will reconnect.
-            let Some(parts) = cluster.as_deref().and_then(ClusterNode::attached) else {
+            let Some(parts) = cluster.as_deref().map(|cluster| &cluster.parts) else {
                 return;
             };
             let node = inbound.peer().node;

@@ -53,114 +53,103 @@ impl std::ops::Deref for Parts {
 }
 
 impl ClusterNode {
-    /// The parts; `None` until a node has adopted this runtime.
-    #[inline]
-    pub(crate) fn attached(&self) -> Option<&Parts> {
-        self.parts.get()
-    }
-
-    #[inline]
-    pub(super) fn parts(&self) -> &Parts {
-        self.attached().expect("Node::adopt builds the parts")
-    }
-
     /// The Raft groups, and this node's sessions with their leaders.
     #[inline]
     pub fn raft_groups(&self) -> &Arc<Groups> {
-        &self.groups
+        &self.parts.groups
     }
 
     /// This node's identity and the addresses of the members.
     pub fn directory(&self) -> &Arc<Directory> {
-        &self.directory
+        &self.parts.directory
     }
 
     /// Which nodes hold and may lead each group.
     pub fn holders(&self) -> &Arc<Holders> {
-        &self.parts().holders
+        &self.parts.holders
     }
 
     /// Requests to peers, and the names of the nodes.
     pub fn rpc(&self) -> &Arc<PeerRpc> {
-        &self.parts().rpc
+        &self.parts.rpc
     }
 
     /// Which nodes are reachable.
     pub fn detector(&self) -> &Arc<FailureDetector> {
-        &self.parts().detector
+        &self.parts.detector
     }
 
     /// Which groups have a majority.
     pub fn majorities(&self) -> &Arc<Majorities> {
-        &self.parts().majorities
+        &self.parts.majorities
     }
 
     /// The metadata lease and the delivery lease.
     pub fn leases(&self) -> &Arc<Leases> {
-        &self.parts().leases
+        &self.parts.leases
     }
 
     /// This node's Raft roles.
     pub fn roles(&self) -> &Arc<Roles> {
-        &self.parts().roles
+        &self.parts.roles
     }
 
     /// Elections and leadership transfers.
     pub fn leadership(&self) -> &Arc<Leadership> {
-        &self.parts().leadership
+        &self.parts.leadership
     }
 
     /// The alarms and latencies of the nodes.
     pub fn health(&self) -> &Arc<DegradedNodes> {
-        &self.parts().degraded
+        &self.parts.degraded
     }
 
     /// The reaction to lost peers.
     pub fn failover(&self) -> &Arc<Failover> {
-        &self.parts().failover
+        &self.parts.failover
     }
 
     /// The checkpoints of the groups.
     pub fn checkpoints(&self) -> &Arc<Checkpoints> {
-        &self.parts().checkpoints
+        &self.parts.checkpoints
     }
 
     /// The comparison of replicas.
     pub fn mirror_check(&self) -> &Arc<MirrorCheck> {
-        &self.parts().mirror_check
+        &self.parts.mirror_check
     }
 
     /// The peers' clocks.
     pub(crate) fn clocks(&self) -> &Arc<PeerClocks> {
-        &self.parts().clocks
+        &self.parts.clocks
     }
 
     /// Repairs from peers.
     pub(crate) fn repair(&self) -> &Arc<Repair> {
-        &self.parts().repair
+        &self.parts.repair
     }
 
     /// This node's replicas.
     pub(crate) fn replicas(&self) -> &Arc<Replicas> {
-        &self.parts().replicas
+        &self.parts.replicas
     }
 
     /// The changes of the group table.
     pub fn placement(&self) -> &Arc<Placement> {
-        &self.parts().placement
+        &self.parts.placement
     }
 
     /// The changes of the members.
     pub fn membership(&self) -> &Arc<Membership> {
-        &self.parts().membership
+        &self.parts.membership
     }
 
     pub(crate) fn queue_mover(&self) -> &Arc<crate::membership::moves::QueueMover> {
-        &self.parts().queue_mover
+        &self.parts.queue_mover
     }
 
     /// Drains and revives this node.
     pub fn drainer(&self) -> &Arc<Drainer> {
-        &self.parts().drainer
+        &self.parts.drainer
     }
 }

@@ -14,9 +14,7 @@ use crate::wiring::cluster_node::parts::Parts;
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
 pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body: Bytes) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
-    let Some(PeerNetwork { runtime, admin, .. }) = rpc.network.get() else {
-        return;
-    };
+    let PeerNetwork { runtime, admin, .. } = &rpc.network;
     let replies = &parts.sessions.reply_routes;
     let respond = |answer| rpc.respond(from, id, answer);
     let urgently = |answer: Vec<u8>| rpc.respond_urgently(from, id, &answer);

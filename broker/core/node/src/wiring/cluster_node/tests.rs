@@ -5,13 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leveret_cluster::name::{NodeAddress, NodeName};
-use leveret_cluster::peers::{
-    Handler, Handlers, Inbound, Link, Me, Nobody, Peer, Peers, PeersConfig,
-};
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::peers::{Handler, Handlers, Inbound, Link, Nobody, Peer, Peers};
 use leveret_cluster::version::V6;
 use leveret_cluster::wire::frame::{Frame, Header};
-use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
@@ -29,9 +26,9 @@ use crate::replicas::ids::LinkId;
 use crate::replicas::rpc::kind;
 use crate::session::ClientSession;
 use crate::session::principal::Principal;
+use crate::wiring::cluster_node::fixture::{config, name};
 use crate::wiring::cluster_node::frames::dispatch;
 use crate::wiring::cluster_node::{ClusterNode, SessionService};
-use crate::wiring::node::admin_handler::peer_network;
 
 /// The runtime of node 1, without peers.
 struct Fixture {
@@ -48,26 +45,25 @@ impl std::ops::Deref for Fixture {
     }
 }
 
-impl Fixture {
-    fn connect(&self, peers: Peers) {
-        self.rpc()
-            .network
-            .get_or_init(|| peer_network(&self.node, peers));
-    }
-}
-
 fn cluster() -> Fixture {
     cluster_of(1)
 }
 
-fn cluster_of(groups_per_class: u32) -> Fixture {
+fn cluster_of(queue_groups: u8) -> Fixture {
+    member(|node| ClusterNode::for_test(node, queue_groups))
+}
+
+fn cluster_with(peers: &Peers) -> Fixture {
+    member(|node| ClusterNode::for_test_with(node, 1, peers.clone()))
+}
+
+fn member(build: impl FnOnce(&Node) -> Arc<ClusterNode>) -> Fixture {
     let dir = tempfile::tempdir().expect("a folder");
     let mut config = leveret_config::Config::default();
     config.node.data_dir = dir.path().to_owned();
     let (node, ..) = Node::open_member_store(config, 1 << 30).expect("a member");
-    let cluster = ClusterNode::for_test(groups_per_class, node.bodies());
-    node.adopt(&cluster, None, None);
-    node.cluster.get_or_init(|| Arc::clone(&cluster));
+    let cluster = build(&node);
+    node.join(&cluster);
     Fixture {
         cluster,
         node: Arc::new(node),
@@ -148,21 +144,6 @@ impl Handler for Greeter {
     }
 }
 
-fn name(node: u64) -> NodeName {
-    NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name")
-}
-
-fn config(node: u64) -> PeersConfig {
-    let me = Me {
-        cluster: [7; 16],
-        node,
-        incarnation: node,
-        boot: node,
-        name: name(node),
-    };
-    PeersConfig::new(me, Cookie::new("a secret"))
-}
-
 fn peer(node: u64, port: u16) -> Peer {
     Peer {
         node,
@@ -177,18 +158,16 @@ fn peer(node: u64, port: u16) -> Peer {
 
 #[tokio::test]
 async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
-    let (reporter, reader) = (cluster(), cluster());
-    let store = reporter.parts().base.store();
-    store.raise_data_version(V6).expect("a writable folder");
     let [here, there] = [1, 2].map(|node| Peers::new(config(node), Handlers::default()));
+    let (reporter, reader) = (cluster_with(&here), cluster_with(&there));
+    let store = reporter.parts.base.store();
+    store.raise_data_version(V6).expect("a writable folder");
     for (node, listens, dials) in [(1, &here, &there), (2, &there, &here)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         listens.listen(listener);
         dials.set_peers([peer(node, port)]);
     }
-    reporter.connect(here.clone());
-    reader.connect(there.clone());
     let connected = BTreeSet::from([1]);
     let reported = async {
         while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
@@ -297,7 +276,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
-    dispatch(cluster.parts(), session, LinkId(2), &Frame { header, body }).expect("a frame");
+    dispatch(&cluster.parts, session, LinkId(2), &Frame { header, body }).expect("a frame");
     assert_eq!(mirrored.session.leader(), None);
 }
 
@@ -368,7 +347,7 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     };
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
-    dispatch(cluster.parts(), session, LinkId(1), &frame).expect("a frame");
+    dispatch(&cluster.parts, session, LinkId(1), &frame).expect("a frame");
     cluster.failover().handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
     cluster
@@ -382,9 +361,8 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
 /// Node 2 may have renewed its lease through other nodes. Node 3 was given up before its removal.
 #[tokio::test]
 async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
-    let cluster = cluster();
     let here = Peers::new(config(1), Handlers::default());
-    cluster.connect(here.clone());
+    let cluster = cluster_with(&here);
     cluster.raft_groups().proposals().peer_applied(2, 9);
     let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
     cluster.directory().connect(&here, &before);

@@ -60,7 +60,7 @@ async fn wait(parts: &Parts, events: Option<&mut PeerEvents>, beat: tokio::time:
 
 /// Sends the beats. It has a task of its own, because the checks can wait for a transfer.
 pub(super) async fn send_beats(cluster: Arc<ClusterNode>) {
-    let parts = cluster.parts();
+    let parts = &cluster.parts;
     loop {
         tokio::time::sleep_until(next_beat()).await;
         parts.beats.collect_offers();
@@ -70,7 +70,7 @@ pub(super) async fn send_beats(cluster: Arc<ClusterNode>) {
 
 /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
 pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
-    let parts = cluster.parts();
+    let parts = &cluster.parts;
     let mut watchdog = DiskWatchdog::default();
     let mut balanced_at = leveret_host::now();
     let mut lost = LostNodes::default();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_queue::SessionId;
 use leveret_replication::ReceivedBodies;
 
 use crate::Node;
@@ -9,7 +10,7 @@ use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;
 use crate::membership::moves::QueueMover;
 use crate::membership::placement::{Placement, Replicas};
-use crate::queues::transport::Endpoints;
+use crate::queues::transport::{ClusterTransport, Endpoints};
 use crate::recovery::peer_repair::{self, Repair};
 use crate::replicas::beat::Beats;
 use crate::replicas::checkpoints::Checkpoints;
@@ -17,7 +18,9 @@ use crate::replicas::degraded_nodes::DegradedNodes;
 use crate::replicas::failover::Failover;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
-use crate::replicas::groups::Holders;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::generations::Generations;
+use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::leadership::{Leadership, Roles};
 use crate::replicas::lease::Leases;
 use crate::replicas::mirror_check::MirrorCheck;
@@ -32,29 +35,36 @@ macro_rules! build {
 }
 
 impl Node {
-    /// Builds the parts of `runtime` on top of this node's, and changes the mode. Only the first
-    /// call has an effect.
-    pub(crate) fn adopt(
-        &self,
-        runtime: &ClusterNode,
-        network: Option<PeerNetwork>,
-        recovery: Option<peer_repair::State>,
-    ) {
-        let parts = runtime
-            .parts
-            .get_or_init(|| self.build_member(runtime, network, recovery));
-        runtime.transport.connect(&parts.endpoints);
-        self.mode.join(parts.cluster.clone());
+    /// Makes this node a member that runs `cluster`. Only the first call has an effect.
+    pub(crate) fn join(&self, cluster: &Arc<ClusterNode>) {
+        self.mode.join(cluster.parts.cluster.clone());
+        self.cluster.get_or_init(|| Arc::clone(cluster));
     }
 
-    fn build_member(
+    /// Builds the parts of a member on top of this node's. `boot` is this process's boot number.
+    pub(crate) fn build_member(
         &self,
-        runtime: &ClusterNode,
-        network: Option<PeerNetwork>,
-        recovery: Option<peer_repair::State>,
-    ) -> Parts {
+        boot: u64,
+        directory: Directory,
+        generations: Generations,
+        network: PeerNetwork,
+        recovery: peer_repair::State,
+    ) -> Arc<ClusterNode> {
         let (base, metadata, damage) = (&self.base, &self.metadata, &self.damage);
-        let (groups, directory) = (runtime.raft_groups(), runtime.directory());
+        let session = SessionId {
+            node: directory.identity().node,
+            incarnation: boot,
+        };
+        let groups_per_class = directory.identity().queue_groups.into();
+        let transport = Arc::new(ClusterTransport::default());
+        let groups = Groups::new(
+            session,
+            groups_per_class,
+            base.bodies(),
+            transport.clone(),
+            generations,
+        );
+        let directory = Arc::new(directory);
         let holders = build!(Holders: base, groups, directory);
         let rpc = build!(PeerRpc: base, groups.id(); network);
         let detector = build!(FailureDetector: base, groups, rpc);
@@ -82,16 +92,17 @@ impl Node {
             detector, leases, leadership, failover, replicas, placement, repair);
         let endpoints = Arc::new(Endpoints {
             base: Arc::clone(base),
-            groups: Arc::clone(groups),
+            groups: Arc::clone(&groups),
             rpc: Arc::clone(&rpc),
             clocks: Arc::clone(&clocks),
             leases: Arc::clone(&leases),
             queues: Arc::clone(&self.queues),
         });
+        transport.connect(&endpoints);
         let cluster = ClusterParts {
             base: Arc::clone(base),
-            groups: Arc::clone(groups),
-            directory: Arc::clone(directory),
+            groups,
+            directory,
             holders,
             rpc,
             detector,
@@ -106,7 +117,7 @@ impl Node {
             checkpoints,
             mirror_check,
         };
-        Parts {
+        let parts = Parts {
             cluster,
             drainer,
             repair,
@@ -120,6 +131,7 @@ impl Node {
             sessions: Arc::clone(&self.sessions),
             reports: Arc::clone(&self.queue_reports),
             vhost_bytes: Arc::clone(&self.vhost_bytes),
-        }
+        };
+        Arc::new(ClusterNode { parts })
     }
 }

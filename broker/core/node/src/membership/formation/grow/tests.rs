@@ -113,7 +113,7 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
             state_of(METADATA_GROUP),
         )
         .expect("valid");
-        let cluster = ClusterNode::for_test(1, node.bodies());
+        let cluster = ClusterNode::for_test(&node, 1);
         for mirrored in cluster.raft_groups().base_groups() {
             let group = &mirrored.group;
             group.restore(&state_of(group.id())).expect("valid");

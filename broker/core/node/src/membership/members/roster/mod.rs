@@ -64,7 +64,7 @@ impl Membership {
             boot: UNKNOWN_BOOT,
             can_restore: durable.all(|m| m.raft.get().is_some_and(|raft| !lacks_log(&raft))),
             applied,
-            cluster: self.join_response(&topology, self.groups.id()).ok()?,
+            cluster: self.join_response(&topology, self.groups.id()),
         };
         if let Some(id) = roster.member(receiver.as_str()).map(|member| member.node) {
             let known = topology.node(id).filter(|_| is_applied);
@@ -84,7 +84,7 @@ impl Membership {
 
     /// Acts on a roster of this node's cluster. Returns `None` if the node is starting or stopping.
     async fn take_roster(&self, roster: Roster) -> Option<()> {
-        let identity = self.directory.identity()?;
+        let identity = self.directory.identity();
         let (own, metadata) = (identity.node, self.groups.rafts().next()?);
         // The boot number is read first. If the node catches up meanwhile, the membership shows it.
         let boot = self
@@ -158,7 +158,8 @@ impl Membership {
         if !DataFeature::Rosters.is_on(&self.base) {
             return None;
         }
-        let (peers, own) = (self.rpc.peers()?, self.compose_roster(&address.name).await?);
+        let own = self.compose_roster(&address.name).await?;
+        let peers = self.rpc.peers();
         let asked = peers.ask(address, kind::ROSTER, own.encode(), REQUEST_TIMEOUT);
         // A standalone node answers without a roster.
         if let Ok(theirs) = Roster::decode(&asked.await.ok()?.1) {
@@ -170,8 +171,8 @@ impl Membership {
     /// The nodes to send a roster to, each with the interval. These are the absent members, those
     /// that this node has forked from and, unless a majority with another node vouches for the
     /// members, the other nodes in the configuration.
-    fn absent_nodes(&self) -> Option<Vec<(NodeAddress, Duration)>> {
-        let connections = self.rpc.peers()?;
+    fn absent_nodes(&self) -> Vec<(NodeAddress, Duration)> {
+        let connections = self.rpc.peers();
         let members = self.directory.peers(&self.base.topology());
         let mut absent = Vec::new();
         let is_alone = self.is_only_voter();
@@ -187,12 +188,12 @@ impl Membership {
             }
         }
         if is_alone || self.detector.missing_majority().is_some() {
-            let listed = self.directory.sources()?.configured.iter();
+            let listed = self.directory.sources().configured.iter();
             let unknown = listed.filter(|a| members.iter().all(|peer| peer.address.name != a.name));
             absent.extend(unknown.map(|address| (address.clone(), INTERVAL)));
         }
         absent.retain(|(address, _)| address.name.as_str() != self.base.name());
-        Some(absent)
+        absent
     }
 
     /// Whether this node can commit metadata without any peer.
@@ -203,7 +204,7 @@ impl Membership {
     /// Gives a cluster that has grown from this node the time to say so, before the node connects
     /// to peers or serves clients. Never returns if one does, because the process then restarts.
     pub(crate) async fn listen_at_start(&self) {
-        let others = self.absent_nodes().unwrap_or_default();
+        let others = self.absent_nodes();
         let asked = join_all(
             others
                 .iter()
@@ -221,7 +222,7 @@ impl Membership {
         let mut asking: LiteMap<NodeName, tokio::task::JoinHandle<()>> = LiteMap::new();
         while !self.groups.is_stopping() {
             asking.retain(|_, task| !task.is_finished());
-            for (address, _) in self.absent_nodes().unwrap_or_default() {
+            for (address, _) in self.absent_nodes() {
                 let task = asking.entry(address.name.clone());
                 task.or_insert_with(|| {
                     leveret_host::spawn(Arc::clone(&self).repeat_roster(address.name))
@@ -234,7 +235,7 @@ impl Membership {
     /// Sends rosters to one node for as long as it is absent.
     async fn repeat_roster(self: Arc<Self>, name: NodeName) {
         let find = || {
-            self.absent_nodes()?
+            self.absent_nodes()
                 .into_iter()
                 .find(|(a, _)| a.name == name)
         };

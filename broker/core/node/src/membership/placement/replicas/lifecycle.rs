@@ -6,7 +6,7 @@ use std::time::Duration;
 use leveret_cluster::RecoveredGroup;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of};
-use leveret_raft_engine::start_group_electing;
+use leveret_raft_engine::start_group;
 
 use crate::membership::placement::{LifecycleError, Replicas};
 use crate::replicas::groups::Mirrored;
@@ -26,11 +26,7 @@ impl Replicas {
         me: MemberId,
         recovered: RecoveredGroup,
     ) -> Result<(), LifecycleError> {
-        let (network, service) = self
-            .groups
-            .generations()
-            .network()
-            .ok_or(LifecycleError::Starting)?;
+        let generations = self.groups.generations();
         let group = mirrored.group.id();
         let generation = generation_of(me);
         mirrored.group.set_generation(generation);
@@ -42,13 +38,12 @@ impl Replicas {
             true => leveret_replication::transfer::staged_records(&recovered),
             false => Vec::new(),
         };
-        let raft = start_group_electing(
-            !self.repair.guards_elections(),
+        let raft = start_group(
             crate::base::cluster_config::group_config(&self.base, group, me),
             Arc::clone(self.base.store()),
             recovered,
             Box::new(machine),
-            network.group(group, me),
+            generations.network.group(group, me),
         )
         .await?;
         if !staged.is_empty() {
@@ -60,7 +55,7 @@ impl Replicas {
             .await?;
         }
         self.repair.guard(&raft);
-        service.add(raft.clone());
+        generations.service.add(raft.clone());
         mirrored.raft.set(raft);
         Ok(())
     }
@@ -70,14 +65,10 @@ impl Replicas {
         &self,
         mirrored: &Mirrored,
     ) -> Result<Option<Arc<NodeGroup>>, LifecycleError> {
-        let (_, service) = self
-            .groups
-            .generations()
-            .network()
-            .ok_or(LifecycleError::Starting)?;
         let Some(old) = mirrored.raft.take() else {
             return Ok(None);
         };
+        let service = &self.groups.generations().service;
         service.remove(u16::try_from(old.group()).unwrap_or(u16::MAX));
         mirrored.group.step_down();
         mirrored.not_led_by(self.groups.id());

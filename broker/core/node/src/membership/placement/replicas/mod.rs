@@ -33,8 +33,6 @@ pub(crate) enum LifecycleError {
     Inherit(std::io::Error),
     #[error("cannot delete the replica's checkpoint: {0}")]
     Delete(CheckpointError),
-    #[error("this node is still starting")]
-    Starting,
     #[error("the tasks of its replica did not stop. Restart this node")]
     StillRunning,
     #[error(transparent)]

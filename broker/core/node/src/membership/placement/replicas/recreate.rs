@@ -74,7 +74,7 @@ impl Replicas {
     }
 
     fn recreate_if_due(self: &Arc<Self>, group: GroupId) {
-        let (Some(due), Some(runtime)) = (self.due_recreation(group), self.rpc.runtime()) else {
+        let Some(due) = self.due_recreation(group) else {
             return;
         };
         let mut proposed = self.proposed.lock();
@@ -87,7 +87,7 @@ impl Replicas {
         proposed.insert(group, leveret_host::now());
         drop(proposed);
         let this = Arc::clone(self);
-        leveret_host::spawn_blocking_on(runtime, move || this.recreate_if_lost(due));
+        leveret_host::spawn_blocking_on(self.rpc.runtime(), move || this.recreate_if_lost(due));
     }
 
     /// Proposes a recreation, unless the group's logs show that it can elect a leader. Blocks.

@@ -181,7 +181,7 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
         std::sync::Arc::new(leveret_storage::disk::RealDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::for_test(1, node.bodies());
+    let cluster = ClusterNode::for_test(&node, 1);
     let group = &cluster.raft_groups().base_groups()[0].group;
     let mut machine = QueueMachine::new(Arc::clone(group), Box::new(|| 0), 0);
     let create = |queue| {
@@ -250,9 +250,8 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
         std::sync::Arc::new(leveret_storage::disk::RealDisk),
     )
     .expect("the node starts");
-    let cluster = ClusterNode::for_test(1, node.bodies());
-    node.adopt(&cluster, None, None);
-    node.cluster.get_or_init(|| Arc::clone(&cluster));
+    let cluster = ClusterNode::for_test(&node, 1);
+    node.join(&cluster);
     let mirrored = &cluster.raft_groups().base_groups()[0];
     let beginning = LeaderInit {
         term: 1,
