@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::config::{ListenAddr, ListenHost, LogLevel, Network};
 use crate::draft::Draft;
 use crate::logging::Schedule;
+use crate::{ListenAddr, ListenHost, LogLevel, Network};
 
 /// The form of a value, with what it does to the configuration.
 ///
@@ -338,7 +338,7 @@ impl LogLevel {
     }
 }
 
-pub(crate) fn ip(text: &str) -> Result<IpAddr, WrongForm> {
+fn ip(text: &str) -> Result<IpAddr, WrongForm> {
     let inner = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));

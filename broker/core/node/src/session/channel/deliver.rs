@@ -95,7 +95,7 @@ fn visible_properties<'a>(
 /// Adds the time of the delivery, if the node is configured to.
 #[inline]
 fn stamp(client: &ClientSession, properties: &mut Cow<'_, [u8]>) {
-    if client.base.config.stamps_deliveries
+    if client.base.config.interceptors.stamps_deliveries
         && let Some(stamped) = intercept::with_sent_time(client, properties)
     {
         *properties = Cow::Owned(stamped);
