@@ -22,8 +22,8 @@ use leveret_replication::leader::{
 };
 use leveret_replication::session::{Leader, Refused, Session};
 use leveret_replication::{
-    Attach, BatchContent, BodyStore, Claim, FromLeader, GroupHost, InitialCredit, RefusedPublishes,
-    SettleMode, Settlement, ToLeader, Transport,
+    Attach, BatchContent, BodyStore, Claim, Forwarding, FromLeader, GroupHost, InitialCredit,
+    LeasePeriod, RefusedPublishes, SettleMode, Settlement, ToLeader, Transport,
 };
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
@@ -133,6 +133,36 @@ impl GroupHost for World {
     fn relieve(&self, _: GroupId) -> bool {
         self.busy.get().is_some()
     }
+
+    fn deliver(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        _: QueueId,
+        _: bool,
+        deliveries: FromLeader,
+    ) {
+        self.send_reply(to, group, from, deliveries);
+    }
+
+    fn has_queue(&self, _: QueueId) -> bool {
+        false
+    }
+
+    fn round_trip(&self, _: u64) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    fn node_name(&self, node: u64) -> String {
+        format!("node {node}")
+    }
+
+    fn stepped_down(&self, _: GroupId) {}
+
+    fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+
+    fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
 }
 
 struct Group {
@@ -954,6 +984,26 @@ impl Transport for Line {
     }
 
     fn wake(&self, _: Vec<Waiter>) {}
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
+    }
+
+    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+        None
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
+    }
+
+    fn relieve(&self, _: GroupId) -> bool {
+        false
+    }
 }
 
 /// A client's connection.

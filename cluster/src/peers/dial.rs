@@ -446,8 +446,6 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
                     link.answered(frame);
                 } else if frame.header.kind >= kind::OF_CONNECTIONS {
                     contact.frame(frame);
-                } else {
-                    handler.pushed(&link, frame);
                 }
             }
             if !reader.advance().await? {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::{Inbound, Link, PeerId, Status};
-use crate::wire::frame::Frame;
 use crate::wire::hello::{NodeId, Purpose};
 
 /// Handles the connections of one purpose.
@@ -24,10 +23,6 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when a peer reconnects while its previous connection of the same purpose still seems
     /// open. That connection's unread frames and its [`Handler::serve`] future have been dropped.
     fn replaced(&self, _peer: &PeerId) {}
-
-    /// Called in order for each frame on an outgoing connection that is not a reply. Must not
-    /// block.
-    fn pushed(&self, _link: &Link, _frame: Frame) {}
 }
 
 /// A handler that discards all frames.

@@ -36,7 +36,7 @@ pub trait Socket: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     /// See [`TcpStream::set_user_timeout`].
     fn set_user_timeout(&self, timeout: Duration);
     /// See [`TcpStream::set_keepalive`].
-    fn set_keepalive(&self, _interval: Duration) {}
+    fn set_keepalive(&self, interval: Duration);
 }
 
 /// A simulated listening socket.

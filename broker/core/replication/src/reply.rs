@@ -1,7 +1,6 @@
 //! How a session hands a leader's answer to the caller that made the request.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 
 use leveret_queue::{ConsumerSlot, GetResult, StreamAnswer};
 
@@ -20,46 +19,14 @@ pub enum QueueReply {
     Ended,
 }
 
-/// The receiver of a [`QueueReply`].
+/// The receiver of a leader's answer.
 ///
 /// A session keeps the receiver in an `Arc` until the leader answers. When the session holds the
 /// only reference, it treats the request as abandoned.
 pub trait Reply: Debug + Send + Sync + 'static {
     /// Delivers the answer. The session's lock may be held, so this must not call the session.
     fn complete(&self, reply: QueueReply);
-}
 
-/// A [`Reply`] that also receives the answers of streams.
-pub trait StreamReply: Reply {
     /// Like [`Reply::complete`], for the answer of a stream.
     fn complete_query(&self, answer: StreamAnswer);
-}
-
-/// The receiver of a pending request's answer.
-#[derive(Debug)]
-pub(crate) enum Recipient {
-    Queue(Arc<dyn Reply>),
-    Stream(Arc<dyn StreamReply>),
-}
-
-impl<R: Reply> From<&Arc<R>> for Recipient {
-    fn from(reply: &Arc<R>) -> Self {
-        Recipient::Queue(reply.clone())
-    }
-}
-
-impl Recipient {
-    pub(crate) fn complete(&self, answer: QueueReply) {
-        match self {
-            Recipient::Queue(reply) => reply.complete(answer),
-            Recipient::Stream(reply) => reply.complete(answer),
-        }
-    }
-
-    pub(crate) fn is_abandoned(&self) -> bool {
-        match self {
-            Recipient::Queue(reply) => Arc::strong_count(reply) == 1,
-            Recipient::Stream(reply) => Arc::strong_count(reply) == 1,
-        }
-    }
 }

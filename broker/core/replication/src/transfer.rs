@@ -363,6 +363,35 @@ mod tests {
             true
         }
         fn timer(&self, _: GroupId, _: u64) {}
+        fn deliver(&self, _: SessionId, _: GroupId, _: Leader, _: QueueId, _: bool, _: FromLeader) {
+        }
+        fn confirm_leadership(&self, _: GroupId, _: Leader) -> bool {
+            false
+        }
+        fn may_hold_lease(&self, _: u64) -> bool {
+            false
+        }
+        fn ahead_ms(&self, _: SessionId) -> Option<i64> {
+            None
+        }
+        fn relieve(&self, _: GroupId) -> bool {
+            false
+        }
+        fn holds_proposal(&self, _: GroupId, _: crate::leader::Flow) -> bool {
+            false
+        }
+        fn has_queue(&self, _: QueueId) -> bool {
+            false
+        }
+        fn round_trip(&self, _: u64) -> std::time::Duration {
+            std::time::Duration::ZERO
+        }
+        fn node_name(&self, node: u64) -> String {
+            format!("node {node}")
+        }
+        fn stepped_down(&self, _: GroupId) {}
+        fn pause_publishers(&self, _: u64, _: GroupId, _: QueueId, _: u8) {}
+        fn applied(&self, _: GroupId, _: u64, _: &Bytes, _: u64) {}
     }
 
     /// A replica whose journal starts with `other_bytes` bytes of another group.

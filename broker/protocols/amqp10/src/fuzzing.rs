@@ -8,6 +8,7 @@ use leveret_amqp10_codec::encode::{self, composite, list, map, put, put_descript
 use leveret_amqp10_codec::message::{Sections, inbound, outbound};
 use leveret_amqp10_codec::{Frame, put_frame};
 use leveret_protocol::PropertiesRef;
+use leveret_topology::Budget;
 
 use crate::address::Address;
 use crate::error::Result;
@@ -106,9 +107,12 @@ pub(crate) fn filter_set(code: u64, filter: Value<'_>) -> Vec<u8> {
 pub(crate) fn matches(mut set: &[u8], stored: &[u8]) -> Result<bool> {
     let set = Value::read(&mut set)?;
     set.check()?;
-    Ok(Filters::parse(set)?
-        .conditions
-        .is_none_or(|conditions| conditions.matches(stored)))
+    Ok(Filters::parse(set)?.conditions.is_none_or(|conditions| {
+        matches!(
+            conditions.matches(stored, Budget::UNIT_STEPS_MAX),
+            Some((true, _))
+        )
+    }))
 }
 
 pub(crate) const TRUE_SQL: [&str; 8] = [

@@ -64,12 +64,10 @@ struct Inner {
 /// Intercepts a group's flush notifications and decides when to pass them to Raft.
 pub trait Keeper: Send + Sync {
     /// The log has grown up to `last`.
-    fn appended(&self, _last: LogId) {}
+    fn appended(&self, last: LogId);
 
     /// Whether followers may still need entries that are applied here.
-    fn has_followers(&self) -> bool {
-        false
-    }
+    fn has_followers(&self) -> bool;
 
     /// The local log is flushed up to `last`. `on_flushed` notifies Raft, and may be dropped in
     /// favour of a later entry's callback.

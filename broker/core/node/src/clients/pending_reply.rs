@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::clients::outbox::Outbox;
 use crate::{Committed, InUse, Taken};
-use leveret_replication::{QueueReply, Reply, StreamReply};
+use leveret_replication::{QueueReply, Reply};
 
 /// The outcome of a metadata command, and the location that must be durable before the client is
 /// answered.
@@ -136,9 +136,7 @@ impl Reply for PendingReply {
             QueueReply::Ended => Answer::Ended,
         });
     }
-}
 
-impl StreamReply for PendingReply {
     fn complete_query(&self, answer: StreamAnswer) {
         self.of_stream.get_or_init(|| Box::new(answer));
         self.answer(Answer::Ended);

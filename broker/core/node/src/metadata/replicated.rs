@@ -22,8 +22,8 @@ impl MetadataHost for MetadataLog {
         self.base.topology().snapshot()
     }
 
-    fn frozen(&self) -> Option<leveret_topology::FrozenTopology> {
-        Some(self.base.topology().freeze())
+    fn frozen(&self) -> leveret_topology::FrozenTopology {
+        self.base.topology().freeze()
     }
 
     fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {

@@ -10,7 +10,7 @@ use leveret_queue::{
     COUNTED_OFFSETS_MAX, ConsumerSpec, MemberLink, REFERENCE_BYTES_MAX, Run, Seq, StreamAnswer,
     StreamQuery, StreamStats, StreamTracking,
 };
-use leveret_replication::StreamReply;
+use leveret_replication::Reply;
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 

@@ -249,20 +249,10 @@ impl GroupHost for ClusterTransport {
         group: GroupId,
         from: Leader,
         queue: QueueId,
+        is_stream: bool,
         reply: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, reply, false);
-    }
-
-    fn deliver_stream(
-        &self,
-        to: SessionId,
-        group: GroupId,
-        from: Leader,
-        queue: QueueId,
-        reply: FromLeader,
-    ) {
-        self.send_to_session(to, (group, Some(queue)), from, reply, true);
+        self.send_to_session(to, (group, Some(queue)), from, reply, is_stream);
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {

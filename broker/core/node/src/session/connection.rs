@@ -62,9 +62,7 @@ pub trait ProtocolConnection: Send {
     /// Looks for an ack behind a blocked publish, and returns whether the task should read further
     /// input for that. `unparsed` is all input that is not consumed yet. Afterwards,
     /// [`Reading::Yes`] may hold again.
-    fn read_ahead(&mut self, _unparsed: &[u8]) -> bool {
-        false
-    }
+    fn read_ahead(&mut self, unparsed: &[u8]) -> bool;
 
     /// Lets the input that a blocked client has left behind pass the alarm, within a bound.
     /// `unparsed` is all of it. Returns the length of the part that the task must still pass to
@@ -87,9 +85,7 @@ pub trait ProtocolConnection: Send {
     fn poll(&mut self);
 
     /// Does the work of `poll` if the outbox has not woken the connection since the last one.
-    fn poll_unwoken(&mut self) {
-        self.poll();
-    }
+    fn poll_unwoken(&mut self);
 
     /// Whether the socket should be read. It is [`Reading::Over`] exactly when the connection is
     /// [`Lifecycle::Closed`].
@@ -104,24 +100,18 @@ pub trait ProtocolConnection: Send {
 
     /// Whether an alarm blocks the connection while it holds nothing that others wait for. Missed
     /// heartbeats do not end such a connection.
-    fn is_blocked_and_idle(&self) -> bool {
-        false
-    }
+    fn is_blocked_and_idle(&self) -> bool;
 
     /// Whether the connection must know if its client has already hung up before it handles the
     /// handshake. The task then reads the socket until it is empty before it passes any input.
-    fn watches_for_hang_up(&self) -> bool {
-        false
-    }
+    fn watches_for_hang_up(&self) -> bool;
 
     /// Tells a connection that [watches](Self::watches_for_hang_up) that its client has closed the
     /// socket, and how many bytes `input` has yet to consume. The task may repeat the call.
-    fn note_hang_up(&mut self, _unread_bytes: usize) {}
+    fn note_hang_up(&mut self, unread_bytes: usize);
 
     /// Whether the last input published a request or a reply, and confirmed it.
-    fn has_confirmed_rpc(&self) -> bool {
-        false
-    }
+    fn has_confirmed_rpc(&self) -> bool;
 
     /// Marks unwritten deliveries as redelivered if the node has lost its hold on them. The task
     /// calls this directly before each write.
@@ -143,7 +133,7 @@ pub trait ProtocolConnection: Send {
     fn heartbeats(&self) -> Heartbeats;
 
     /// Adds a heartbeat to the output, which is empty.
-    fn send_heartbeat(&mut self) {}
+    fn send_heartbeat(&mut self);
 
     /// Checks timeouts and frees empty buffers. After the handshake, the task calls this at least
     /// every 30 seconds, and polls afterwards if it returns `true`.
@@ -155,9 +145,7 @@ pub trait ProtocolConnection: Send {
 
     /// Closes the connection with a last frame for a client that has missed its heartbeats. Returns
     /// `false` if the protocol has none, and the connection is to be aborted.
-    fn close_for_timeout(&mut self, _why: &str) -> bool {
-        false
-    }
+    fn close_for_timeout(&mut self, why: &str) -> bool;
 
     /// Ends the connection because its client is gone or has timed out. A connection with work
     /// left, such as a will, becomes [`Lifecycle::Finishing`]: the task then polls it for up to

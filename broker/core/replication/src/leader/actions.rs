@@ -200,10 +200,7 @@ impl ReplicatedGroup {
                         let (host, id, queue, is_stream) =
                             (&self.host, self.id, run.queue, run.is_stream);
                         for reply in run.messages() {
-                            match is_stream {
-                                true => host.deliver_stream(session, id, from, queue, reply),
-                                false => host.deliver(session, id, from, queue, reply),
-                            }
+                            host.deliver(session, id, from, queue, is_stream, reply);
                         }
                     }
                     Action::Propose(term, payload) => {

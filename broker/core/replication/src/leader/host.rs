@@ -18,83 +18,56 @@ pub trait GroupHost: Send + Sync {
     /// Sends a message to a session, preserving call order.
     fn send_reply(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
     /// Like `send_reply`, for deliveries from `queue`. They may change places with those of other
-    /// queues and with reports of commits.
+    /// queues and with reports of commits. The other consumers of a stream may get the same
+    /// messages.
     fn deliver(
         &self,
         to: SessionId,
         group: GroupId,
         from: Leader,
-        _queue: QueueId,
-        deliveries: FromLeader,
-    ) {
-        self.send_reply(to, group, from, deliveries);
-    }
-    /// Like `deliver`, for a stream, whose other consumers may get the same messages.
-    fn deliver_stream(
-        &self,
-        to: SessionId,
-        group: GroupId,
-        from: Leader,
         queue: QueueId,
+        is_stream: bool,
         deliveries: FromLeader,
-    ) {
-        self.deliver(to, group, from, queue, deliveries);
-    }
+    );
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
     /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
     /// returns.
     fn unused(&self, group: GroupId, queue: QueueId);
     /// Whether the metadata have a queue, in any group. Called with the metadata lock held.
-    fn has_queue(&self, _queue: QueueId) -> bool {
-        false
-    }
+    fn has_queue(&self, queue: QueueId) -> bool;
 
     /// Whether the leader lease is valid, so that no other node delivers this leader's messages.
     fn has_leader_lease(&self, group: GroupId) -> bool;
     /// Asks a majority whether it still follows `leader`, and calls `leadership_confirmed` on the
     /// group once it does. Returns `false` if no other node can lead, and nothing is asked. Called
     /// with the group's lock held.
-    fn confirm_leadership(&self, _group: GroupId, _leader: Leader) -> bool {
-        false
-    }
+    fn confirm_leadership(&self, group: GroupId, leader: Leader) -> bool;
     /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
     /// with the group's lock held.
-    fn may_hold_lease(&self, _node: u64) -> bool {
-        false
-    }
+    fn may_hold_lease(&self, node: u64) -> bool;
     /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
-    fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
-        None
-    }
+    fn ahead_ms(&self, of: SessionId) -> Option<i64>;
     /// The round trip to a node; zero if it is this one or unknown. Called with the group's lock
     /// held.
-    fn round_trip(&self, _node: u64) -> std::time::Duration {
-        std::time::Duration::ZERO
-    }
+    fn round_trip(&self, node: u64) -> std::time::Duration;
     /// A node's name for the log. Called with the group's lock held.
-    fn node_name(&self, node: u64) -> String {
-        format!("node {node}")
-    }
+    fn node_name(&self, node: u64) -> String;
     /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
     /// deadline.
     fn timer(&self, group: GroupId, at_ms: u64);
     /// Asks another task to call [`ReplicatedGroup::pump`] soon. Returns `false` if there is none,
     /// in which case the caller continues itself.
-    fn relieve(&self, _group: GroupId) -> bool {
-        false
-    }
+    fn relieve(&self, group: GroupId) -> bool;
     /// Whether an entry with publishes is held for the node's next round of proposals. If so, the
     /// host must call [`ReplicatedGroup::propose_held`] soon. `flow` is that of the entry's first
     /// batch. Called with the group's lock held.
-    fn holds_proposal(&self, _group: GroupId, _flow: Flow) -> bool {
-        false
-    }
+    fn holds_proposal(&self, group: GroupId, flow: Flow) -> bool;
     /// Called after the group has discarded its leader state, with the group's lock held.
-    fn stepped_down(&self, _group: GroupId) {}
+    fn stepped_down(&self, group: GroupId);
     /// Calls [`Session::pause_publishers`](crate::session::Session::pause_publishers) on `node`. The
     /// call may be lost.
-    fn pause_publishers(&self, _node: u64, _group: GroupId, _queue: QueueId, _pause_ms: u8) {}
+    fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8);
     /// Called before this node applies a committed entry, for message tracing.
-    fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
+    fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64);
 }

@@ -384,7 +384,7 @@ impl Session {
         if let Some(cell) = inner.consumers.get_mut(index) {
             *cell = Some(consumer);
         }
-        inner.request(reply.into(), |request| ToLeader::Attach {
+        inner.request(reply.clone(), |request| ToLeader::Attach {
             request,
             attach: Box::new(attach),
         });
@@ -418,7 +418,7 @@ impl Session {
                 return reply.complete(QueueReply::Ended);
             };
             consumer.state = State::Cancelled;
-            inner.request(reply.into(), |request| ToLeader::Cancel { request, key });
+            inner.request(reply.clone(), |request| ToLeader::Cancel { request, key });
             session.pump(inner);
         });
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
-use crate::reply::Recipient;
 use leveret_cluster::Notify;
 use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq, SettleCause};
 use parking_lot::MutexGuard;
@@ -96,10 +95,8 @@ impl Session {
                 }
             }
             FromLeader::StreamAnswer { request, answer } => {
-                if let Some(pending) = inner.requests.remove(&request)
-                    && let Recipient::Stream(reply) = pending.reply
-                {
-                    reply.complete_query(answer);
+                if let Some(pending) = inner.requests.remove(&request) {
+                    pending.reply.complete_query(answer);
                 }
             }
             FromLeader::SlotsWanted { key } => {
@@ -262,7 +259,7 @@ impl Session {
             return pending.reply.complete(QueueReply::Attached(None));
         }
         // The session holds the only reference, so the connection that asked has closed.
-        if pending.reply.is_abandoned() {
+        if pending.is_abandoned() {
             inner.remove(key);
             inner.send(ToLeader::Release { key });
             return;

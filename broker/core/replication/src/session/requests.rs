@@ -6,7 +6,7 @@ use leveret_queue::{ConsumerSlot, QueueId};
 
 use super::Session;
 use crate::protocol::ToLeader;
-use crate::reply::{Recipient, Reply};
+use crate::reply::Reply;
 
 impl Session {
     /// `basic.get`. The passive consumer `holder` holds the message until it is settled.
@@ -53,7 +53,7 @@ impl Session {
         });
     }
 
-    pub(crate) fn request(&self, reply: impl Into<Recipient>, msg: impl Fn(u64) -> ToLeader) {
+    pub(crate) fn request(&self, reply: &Arc<impl Reply>, msg: impl Fn(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
         let queue = inner
             .has_departures
@@ -63,7 +63,7 @@ impl Session {
             drop(inner);
             return next.request(reply, msg);
         }
-        inner.request(reply.into(), msg);
+        inner.request(reply.clone(), msg);
         self.pump(inner);
     }
 }

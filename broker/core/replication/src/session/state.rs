@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::reply::Recipient;
+use crate::reply::Reply;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{
@@ -136,7 +136,14 @@ impl Batch {
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) msg: ToLeader,
-    pub(super) reply: Recipient,
+    pub(super) reply: Arc<dyn Reply>,
+}
+
+impl PendingRequest {
+    /// Whether the caller has dropped its reference to the receiver.
+    pub(super) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.reply) == 1
+    }
 }
 
 #[derive(Default)]
@@ -450,7 +457,7 @@ impl SessionState {
     pub(super) fn drop_abandoned_requests(&mut self) {
         let mut abandoned = Vec::new();
         self.requests.retain(|_, pending| {
-            let is_wanted = !pending.reply.is_abandoned();
+            let is_wanted = !pending.is_abandoned();
             if !is_wanted && let ToLeader::Attach { attach, .. } = &pending.msg {
                 abandoned.push(attach.key);
             }
@@ -461,7 +468,7 @@ impl SessionState {
         }
     }
 
-    pub(super) fn request(&mut self, reply: Recipient, msg: impl FnOnce(u64) -> ToLeader) {
+    pub(super) fn request(&mut self, reply: Arc<dyn Reply>, msg: impl FnOnce(u64) -> ToLeader) {
         if self.leader.is_none() && self.requests.len() >= self.requests_max {
             self.drop_abandoned_requests();
             self.requests_max = REQUESTS_SWEEP_MIN.max(2 * self.requests.len());

@@ -7,12 +7,11 @@ use leveret_queue::{ConsumerSlot, ConsumerSpec, MemberLink, QueueId, Seq, Start,
 
 use super::Session;
 use crate::protocol::ToLeader;
-use crate::reply::{Recipient, Reply, StreamReply};
+use crate::reply::Reply;
 
 impl Session {
     /// Sends a request to a stream. It follows the session's earlier batches.
-    pub fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl StreamReply>) {
-        let reply = Recipient::Stream(reply.clone());
+    pub fn query_stream(&self, queue: QueueId, query: &StreamQuery, reply: &Arc<impl Reply>) {
         self.request(reply, |request| ToLeader::StreamQuery {
             request,
             queue,

@@ -68,6 +68,8 @@ impl Reply for Slot {
     fn complete(&self, reply: QueueReply) {
         self.0.get_or_init(|| reply);
     }
+
+    fn complete_query(&self, _: leveret_queue::StreamAnswer) {}
 }
 
 /// A transport that records sent messages and woken consumers.
@@ -104,6 +106,14 @@ impl Transport for Sent {
 
     fn wake(&self, waiters: Vec<Waiter>) {
         self.woken.lock().extend(waiters);
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
+    }
+
+    fn relieve(&self, _: GroupId) -> bool {
+        false
     }
 }
 
@@ -598,6 +608,22 @@ impl Transport for Busy {
 
     fn relieve(&self, _: GroupId) -> bool {
         true
+    }
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
+    }
+
+    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+        None
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn forwarding(&self) -> Arc<Forwarding> {
+        Arc::default()
     }
 }
 

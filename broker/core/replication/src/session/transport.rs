@@ -18,9 +18,7 @@ pub trait Transport: Send + Sync {
     fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
     /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
     /// it.
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
-        self.send(to, group, from, msg);
-    }
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
     /// Whether every node that may lead can limit the credit of a connection's consumers together.
     fn has_credit_pools(&self) -> bool {
         false
@@ -31,23 +29,15 @@ pub trait Transport: Send + Sync {
     }
     /// The latest period of the delivery lease for the groups that a node leads. `None` if the
     /// transport has no leases. Called with the session's lock held.
-    fn lease_period(&self, _node: u64) -> Option<LeasePeriod> {
-        None
-    }
+    fn lease_period(&self, node: u64) -> Option<LeasePeriod>;
     /// The clock of [`Transport::lease_period`].
-    fn now_ms(&self) -> u64 {
-        0
-    }
+    fn now_ms(&self) -> u64;
     /// The table of moved queues that the node's sessions share.
-    fn forwarding(&self) -> std::sync::Arc<super::Forwarding> {
-        Default::default()
-    }
+    fn forwarding(&self) -> std::sync::Arc<super::Forwarding>;
 
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
     /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
     /// none, in which case the caller continues itself.
-    fn relieve(&self, _group: GroupId) -> bool {
-        false
-    }
+    fn relieve(&self, group: GroupId) -> bool;
 }

@@ -61,11 +61,7 @@ struct Fields<'a> {
 pub struct Conditions(pub Vec<Expression>);
 
 impl MessageFilter for Conditions {
-    fn matches(&self, stored: &[u8]) -> bool {
-        self.test(stored, &mut Budget::of_unit(Budget::UNIT_STEPS_MAX)) == Ok(true)
-    }
-
-    fn matches_within(&self, stored: &[u8], steps_max: usize) -> Option<(bool, usize)> {
+    fn matches(&self, stored: &[u8], steps_max: usize) -> Option<(bool, usize)> {
         let mut budget = Budget::of_unit(steps_max);
         let is_match = self.test(stored, &mut budget).ok()?;
         Some((is_match, budget.used()))

@@ -63,15 +63,11 @@ pub trait ClusterView {
     }
 
     /// When this node last answered a peer's poll.
-    fn polled_ms(&self, _node: u64) -> Option<u64> {
-        None
-    }
+    fn polled_ms(&self, node: u64) -> Option<u64>;
 
     /// The nodes that may hold a lease although no heartbeat shows it: a peer has just answered
     /// their poll, or they have just been removed.
-    fn other_lease_holders(&self) -> BTreeSet<u64> {
-        BTreeSet::new()
-    }
+    fn other_lease_holders(&self) -> BTreeSet<u64>;
 
     /// The nodes that a peer reports as reachable.
     fn reach(&self, node: u64) -> BTreeSet<u64>;

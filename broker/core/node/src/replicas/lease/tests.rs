@@ -188,6 +188,10 @@ impl ClusterView for Seen {
     fn proposals(&self) -> &Proposals {
         &self.proposals
     }
+
+    fn other_lease_holders(&self) -> BTreeSet<u64> {
+        BTreeSet::new()
+    }
 }
 
 #[test]

@@ -32,11 +32,8 @@ pub trait MetadataHost: Send + Sync + 'static {
     /// The metadata, encoded for a checkpoint.
     fn encoded(&self) -> Vec<u8>;
 
-    /// The metadata, for a checkpoint that is encoded while further commands are applied. Without
-    /// it, they wait for [`MetadataHost::encoded`].
-    fn frozen(&self) -> Option<FrozenTopology> {
-        None
-    }
+    /// The metadata, for a checkpoint that is encoded while further commands are applied.
+    fn frozen(&self) -> FrozenTopology;
 
     /// Applies a committed command and notifies its proposer. Returns `false` if it was refused.
     fn apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool;
@@ -65,7 +62,7 @@ pub trait MetadataHost: Send + Sync + 'static {
     fn nodes_changed(&self);
 
     /// Called when a `check_mirrors` entry is applied. The closure computes the metadata digest.
-    fn checked(&self, _id: CheckId, _look: &dyn Fn() -> ReplicaDigest) {}
+    fn checked(&self, id: CheckId, look: &dyn Fn() -> ReplicaDigest);
 }
 
 /// A committed command with its proposer.
@@ -343,7 +340,7 @@ impl Machine for MetadataMachine {
     }
 
     fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
-        match self.host.upgrade().and_then(|host| host.frozen()) {
+        match self.host.upgrade().map(|host| host.frozen()) {
             None => Box::new(self.encode_state()),
             topology => Box::new(FrozenState {
                 head: self.encode_head(),

@@ -28,14 +28,10 @@ const STREAM_START_MS: u64 = 20;
 
 /// Selects the messages that a stream consumer gets.
 pub trait MessageFilter: std::fmt::Debug + Send + Sync {
-    /// Whether the consumer gets the message with these stored properties.
-    fn matches(&self, properties: &[u8]) -> bool;
-
-    /// Like `matches`, and also returns the steps that it took. A step evaluates one operator or
-    /// scans 32 bytes. Returns `None` if it needs more than `steps_max`.
-    fn matches_within(&self, properties: &[u8], _steps_max: usize) -> Option<(bool, usize)> {
-        Some((self.matches(properties), 0))
-    }
+    /// Whether the consumer gets the message with these stored properties, and the steps that the
+    /// test took. A step evaluates one operator or scans 32 bytes. Returns `None` if it needs more
+    /// than `steps_max`.
+    fn matches(&self, properties: &[u8], steps_max: usize) -> Option<(bool, usize)>;
 }
 
 /// The credit of one consumer.
@@ -81,7 +77,7 @@ impl Credit {
         let mut budget = Budget::default();
         let is_match = client.base.long_work.run(&mut budget, |budget| {
             let steps_max = budget.unit_steps_left();
-            let result = filter.matches_within(properties, steps_max);
+            let result = filter.matches(properties, steps_max);
             budget.spend(result.map_or(steps_max + 1, |(_, steps)| steps))?;
             Ok(result.is_some_and(|(is_match, _)| is_match))
         });

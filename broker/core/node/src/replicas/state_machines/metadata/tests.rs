@@ -53,6 +53,12 @@ impl MetadataHost for RecordingHost {
     fn node_begun(&self, _: SessionId) {}
 
     fn nodes_changed(&self) {}
+
+    fn frozen(&self) -> FrozenTopology {
+        self.topology.lock().freeze()
+    }
+
+    fn checked(&self, _: CheckId, _: &dyn Fn() -> ReplicaDigest) {}
 }
 
 /// Applies commands, each given with its node and number.
