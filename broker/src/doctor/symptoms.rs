@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use leveret_cluster::ClusterFeature;
 use leveret_doctor::facts::{Discards, Facts, Queue, Symptoms, TopPublisher};
 use leveret_node::Node;
 use leveret_topology::Topology;
@@ -40,16 +39,10 @@ pub(super) fn gather(node: &Node, facts: &mut Facts) {
     }
     let window_s = facts.window_s;
     facts.symptoms.extend(own(node, window_s));
-    if ClusterFeature::QueueActivity.is_on(node.base()) {
-        let answers = queries::ask_all::<Vec<(u64, Symptoms)>>(
-            node,
-            &StatusQuery::QueueSymptoms { window_s },
-        );
-        for (_, symptoms) in answers {
-            facts.symptoms.extend(symptoms);
-        }
-    } else {
-        facts.lacks_peer_symptoms = facts.nodes.len() > 1;
+    let answers =
+        queries::ask_all::<Vec<(u64, Symptoms)>>(node, &StatusQuery::QueueSymptoms { window_s });
+    for (_, symptoms) in answers {
+        facts.symptoms.extend(symptoms);
     }
     read_metadata(&node.topology(), facts);
     find_publishers(node, facts);

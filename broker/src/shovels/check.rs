@@ -28,14 +28,10 @@ pub fn check(node: &Node, command: &Command, actor: Option<&Actor<'_>>) -> Resul
     if set.component.as_str() != super::COMPONENT {
         return Ok(());
     }
-    let base = node.base();
-    if speaks_amqp10(&set.value, "src") || speaks_amqp10(&set.value, "dest") {
-        let since = ClusterFeature::Amqp10Shovels.since();
-        base.require_version(since, "a shovel with AMQP 1.0")?;
-    }
     if set.value.get("dest-unroutable").is_some() {
         let since = ClusterFeature::KeptByShovels.since();
-        base.require_version(since, "a shovel with dest-unroutable")?;
+        node.base()
+            .require_version(since, "a shovel with dest-unroutable")?;
     }
     Ok(())
 }

@@ -255,12 +255,7 @@ impl ReplicatedGroup {
             if leading.machine.queue(queue).is_none() {
                 return self.await_past_delete(leading, (session, request), queue);
             }
-            if self
-                .store
-                .has_feature(leveret_bytes::DataFeature::ForgottenUse)
-            {
-                leading.machine.forget_use(queue, &mut leading.effects);
-            }
+            leading.machine.forget_use(queue, &mut leading.effects);
             leading.machine.touch(queue, now_ms);
         }
         let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |queue| {

@@ -19,14 +19,6 @@ pub trait Transport: Send + Sync {
     /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
     /// it.
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
-    /// Whether every node that may lead can limit the credit of a connection's consumers together.
-    fn has_credit_pools(&self) -> bool {
-        false
-    }
-    /// Whether every node that may lead applies [`ToLeader::EarlyAcks`].
-    fn takes_early_acks(&self) -> bool {
-        false
-    }
     /// The latest period of the delivery lease for the groups that a node leads. `None` if the
     /// transport has no leases. Called with the session's lock held.
     fn lease_period(&self, node: u64) -> Option<LeasePeriod>;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use leveret_bytes::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
@@ -144,9 +143,6 @@ impl Repair {
         }
         others.retain(|peer| peer.node != self.groups.id());
         let members = others.len();
-        if !DataFeature::PeerRepair.is_on(&self.base) {
-            return (Vec::new(), members == 0);
-        }
         let peers = self.rpc.peers();
         others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);
         let addresses: Vec<_> = others.iter().map(|peer| peer.address.clone()).collect();

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leveret_bytes::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{AppliedMembers, Standing};
@@ -25,7 +24,7 @@ impl Repair {
         state.standing.set_logged_membership(logged);
         if state.is_forced {
             state.standing.replace_applied(AppliedMembers::default());
-        } else if DataFeature::AppliedMembers.is_on(&self.base) {
+        } else {
             state.standing.require_stored_membership(committed);
         }
     }
@@ -53,9 +52,7 @@ impl Repair {
     /// Updates and returns the latest members that this node has applied, in any of its processes.
     pub(crate) async fn applied_members(&self) -> AppliedMembers {
         let standing = &self.state.standing;
-        if DataFeature::AppliedMembers.is_on(&self.base)
-            && let Some(applied) = self.read_applied(&standing.applied()).await
-        {
+        if let Some(applied) = self.read_applied(&standing.applied()).await {
             standing.advance_applied(applied);
         }
         standing.applied()

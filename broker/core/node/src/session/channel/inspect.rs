@@ -71,7 +71,6 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<bool, Fault> {
         let queue = client.authorized(|client| queue_to_consume(client, &name.into()))?;
-        client.parts.finder.check_version()?;
         let id = queue.id.0;
         let from = if self.peeked.0 == id {
             self.peeked.1

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handler, Handlers, Inbound, Link, Nobody, Peer, Peers};
-use leveret_cluster::version::V6;
 use leveret_cluster::wire::frame::{Frame, Header};
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
@@ -160,8 +159,6 @@ fn peer(node: u64, port: u16) -> Peer {
 async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
     let [here, there] = [1, 2].map(|node| Peers::new(config(node), Handlers::default()));
     let (reporter, reader) = (cluster_with(&here), cluster_with(&there));
-    let store = reporter.parts.base.store();
-    store.raise_data_version(V6).expect("a writable folder");
     for (node, listens, dials) in [(1, &here, &there), (2, &there, &here)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
