@@ -13,7 +13,6 @@
 //! further commands wait and then go as one batch. A lone command never waits.
 
 mod entry;
-mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -147,14 +146,30 @@ impl Proposals {
         }
     }
 
-    /// Enqueues as many of the encoded `commands` as fit into one entry, and returns how many.
-    fn enqueue_chain(
+    /// Proposes a command. The callback runs on whichever thread learns the outcome.
+    pub fn propose(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| true), on_done);
+    }
+
+    /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
+    /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
+    pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
+        self.enqueue(vec![(command.encode(), (wanted, on_done))]);
+    }
+
+    /// Proposes the first of `commands` as a chain, and returns how many: those that fit into one
+    /// entry, and at least one. The commands that follow a refused one are refused too.
+    ///
+    /// `callbacks` is called for each proposed command in turn, and returns the arguments of
+    /// [`Proposals::propose_while`]. The outcomes may be reported by several threads, in any order.
+    pub fn propose_chain(
         &self,
-        commands: impl Iterator<Item = Vec<u8>>,
+        commands: &[&Command],
         mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
     ) -> usize {
         let (mut chain, mut bytes) = (Vec::new(), 0);
-        for json in commands.take(BATCH_COMMANDS_MAX) {
+        for command in commands.iter().take(BATCH_COMMANDS_MAX) {
+            let json = command.encode();
             bytes += json.len();
             if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
                 break;
@@ -164,6 +179,12 @@ impl Proposals {
         let count = chain.len();
         self.enqueue(chain);
         count
+    }
+
+    /// Proposes a command to the current metadata leader only. For decisions that this node makes
+    /// as a leader: if one still holds after a leader change, it is made again.
+    pub fn propose_once(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| false), on_done);
     }
 
     /// Numbers the encoded commands of a chain, and sends them if the window allows.
@@ -497,7 +518,7 @@ mod tests {
         for number in 1..=count {
             let completed = Arc::clone(completed);
             let on_done = Box::new(move |_| completed.lock().push(number));
-            proposals.submit(&command(), on_done);
+            proposals.propose(&command(), on_done);
         }
         (proposals, carried)
     }
@@ -564,7 +585,7 @@ mod tests {
         let client = Arc::new(());
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
-        proposals.submit_while(&command(), wanted, Box::new(|_| ()));
+        proposals.propose_while(&command(), wanted, Box::new(|_| ()));
         proposals.set_leader(Some(leader(2, 4)));
         proposals.set_leader(Some(leader(3, 5)));
         drop(client);

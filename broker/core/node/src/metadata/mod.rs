@@ -145,7 +145,7 @@ impl MetadataLog {
             Some(cluster) => cluster
                 .groups
                 .proposals()
-                .submit(command, Box::new(on_done)),
+                .propose(command, Box::new(on_done)),
             None => on_done(self.submit_local(command).map(|(outcome, _)| outcome)),
         }
     }

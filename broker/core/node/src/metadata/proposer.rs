@@ -43,7 +43,7 @@ impl MetadataLog {
         let wanted = move || is_close || client.strong_count() > 1;
         self.base.events.proposing(command);
         let proposals = cluster.groups.proposals();
-        proposals.submit_while(command, Box::new(wanted), Box::new(on_done));
+        proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
 
     /// Proposes the first of a client's `commands` as a chain, and returns how many. Answers `reply`
@@ -58,7 +58,7 @@ impl MetadataLog {
         // the first one runs.
         let shared = Arc::new((Arc::clone(reply), Mutex::new((0_usize, BTreeMap::new()))));
         let mut proposed = 0;
-        cluster.groups.proposals().submit_chain(commands, || {
+        cluster.groups.proposals().propose_chain(commands, || {
             let (shared, client, position) = (Arc::clone(&shared), Arc::downgrade(reply), proposed);
             proposed += 1;
             shared.1.lock().0 += 1;
@@ -102,7 +102,7 @@ impl MetadataLog {
         // tries another node, as a client does.
         let caller = Arc::new(());
         let mut proposed = 0;
-        let count = cluster.groups.proposals().submit_chain(commands, || {
+        let count = cluster.groups.proposals().propose_chain(commands, || {
             let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
             let position = proposed;
             proposed += 1;

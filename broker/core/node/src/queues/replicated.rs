@@ -269,7 +269,7 @@ impl Queues {
         cluster
             .groups
             .proposals()
-            .submit_once(&Command::DeleteQueue(delete), Box::new(on_done));
+            .propose_once(&Command::DeleteQueue(delete), Box::new(on_done));
     }
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks

@@ -42,14 +42,14 @@ impl Proposer {
 
     fn propose(&self, count: usize) {
         for _ in 0..count {
-            self.proposals.submit(&Command::NoOp, Box::new(drop));
+            self.proposals.propose(&Command::NoOp, Box::new(drop));
         }
     }
 
     fn chain(&self, command: &Command, count: usize) -> usize {
         let commands = vec![command; count];
         self.proposals
-            .submit_chain(&commands, || (Box::new(|| true), Box::new(drop)))
+            .propose_chain(&commands, || (Box::new(|| true), Box::new(drop)))
     }
 
     fn apply(&self, number: u64) {

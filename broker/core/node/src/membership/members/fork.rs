@@ -27,7 +27,7 @@ impl Membership {
             if was_refusing {
                 self.groups
                     .proposals()
-                    .submit(&Command::NoOp, Box::new(|_| ()));
+                    .propose(&Command::NoOp, Box::new(|_| ()));
             }
             tokio::time::sleep(INTERVAL).await;
             let is_refusing = metadata.forked_requests() > refused;

@@ -102,7 +102,7 @@ impl Membership {
             // The caller may have timed out.
             let _ = sender.send(result.map(drop));
         };
-        self.groups.proposals().submit(forget, Box::new(on_done));
+        self.groups.proposals().propose(forget, Box::new(on_done));
         loop {
             if let Ok(Err(refusal)) = outcome.try_recv() {
                 return Err(refusal.into());

@@ -48,7 +48,7 @@ impl QueueMover {
         let on_done = move |result: Result<_, _>| _ = sender.send(result.is_ok());
         self.groups
             .proposals()
-            .submit(&Command::ChangeMoves(change), Box::new(on_done));
+            .propose(&Command::ChangeMoves(change), Box::new(on_done));
         let begun = leveret_host::now();
         while begun.age() < COMMAND_TIMEOUT && !self.groups.is_stopping() {
             if let Some(is_accepted) = leveret_host::sync::receive(&outcome, super::POLL_INTERVAL) {
@@ -359,7 +359,7 @@ impl<'a> Driver<'a> {
                 self.mover
                     .groups
                     .proposals()
-                    .submit_once(&progress, Box::new(drop));
+                    .propose_once(&progress, Box::new(drop));
                 self.reported_at = leveret_host::now();
             } else if self.sent_bytes - self.checked_bytes < self.check_interval_bytes() {
                 continue;

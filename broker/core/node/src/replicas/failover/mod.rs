@@ -231,7 +231,9 @@ impl Failover {
                     node: id,
                     incarnation: boot.0,
                 });
-                self.groups.proposals().submit_once(&down, Box::new(|_| ()));
+                self.groups
+                    .proposals()
+                    .propose_once(&down, Box::new(|_| ()));
             }
         }
     }
@@ -263,7 +265,7 @@ impl Failover {
         });
         let groups = Arc::clone(&self.groups);
         leveret_host::spawn_on(self.rpc.runtime(), async move {
-            groups.proposals().submit(&up, on_done)
+            groups.proposals().propose(&up, on_done)
         });
     }
 

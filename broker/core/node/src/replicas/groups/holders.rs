@@ -125,7 +125,7 @@ impl Holders {
             drop(reported);
             self.groups
                 .proposals()
-                .submit_once(&change.into(), Box::new(|_| ()));
+                .propose_once(&change.into(), Box::new(|_| ()));
         }
     }
 }

@@ -210,7 +210,7 @@ impl Groups {
             // The caller may have timed out.
             let _ = sender.send(result);
         };
-        self.proposals().submit(command, Box::new(on_done));
+        self.proposals().propose(command, Box::new(on_done));
         match tokio::time::timeout(timeout, outcome).await {
             Ok(Ok(result)) => result,
             _ => Err(Refusal::precondition(

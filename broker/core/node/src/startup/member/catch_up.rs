@@ -54,7 +54,7 @@ pub async fn announce_and_catch_up(
     // Once this command is applied here, so is everything that was committed before it.
     let propose = || {
         let (proposals, refusal_slot) = (groups.proposals(), Arc::clone(&refused));
-        proposals.submit(
+        proposals.propose(
             &up,
             Box::new(move |result| *refusal_slot.lock() = result.err()),
         );

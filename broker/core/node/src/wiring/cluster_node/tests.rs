@@ -332,7 +332,7 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     cluster
         .raft_groups()
         .proposals()
-        .submit(&command, Box::new(move |_| *sender.lock() = true));
+        .propose(&command, Box::new(move |_| *sender.lock() = true));
     cluster.failover().handle_peer_lost(2);
     let session = SessionId {
         node: 2,

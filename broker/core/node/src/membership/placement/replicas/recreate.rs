@@ -111,7 +111,9 @@ impl Replicas {
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
-        self.groups.proposals().submit_once(&form, Box::new(|_| ()));
+        self.groups
+            .proposals()
+            .propose_once(&form, Box::new(|_| ()));
     }
 
     /// Starts the new generation of each group that the metadata has recreated.
