@@ -65,7 +65,7 @@ impl ClientSession {
         keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Result<(), Fault> {
         self.authorized(|client| {
-            let session = &client.session;
+            let session = &client.principal;
             let client_id = session.client_id.as_deref().map(|id| ("client_id", id));
             let actor = client.actor(client_id.as_slice());
             // An external backend learns of every undecided key in one run.
@@ -111,7 +111,7 @@ impl ClientSession {
     /// # Errors
     /// 403 ACCESS_REFUSED.
     pub fn check_bindings(&mut self, bindings: &[Arc<Binding>]) -> Result<(), Fault> {
-        let vhost = self.session.vhost.clone();
+        let vhost = self.principal.vhost.clone();
         self.check(|topology, actor| {
             // An external backend learns of every undecided key in one run.
             let mut checked = Ok(());
@@ -151,14 +151,14 @@ impl ClientSession {
             auto_delete: spec.auto_delete,
             exclusive_owner: spec.exclusive.then_some(self.id),
             arguments: Arguments::from(spec.arguments.clone()),
-            ..DeclareQueue::new(&self.session.vhost, queue)
+            ..DeclareQueue::new(&self.principal.vhost, queue)
         }
     }
 
     /// The type that `queue` gets if `spec` creates it.
     pub fn new_queue_type(&self, queue: &Name, spec: &QueueSpec) -> QueueType {
         let (topology, declare) = (self.base.topology(), self.declare_of(queue, spec));
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         vhost.map_or_else(QueueType::default, |it| it.declared_type(&declare))
     }
 
@@ -174,7 +174,7 @@ impl ClientSession {
         binding: Option<&BindingSpec>,
     ) -> Result<(), Fault> {
         self.await_metadata()?;
-        let (vhost, owner) = (self.session.vhost.clone(), self.id);
+        let (vhost, owner) = (self.principal.vhost.clone(), self.id);
         let declare = declare.map(|spec| self.declare_of(queue, spec));
         self.check(|topology, actor| {
             let resource = Resource::queue(&vhost, queue);
@@ -213,7 +213,7 @@ impl ClientSession {
     ) -> Result<Vec<FieldTable>, Fault> {
         let bindings = self.bindings_between(&spec.source, &spec.destination)?;
         if unbinds || self.base.compatibility().checks_passive_declares {
-            let vhost = self.session.vhost.clone();
+            let vhost = self.principal.vhost.clone();
             self.check(|topology, actor| {
                 let destination = spec.destination.resource(&vhost);
                 topology.check_permission(actor, destination, Permission::Write)?;
@@ -237,7 +237,7 @@ impl ClientSession {
         /// The length of the random end of a generated name. A repeated request keeps it.
         const RANDOM_BYTES: usize = 22;
         self.await_metadata()?;
-        let (drawn, vhost) = (self.next_queue_name(), self.session.vhost.clone());
+        let (drawn, vhost) = (self.next_queue_name(), self.principal.vhost.clone());
         let random = drawn
             .get(drawn.len().saturating_sub(RANDOM_BYTES)..)
             .unwrap_or_default();

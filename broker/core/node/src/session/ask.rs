@@ -59,7 +59,7 @@ impl ClientSession {
         let reply = match self.asked.next(question) {
             Some(reply) => reply,
             None => {
-                self.places += super::REQUEST_FAN_OUT;
+                self.fan_out += super::REQUEST_FAN_OUT;
                 let reply = PendingReply::new(question, Arc::clone(&self.outbox));
                 if let Some(answer) = start(&self.parts, &reply) {
                     reply.set(answer);

@@ -102,7 +102,7 @@ impl ClientSession {
     }
 
     pub(super) fn count_fan_out(&mut self, queues: usize) {
-        self.places += queues;
+        self.fan_out += queues;
         if self.parts.queues.is_replicated() {
             self.fanout_bytes += queues.saturating_sub(1) * TARGET_BYTES;
         }
@@ -200,7 +200,7 @@ impl ClientSession {
         let queues = &self.parts.queues;
         match queues.submit(group, submission, &self.outbox, self.now_ms) {
             Ok(receipt) => {
-                self.crowded |= receipt.congested;
+                self.is_congested |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
                 if let Some(part_bytes) = &mut self.part_bytes {
                     part_bytes.resize(self.batch.sessions.len(), bytes);
@@ -365,9 +365,9 @@ impl ClientSession {
     /// Records the acks and nacks of `pending` for the channel's statistics, and returns the number
     /// of acks.
     fn count_confirms(&mut self, pending: &Pending) -> u64 {
-        let mut count = |count: u64, ok: bool| match self.answered.last_mut() {
+        let mut count = |count: u64, ok: bool| match self.sent_confirms.last_mut() {
             Some((last, sum, was_ok)) if (*last, *was_ok) == (pending.channel, ok) => *sum += count,
-            _ => self.answered.push((pending.channel, count, ok)),
+            _ => self.sent_confirms.push((pending.channel, count, ok)),
         };
         let (mut next, mut confirmed) = (pending.first, 0);
         let end = pending.tag + 1;
@@ -391,18 +391,18 @@ impl ClientSession {
 
     /// Adds the confirms and the unaccepted direct replies to their channels' statistics.
     fn update_channel_stats<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
-        for (number, count, ok) in self.answered.drain(..) {
+        for (number, count, ok) in self.sent_confirms.drain(..) {
             if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().answered(count, ok)
             {
-                self.counted.push(number);
+                self.changed_channels.push(number);
             }
         }
-        for (number, returned) in self.missed.drain(..) {
+        for (number, returned) in self.missed_replies.drain(..) {
             if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().unroutable(returned)
             {
-                self.counted.push(number);
+                self.changed_channels.push(number);
             }
         }
     }

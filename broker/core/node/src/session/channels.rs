@@ -86,7 +86,7 @@ impl ClientSession {
         events::channel_created(&self.base, &info, number);
         self.base.connections().set_channels(&info, open + 1);
         self.counts.channels_opened += 1;
-        self.places += super::REQUEST_FAN_OUT;
+        self.fan_out += super::REQUEST_FAN_OUT;
         Ok(channel)
     }
 

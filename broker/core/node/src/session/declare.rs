@@ -81,10 +81,10 @@ impl ClientSession {
     pub fn find_exchange(&mut self, name: &str) -> Result<(), Fault> {
         self.await_metadata()?;
         leveret_topology::check_not_default(name)?;
-        self.check_passive_declare(Resource::exchange(&self.session.vhost.clone(), name))?;
+        self.check_passive_declare(Resource::exchange(&self.principal.vhost.clone(), name))?;
         self.base
             .topology()
-            .expect_exchange(&self.session.vhost, name)?;
+            .expect_exchange(&self.principal.vhost, name)?;
         self.await_propagation(None)
     }
 
@@ -96,8 +96,8 @@ impl ClientSession {
             auto_delete: spec.auto_delete,
             internal: spec.internal,
             arguments: Arguments::from_client(spec.arguments),
-            user: Some(self.session.user.clone()),
-            ..DeclareExchange::new(&self.session.vhost, &spec.name, &spec.kind)
+            user: Some(self.principal.user.clone()),
+            ..DeclareExchange::new(&self.principal.vhost, &spec.name, &spec.kind)
         };
         loop {
             let result = self.find_or_declare_exchange(&declare);
@@ -143,7 +143,7 @@ impl ClientSession {
     ) -> Result<Option<Location>, Fault> {
         self.await_metadata()?;
         let delete = DeleteExchange {
-            vhost: self.session.vhost.clone(),
+            vhost: self.principal.vhost.clone(),
             name,
             if_unused,
         };
@@ -185,7 +185,7 @@ impl ClientSession {
 
     pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
         ChangeBinding {
-            vhost: self.session.vhost.clone(),
+            vhost: self.principal.vhost.clone(),
             source: spec.source,
             destination: spec.destination,
             routing_key: spec.key,
@@ -200,7 +200,7 @@ impl ClientSession {
         Ok(self
             .base
             .topology()
-            .queue(&self.session.vhost, name)
+            .queue(&self.principal.vhost, name)
             .is_some())
     }
 
@@ -211,9 +211,9 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(name)? {
             return Ok(address);
         }
-        self.check_passive_declare(Resource::queue(&self.session.vhost.clone(), name))?;
+        self.check_passive_declare(Resource::queue(&self.principal.vhost.clone(), name))?;
         let topology = self.base.topology();
-        let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
+        let queue = Arc::clone(topology.expect_queue(&self.principal.vhost, name)?);
         leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
         // A passive declare must not keep an auto-delete queue that waits for its dead letters.
         let touch = if queue.settings.expires_ms.is_some() {
@@ -284,7 +284,7 @@ impl ClientSession {
         let queue = self
             .base
             .topology()
-            .queue(&self.session.vhost, name)
+            .queue(&self.principal.vhost, name)
             .cloned();
         match queue {
             Some(queue) if queue.auto_delete && !queue.is_exclusive() && !self.has_proposed() => {
@@ -313,8 +313,8 @@ impl ClientSession {
             auto_delete: spec.auto_delete,
             exclusive_owner: spec.exclusive.then_some(self.id),
             arguments: Arguments::from_client(spec.arguments),
-            user: Some(self.session.user.clone()),
-            ..DeclareQueue::new(&self.session.vhost, name)
+            user: Some(self.principal.user.clone()),
+            ..DeclareQueue::new(&self.principal.vhost, name)
         };
         if self.base.compatibility().has_lenient_arguments {
             declare.accept_as_rabbitmq_4();
@@ -425,16 +425,16 @@ impl ClientSession {
     /// that an external backend has not decided yet is refused.
     pub(super) fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
         Actor {
-            user: &self.session.user,
+            user: &self.principal.user,
             connection: Some(self.id),
             variables,
-            external: self.external_permissions(&self.session.user),
+            external: self.external_permissions(&self.principal.user),
         }
     }
 
     /// The connection's variables of topic permissions.
     pub(super) fn variables(&self) -> Vec<(&str, &str)> {
-        let client_id = self.session.client_id.as_deref();
+        let client_id = self.principal.client_id.as_deref();
         Vec::from_iter(client_id.map(|id| ("client_id", id)))
     }
 
@@ -461,7 +461,7 @@ impl ClientSession {
         &mut self,
         command: impl FnOnce() -> Command,
     ) -> Result<(Outcome, Option<Location>), Fault> {
-        let user = self.session.user.clone();
+        let user = self.principal.user.clone();
         match self.ask(Question::Proposal, |parts, reply| {
             parts
                 .base
@@ -497,7 +497,7 @@ impl ClientSession {
         let owner = match self
             .parts
             .peers
-            .exclusive_owner_status(&self.session.vhost, queue)
+            .exclusive_owner_status(&self.principal.vhost, queue)
         {
             OwnerStatus::Connected => return Ok(false),
             OwnerStatus::Gone => return Ok(true),
@@ -520,7 +520,7 @@ impl ClientSession {
 
     /// Purges a queue without an audit entry.
     fn purge(&mut self, queue: &str) -> Result<u64, Fault> {
-        let vhost = self.session.vhost.clone();
+        let vhost = self.principal.vhost.clone();
         let queue = self.check(|topology, actor| {
             topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)?;
             let queue = topology.expect_queue(&vhost, queue)?;
@@ -544,7 +544,7 @@ impl ClientSession {
         if_empty: bool,
         if_unused: bool,
     ) -> Result<(u64, Option<Location>), Fault> {
-        let vhost = self.session.vhost.clone();
+        let vhost = self.principal.vhost.clone();
         let mut found = None;
         // A rerun skips the checks, because its own proposal may have deleted the queue.
         if !self.has_proposed() {
@@ -573,7 +573,11 @@ impl ClientSession {
                 check_conditions,
             )
         };
-        if let Some(deleted) = self.base.events().on_behalf_of(&self.session.user, delete) {
+        if let Some(deleted) = self
+            .base
+            .events()
+            .on_behalf_of(&self.principal.user, delete)
+        {
             return Ok(deleted?);
         }
         if if_empty || if_unused {

@@ -58,7 +58,7 @@ impl ClientSession {
         if !std::mem::replace(&mut self.warned_not_durable, true) {
             tracing::warn!(
                 connection = self.log_name(),
-                user = %self.session.user,
+                user = %self.principal.user,
                 "accepted a durable declare of the non-durable {queue}; it stays non-durable, and \
                  a restart or power cut can lose its messages. Once all clients declare it as \
                  durable, delete it, so that they declare it again"

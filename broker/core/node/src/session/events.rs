@@ -117,7 +117,7 @@ pub(super) fn channel_closed(base: &Base, info: &ConnectionInfo, number: u16) {
 fn consumer(client: &ClientSession, channel: u16, tag: &[u8], queue: &QueueInfo) -> Value {
     json!({
         "consumer_tag": String::from_utf8_lossy(tag), "queue": queue.name, "vhost": queue.vhost,
-        "channel": pid(client.base.name(), client.id, channel), BY: client.session.user,
+        "channel": pid(client.base.name(), client.id, channel), BY: client.principal.user,
     })
 }
 

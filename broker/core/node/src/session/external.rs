@@ -186,7 +186,7 @@ impl ClientSession {
     /// Starts the periodic rechecks of an open connection's permissions.
     pub(super) fn start_rechecks(&mut self) {
         if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
-            let (outbox, vhost) = (Arc::clone(&self.outbox), self.session.vhost.to_string());
+            let (outbox, vhost) = (Arc::clone(&self.outbox), self.principal.vhost.to_string());
             external.rechecks =
                 Rechecks::start(&external.auth, identity, vhost, move || outbox.wake());
         }
@@ -218,7 +218,7 @@ impl ClientSession {
                 "New secret was refused by one of the backends",
             )
         })?;
-        self.session.impersonator = is_impersonator(&identity);
+        self.principal.impersonator = is_impersonator(&identity);
         Ok(())
     }
 
@@ -261,16 +261,16 @@ impl ClientSession {
             self.routes.clear();
             if !revoked.is_empty() {
                 let revoked: &Revoked = external.revoked.insert(revoked);
-                let actor = Actor::named(&self.session.user, Some(revoked));
+                let actor = Actor::named(&self.principal.user, Some(revoked));
                 let topology = self.base.topology();
-                topology.check_vhost_access(&actor, &self.session.vhost)?;
+                topology.check_vhost_access(&actor, &self.principal.vhost)?;
             }
         }
         // A suspended request needs its channel to finish.
         let Some(revoked) = external.revoked.take_if(|_| !is_suspended) else {
             return Ok(Vec::new());
         };
-        let actor = Actor::named(&self.session.user, Some(&revoked));
+        let actor = Actor::named(&self.principal.user, Some(&revoked));
         let refused = self.refused_consumers(&self.base.topology(), &actor, channels);
         Ok(self.report_refused_consumers(refused))
     }

@@ -240,7 +240,7 @@ impl ClientSession {
                 .logins()
                 .tried(protocol.family(), peer.peer.ip(), &user, error.is_none());
         }
-        self.session.impersonator = outcome.map_err(|why| {
+        self.principal.impersonator = outcome.map_err(|why| {
             tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
             let text = format!(
                 "Login was refused using authentication mechanism {mechanism}. For details see \
@@ -389,12 +389,12 @@ impl ClientSession {
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);
         self.usage = Some(self.parts.usages.of(&vhost));
-        self.session.user = user;
-        self.session.vhost = vhost;
-        self.session.client_id = negotiated.client_id.map(String::from);
-        self.session.cancel_notify = negotiated.cancel_notify;
-        self.session.blocked_notify = negotiated.blocked_notify;
-        self.session.ignores_alarms = info.for_http;
+        self.principal.user = user;
+        self.principal.vhost = vhost;
+        self.principal.client_id = negotiated.client_id.map(String::from);
+        self.principal.cancel_notify = negotiated.cancel_notify;
+        self.principal.blocked_notify = negotiated.blocked_notify;
+        self.principal.ignores_alarms = info.for_http;
         self.set_alarm(self.alarms().reason());
         self.load_vhost_block();
         if protocol.label() != ProtocolName::AMQP_0_9_1.label() {

@@ -35,7 +35,7 @@ impl ClientSession {
     pub fn check_exchange(&mut self, name: &str) -> Result<(), Fault> {
         self.await_metadata()?;
         self.authorized(|client| {
-            let (topology, vhost) = (client.base.topology(), &client.session.vhost);
+            let (topology, vhost) = (client.base.topology(), &client.principal.vhost);
             let actor = client.actor(&[]);
             let exchange = Resource::exchange(vhost, name);
             topology.check_permission(&actor, exchange, Permission::Write)?;
@@ -54,7 +54,7 @@ impl ClientSession {
         Ok(Arc::clone(
             self.base
                 .topology()
-                .expect_queue(&self.session.vhost, name)?,
+                .expect_queue(&self.principal.vhost, name)?,
         ))
     }
 
@@ -73,7 +73,7 @@ impl ClientSession {
         self.await_metadata()?;
         let topology = self.base.topology();
         let mut bindings = topology
-            .expect_vhost(&self.session.vhost)?
+            .expect_vhost(&self.principal.vhost)?
             .bindings_to(destination);
         bindings.retain(|binding| binding.id.source.as_str() == source);
         Ok(bindings)

@@ -123,31 +123,29 @@ const STEPS_PER_ENQUEUE: usize = 64;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
-/// Its methods are spread over this folder by subject. The public fields keep released Rust
-/// interfaces. They are for the [`driver`] and the session's own modules.
+/// Its methods are spread over this folder by subject.
 #[derive(Debug)]
 pub struct ClientSession {
     pub(crate) base: Arc<Base>,
     parts: Arc<Sessions>,
     /// Receives deliveries and events for this connection from other threads.
-    pub outbox: Arc<Outbox>,
+    outbox: Arc<Outbox>,
     /// The connection's id, which identifies it as the owner of exclusive queues.
-    pub id: OwnerId,
+    id: OwnerId,
     /// The authenticated client.
-    pub session: Principal,
+    principal: Principal,
     /// Publishes and settlements that were parsed but not yet submitted.
-    pub batch: Batch,
+    batch: Batch,
     /// Submitted publishes that are not yet durable or committed.
-    pub confirms: Confirms,
+    confirms: Confirms,
     /// Recent routing results.
-    pub routes: RouteCache,
+    routes: RouteCache,
     /// The questions that the current method has asked the node.
-    pub asked: Asked,
+    pub(crate) asked: Asked,
     /// The time of the current poll, in milliseconds since the Unix epoch.
-    pub now_ms: u64,
+    now_ms: u64,
     /// The connection published faster than consumers receive, and should be throttled.
-    /// The name is released: the `Core` of AMQP 0-9-1 dereferences to this field.
-    pub crowded: bool,
+    is_congested: bool,
     pacing: Pacing,
     returns: returns::Returns,
     /// A return waits for the confirms of its channel's earlier publishes.
@@ -160,27 +158,27 @@ pub struct ClientSession {
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted. A request counts as `REQUEST_FAN_OUT`, and the
     /// steps of routing and filters count too.
-    pub places: usize,
+    fan_out: usize,
     bulk: Option<Box<bulk_window::BulkPublisher>>,
     /// The queue of the latest consume or get.
     last_read_queue: Option<u64>,
     publish_meter: bulk::PublishMeter,
     /// The node's uptime at the current poll, in seconds.
-    pub uptime_s: u32,
+    uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
-    pub counts: Counts,
+    counts: Counts,
     /// Deliveries taken from the outbox but not yet encoded.
-    pub deliveries: Vec<Delivery>,
+    deliveries: Vec<Delivery>,
     /// Numbers of the channels whose statistics changed in this poll.
-    pub counted: Vec<u16>,
+    changed_channels: Vec<u16>,
     /// Confirms that were sent but are not yet in their channel's statistics, as (channel, count,
     /// true for ack or false for nack).
-    pub answered: Vec<(u16, u64, bool)>,
+    sent_confirms: Vec<(u16, u64, bool)>,
     /// Direct replies that another node did not accept and that are not yet in their channel's
     /// statistics, as (channel, whether the reply was returned).
-    pub missed: Vec<(u16, bool)>,
+    missed_replies: Vec<(u16, bool)>,
     /// The tracing state, if the firehose or a message watch applies to this connection.
-    pub tap: Option<Box<Tap>>,
+    tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     spread: Option<Box<spread::Spread>>,
     /// The histories for which the batch may have messages.
@@ -277,7 +275,7 @@ impl ClientSession {
         parts: &Arc<Sessions>,
         outbox: Arc<Outbox>,
         id: OwnerId,
-        session: Principal,
+        principal: Principal,
     ) -> ClientSession {
         let now_ms = parts.base.now_ms();
         let confirms = Confirms::new(parts.in_flight_budget.clone());
@@ -293,29 +291,29 @@ impl ClientSession {
             publisher: Publisher::of(&parts.base, &parts.queues, Arc::clone(&outbox)),
             outbox,
             id,
-            session,
+            principal,
             batch: Batch::default(),
             confirms,
             routes: RouteCache::default(),
             asked: Asked::default(),
             now_ms,
-            crowded: false,
+            is_congested: false,
             pacing: Pacing::default(),
             returns: returns::Returns::default(),
             orders_returns: false,
             part_bytes: None,
             driver: driver::DriverState::new(),
             fanout_bytes: 0,
-            places: 0,
+            fan_out: 0,
             bulk: None,
             last_read_queue: None,
             publish_meter: Default::default(),
             uptime_s: 0,
             counts: Counts::default(),
             deliveries: Vec::new(),
-            counted: Vec::new(),
-            answered: Vec::new(),
-            missed: Vec::new(),
+            changed_channels: Vec::new(),
+            sent_confirms: Vec::new(),
+            missed_replies: Vec::new(),
             tap: None,
             has_rpc: false,
             is_mover: false,
@@ -365,7 +363,7 @@ impl ClientSession {
         let tracing = self.base.tracing();
         self.tap_epoch = tracing.epoch();
         if let Some(name) = self.base.connections().name_of(self.id) {
-            self.tap = tracing.tap(self.session.vhost.as_str(), &name, self.tap.take());
+            self.tap = tracing.tap(self.principal.vhost.as_str(), &name, self.tap.take());
         }
     }
 
@@ -373,7 +371,7 @@ impl ClientSession {
     #[inline]
     pub fn end_poll<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
         let counters = self.counters.as_deref().unwrap_or(self.base.counters());
-        for number in self.counted.drain(..) {
+        for number in self.changed_channels.drain(..) {
             if let Some(channel) = channels::find_mut(channels, number) {
                 channel.stats_mut().flush_to(counters, self.now_ms);
             }
@@ -388,23 +386,29 @@ impl ClientSession {
         if self.confirms.is_empty() && self.spread.is_none() {
             self.waits.confirm_ms = self.now_ms;
         }
-        self.places = 0;
+        self.fan_out = 0;
         self.has_rpc = false;
     }
 
     /// Whether this read has done so much work that its remaining input should wait for the next.
     #[inline]
     pub fn should_yield(&self) -> bool {
-        self.places >= LIMITED_FAN_OUT_MAX
-            && (self.places >= FAN_OUT_MAX
+        self.fan_out >= LIMITED_FAN_OUT_MAX
+            && (self.fan_out >= FAN_OUT_MAX
                 || self.bulk.is_some()
                 || self.base.scheduler().has_quiet_clients(self.now_ms))
+    }
+
+    /// Counts other work of this read, as `fan_out` enqueues. See [`Self::should_yield`].
+    #[inline]
+    pub fn count_work(&mut self, fan_out: usize) {
+        self.fan_out += fan_out;
     }
 
     /// Counts steps of routing or filtering as work of this read.
     #[inline]
     fn count_steps(&mut self, steps: usize) {
-        self.places += steps / STEPS_PER_ENQUEUE;
+        self.fan_out += steps / STEPS_PER_ENQUEUE;
     }
 
     /// Whether this read has published a request or a reply, and sent a confirm.
@@ -431,7 +435,7 @@ impl ClientSession {
     pub fn take_congested(&mut self) -> bool {
         // The turn is checked first, so that a paused connection passes it on.
         self.awaits_bulk_turn()
-            || std::mem::take(&mut self.crowded)
+            || std::mem::take(&mut self.is_congested)
             || self.pacing.is_paused(&self.publisher)
     }
 
@@ -451,7 +455,7 @@ impl ClientSession {
     /// The authenticated client. Its names are empty until the session is open.
     #[inline]
     pub fn principal(&self) -> &Principal {
-        &self.session
+        &self.principal
     }
 
     /// The connection's entry in the registry, while the session is open.
@@ -539,7 +543,7 @@ impl ClientSession {
             .as_ref()?
             .client_name
             .as_deref()
-            .or(self.session.client_id.as_deref())
+            .or(self.principal.client_id.as_deref())
     }
 
     /// The connection's name in log lines.

@@ -67,7 +67,7 @@ impl ClientSession {
         }
         let checked = self.authorized(|client| {
             let topology = client.base.topology();
-            topology.check_vhost_access(&client.actor(&[]), &client.session.vhost)?;
+            topology.check_vhost_access(&client.actor(&[]), &client.principal.vhost)?;
             Ok(check(client, &topology))
         })?;
         self.has_renewed = false;
@@ -89,7 +89,7 @@ impl ClientSession {
             // An external backend learns of every undecided queue in one run.
             let mut checked = Ok(());
             for name in channel.read_names() {
-                let queue = Resource::queue(&self.session.vhost, name);
+                let queue = Resource::queue(&self.principal.vhost, name);
                 checked = checked.and(topology.check_permission(actor, queue, Permission::Read));
             }
             Some((channel.number(), checked.err()?))
@@ -120,7 +120,7 @@ impl ClientSession {
 
     /// Verifies a repeated login, which must be that of the connection's user.
     fn verify_again(&mut self, user: &str, secret: &[u8]) -> Result<(), RenewalError> {
-        let own = self.session.user.clone();
+        let own = self.principal.user.clone();
         let has_token = self.identity().is_some_and(|identity| identity.has_token());
         let verified = if self.external.is_some() {
             self.log_in_externally(user, Some(secret))
@@ -132,7 +132,7 @@ impl ClientSession {
         };
         match verified {
             Ok((name, is_impersonator)) if name == own.as_str() => {
-                self.session.impersonator = is_impersonator;
+                self.principal.impersonator = is_impersonator;
                 Ok(())
             }
             // A token names its user itself, so the name beside it means nothing.
@@ -167,7 +167,7 @@ impl ClientSession {
         let refused = self.check_renewed(|client, topology| {
             let actor = client.actor(&[]);
             let refused = used.iter().filter(|(name, needed)| {
-                let queue = Resource::queue(&client.session.vhost, name);
+                let queue = Resource::queue(&client.principal.vhost, name);
                 topology.check_permission(&actor, queue, *needed).is_err()
             });
             refused.map(|(name, _)| name.clone()).collect()

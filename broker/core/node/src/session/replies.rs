@@ -59,7 +59,7 @@ impl ClientSession {
             }
             let returned = reply.mandatory.is_some();
             self.counts.unroutable(returned);
-            self.missed.push((reply.channel, returned));
+            self.missed_replies.push((reply.channel, returned));
             if let Some(message) = reply.mandatory {
                 let (publish, reason) = ((reply.channel, reply.tag), ReplyCode::NoRoute.name());
                 self.returns.hold(publish, reason, message.content());

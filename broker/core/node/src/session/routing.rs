@@ -19,9 +19,9 @@ pub(crate) fn queue_to_consume(
     name: &Name,
 ) -> Result<Arc<QueueInfo>, Refusal> {
     let topology = client.base.topology();
-    let resource = leveret_topology::Resource::queue(&client.session.vhost, name);
+    let resource = leveret_topology::Resource::queue(&client.principal.vhost, name);
     topology.check_permission(&client.actor(&[]), resource, Permission::Read)?;
-    let queue = topology.expect_queue(&client.session.vhost, name)?;
+    let queue = topology.expect_queue(&client.principal.vhost, name)?;
     check_exclusive_access(queue, Some(client.id))?;
     queue.check_consumable()?;
     Ok(queue.clone())
@@ -51,7 +51,7 @@ pub(crate) fn route(
         routing_keys: &keys,
         attributes,
     };
-    let vhost = client.session.vhost.as_str();
+    let vhost = client.principal.vhost.as_str();
     let mut routing = Routing::new(vhost, &exchange, publication);
     let mut unchecked = extra_keys;
     let mut checked = Ok(());

@@ -18,7 +18,7 @@ impl ClientSession {
     pub fn watch_target(&self, name: &str) -> Option<Arc<QueueInfo>> {
         // The lock keeps a deletion from coming between the lookup and the entry.
         let topology = self.base.topology();
-        let queue = topology.queue(&self.session.vhost, name)?;
+        let queue = topology.queue(&self.principal.vhost, name)?;
         let senders = &self.base.connections().senders;
         senders.lock().add(queue.id.0, self.id);
         Some(Arc::clone(queue))

@@ -92,7 +92,7 @@ impl ClientSession {
             return Ok(());
         }
         let tenant = self.own_tenant(&self.base.topology());
-        Ok(usage.check(tenant, &self.session.vhost)?)
+        Ok(usage.check(tenant, &self.principal.vhost)?)
     }
 
     /// Checks a new connection against the limits on sockets.
@@ -151,7 +151,7 @@ impl ClientSession {
         self.check_share(&Use {
             name: "channels (channel_max_per_node)",
             limit,
-            counts: self.base.connections().channels_with(&self.session.vhost),
+            counts: self.base.connections().channels_with(&self.principal.vhost),
             more: 1,
             code: ReplyCode::NotAllowed,
         })
@@ -160,7 +160,7 @@ impl ClientSession {
     /// The sum of `count` over all virtual hosts, and its value for the connection's.
     fn count_in_vhosts(&self, count: impl Fn(&VHost) -> u64) -> (u64, u64) {
         let topology = self.base.topology();
-        let own = topology.vhost(&self.session.vhost).map_or(0, &count);
+        let own = topology.vhost(&self.principal.vhost).map_or(0, &count);
         (topology.vhosts().map(count).sum(), own)
     }
 
@@ -207,7 +207,7 @@ impl ClientSession {
             return Ok(());
         }
         let topology = self.base.topology();
-        let own = topology.vhost(&self.session.vhost).map(VHost::stored);
+        let own = topology.vhost(&self.principal.vhost).map(VHost::stored);
         let counts = (
             topology.session_bytes(),
             own.map_or(0, |it| it.session_bytes()),
@@ -228,7 +228,7 @@ impl ClientSession {
         /// The bytes of sessions that any `max-bytes` allows.
         const ALLOWED_BYTES_MIN: u64 = 256 << 10;
         let topology = self.base.topology();
-        if let Some(vhost) = topology.vhost(&self.session.vhost)
+        if let Some(vhost) = topology.vhost(&self.principal.vhost)
             && let Some(max_bytes) = vhost.limits().max_bytes()
             && more > 0
             && vhost.stored().session_bytes() + more > max_bytes.max(ALLOWED_BYTES_MIN)
@@ -248,12 +248,12 @@ impl ClientSession {
     pub(super) fn check_progress_share(&self, more: u64) -> Result<(), Fault> {
         const OWN_BYTES_MAX: u64 = SESSION_BYTES_MAX / 10 * 9;
         let topology = self.base.topology();
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         let own = vhost.map_or(0, |it| it.stored().session_bytes());
         let is_beyond = more > 0 && own + more > OWN_BYTES_MAX;
         if is_beyond && self.own_tenant(&topology) == Tenant::ORDINARY {
             let name = "the bytes of stored sessions";
-            let text = Tenant::refusal(&self.session.vhost, name, SESSION_BYTES_MAX);
+            let text = Tenant::refusal(&self.principal.vhost, name, SESSION_BYTES_MAX);
             return Err(Fault::new(ReplyCode::ResourceError, text));
         }
         Ok(())

@@ -58,18 +58,22 @@ pub(super) struct Claimed {
 
 impl ClientSession {
     pub(super) fn stored_id(&self) -> Name {
-        self.session.client_id.as_deref().unwrap_or_default().into()
+        self.principal
+            .client_id
+            .as_deref()
+            .unwrap_or_default()
+            .into()
     }
 
     fn read_stored<R: Default>(&self, read: impl FnOnce(&StoredState) -> R) -> R {
         let topology = self.base.topology();
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         vhost.map(|it| read(it.stored())).unwrap_or_default()
     }
 
     /// The stored session of the connection's client id, whichever connection has it.
     pub fn any_stored_session(&self) -> Option<Arc<StoredSession>> {
-        self.read_stored(|it| it.session(self.session.client_id.as_ref()?).cloned())
+        self.read_stored(|it| it.session(self.principal.client_id.as_ref()?).cloned())
     }
 
     /// The stored session, while this connection has it.
@@ -83,7 +87,7 @@ impl ClientSession {
         change: impl FnOnce() -> SessionChange,
     ) -> Result<Option<Location>, Fault> {
         let (vhost, id, now_ms) = (
-            self.session.vhost.clone(),
+            self.principal.vhost.clone(),
             self.stored_id(),
             self.queue_time_ms(),
         );
@@ -216,7 +220,7 @@ impl ClientSession {
         if let Some(will) = &claim.will {
             self.check_message(&will.exchange, &will.message)?;
         }
-        let vhost = self.session.vhost.clone();
+        let vhost = self.principal.vhost.clone();
         let id = self.stored_id();
         let previous = self.any_stored_session();
         let will_bytes = |will: Option<&Will>| will.map_or(0, |it| it.message.bytes());
@@ -289,7 +293,7 @@ impl ClientSession {
     pub fn check_message(&mut self, exchange: &str, message: &StoredMessage) -> Result<(), Fault> {
         self.check_body_size(message.body.len() as u64)?;
         self.await_metadata()?;
-        let (vhost, key) = (self.session.vhost.clone(), message.key.as_bytes());
+        let (vhost, key) = (self.principal.vhost.clone(), message.key.as_bytes());
         self.check(|topology, actor| {
             topology
                 .check_publish(actor, &vhost, exchange, key)
@@ -317,7 +321,7 @@ impl ClientSession {
             let dropped = self.read_stored(StoredState::dropped_retained);
             let (topology, mut kept) = (self.base.topology(), retained.to_vec());
             let tenant = self.own_tenant(&topology);
-            let limits = topology.retained_share(&self.session.vhost, tenant, limits, &mut kept);
+            let limits = topology.retained_share(&self.principal.vhost, tenant, limits, &mut kept);
             drop(topology);
             // A message beyond the share must not clear a topic that another client has just set.
             let mut given = retained.iter();
@@ -361,7 +365,7 @@ impl ClientSession {
         queue: &Name,
         note: Option<&str>,
     ) -> Result<Option<Location>, Fault> {
-        let (owner, vhost) = (self.id, self.session.vhost.clone());
+        let (owner, vhost) = (self.id, self.principal.vhost.clone());
         if note.is_some() && !self.has_proposed() {
             self.await_metadata()?;
             let stored = self.stored_session();
@@ -459,7 +463,7 @@ impl ClientSession {
     pub fn known_queue(&self, name: &str) -> Option<Arc<QueueInfo>> {
         self.base
             .topology()
-            .queue(&self.session.vhost, name)
+            .queue(&self.principal.vhost, name)
             .cloned()
     }
 
@@ -467,7 +471,7 @@ impl ClientSession {
     pub fn known_bindings(&self, queue: &Name) -> Vec<Arc<Binding>> {
         let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
         topology
-            .vhost(&self.session.vhost)
+            .vhost(&self.principal.vhost)
             .map(|it| it.bindings_to(&queue))
             .unwrap_or_default()
     }
@@ -475,7 +479,7 @@ impl ClientSession {
     /// Like [`ClientSession::known_bindings`], for one routing key.
     pub fn known_bindings_with_key(&self, queue: &Name, key: &str) -> Vec<Arc<Binding>> {
         let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
-        let vhost = topology.vhost(&self.session.vhost);
+        let vhost = topology.vhost(&self.principal.vhost);
         vhost.map_or_else(Vec::new, |it| it.bindings_with_key(&queue, key))
     }
 

@@ -64,8 +64,8 @@ impl ClientSession {
         read: impl FnOnce(&MetadataView<'_>) -> Result<R, Refusal>,
     ) -> Result<R, Fault> {
         self.await_metadata()?;
-        self.places += super::REQUEST_FAN_OUT;
-        let vhost = &self.session.vhost.clone();
+        self.fan_out += super::REQUEST_FAN_OUT;
+        let vhost = &self.principal.vhost.clone();
         let checks_lookups = self.base.compatibility().checks_passive_declares;
         self.check(|topology, actor| {
             read(&MetadataView {
@@ -84,7 +84,7 @@ impl ClientSession {
         if !self.has_proposed() && !self.has_queue(&declare.name)? {
             self.check_queue_share(1)?;
         }
-        declare.user = Some(self.session.user.clone());
+        declare.user = Some(self.principal.user.clone());
         self.parts
             .queues
             .place_partition(&new.declare.name, order, &mut declare);
@@ -100,7 +100,7 @@ impl ClientSession {
             self.check_exchange_share()?;
         }
         let mut declare = new.declare.clone();
-        declare.user = Some(self.session.user.clone());
+        declare.user = Some(self.principal.user.clone());
         let (outcome, record) =
             self.propose_for_outcome(|| Command::DeclareSuperStream(declare))?;
         Ok((outcome.changed, record))

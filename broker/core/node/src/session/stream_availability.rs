@@ -27,7 +27,7 @@ impl ClientSession {
         }
         self.base
             .topology()
-            .queue(&self.session.vhost, name)
+            .queue(&self.principal.vhost, name)
             .cloned()
     }
 

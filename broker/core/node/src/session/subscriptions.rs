@@ -128,7 +128,11 @@ impl ClientSession {
                 changes.drain(..count);
                 return Ok(self.parts.metadata.unsynced_change());
             }
-            let (vhost, id, now_ms) = (&self.session.vhost, self.stored_id(), self.queue_time_ms());
+            let (vhost, id, now_ms) = (
+                &self.principal.vhost,
+                self.stored_id(),
+                self.queue_time_ms(),
+            );
             commands.extend(changes.range(..count).map(|change| match change {
                 Change::SetQueue(queue, note) => {
                     let change = SessionChange::SetQueue(self.id, queue.clone(), note.clone());
@@ -137,7 +141,7 @@ impl ClientSession {
                 Change::Plain(command) => Command::clone(command),
             }));
         }
-        let user = self.session.user.clone();
+        let user = self.principal.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
             let propose = || parts.metadata.submit_chain_for(&commands, reply);
             let (count, answer) = parts.base.events().on_behalf_of(&user, propose);
@@ -162,7 +166,7 @@ impl ClientSession {
         changes: impl Iterator<Item = &'a Change>,
     ) -> Result<bool, Fault> {
         self.await_metadata()?;
-        let (vhost, session) = (self.session.vhost.clone(), self.stored_session());
+        let (vhost, session) = (self.principal.vhost.clone(), self.stored_session());
         let effect = self.check(|topology, actor| {
             let (mut effect, mut checked) = (Effect::default(), Ok(()));
             // An external backend learns of every undecided key in one run.

@@ -143,9 +143,14 @@ impl ClientSession {
     /// Proposes the `release` of the stored session. If the connection checks its `will` and that is
     /// refused, the release withdraws it.
     pub(super) fn release_with_will(&self, mut release: SessionChange, will: Option<Will>) {
-        let client_id = self.session.client_id.as_deref().unwrap_or_default().into();
-        let id: WillId = (self.session.vhost.clone(), client_id, self.id);
-        let (parts, user) = (Arc::clone(&self.parts), self.session.user.clone());
+        let client_id = self
+            .principal
+            .client_id
+            .as_deref()
+            .unwrap_or_default()
+            .into();
+        let id: WillId = (self.principal.vhost.clone(), client_id, self.id);
+        let (parts, user) = (Arc::clone(&self.parts), self.principal.user.clone());
         let check = will.map(|will| check_of(&self.base, &user, id.clone(), &will));
         let propose = move |is_allowed: bool| {
             if let SessionChange::Release { drops_will, .. } = &mut release

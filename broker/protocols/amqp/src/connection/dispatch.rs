@@ -65,7 +65,7 @@ impl Connection {
                 return Parsed::Blocked;
             }
             self.notify_unblocked();
-            self.core.client.places += EXEMPT_FRAME_FAN_OUT;
+            self.core.client.count_work(EXEMPT_FRAME_FAN_OUT);
         }
         let (frame, size) = match parse_frame(
             bytes,

@@ -171,7 +171,7 @@ impl SessionChannel {
         });
         client.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
-            client.counted.push(self.number);
+            client.changed_channels.push(self.number);
         }
         if let Some(calls) = &mut client.calls {
             calls.delivered(&queue.name, (exchange, routing_key, properties, body));

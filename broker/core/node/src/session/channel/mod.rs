@@ -133,7 +133,7 @@ impl SessionChannel {
     #[inline]
     fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
         if first {
-            client.counted.push(self.number);
+            client.changed_channels.push(self.number);
         }
     }
 

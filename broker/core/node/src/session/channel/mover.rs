@@ -24,7 +24,7 @@ impl ClientSession {
             Some(identity) => identity.tags().iter().any(|tag| tag == wanted),
             None => {
                 let topology = self.base.topology();
-                let user = topology.user(&self.session.user);
+                let user = topology.user(&self.principal.user);
                 user.is_some_and(|user| user.has_tag(wanted))
             }
         };
@@ -98,7 +98,7 @@ pub(super) fn is_unbound(
     key: &[u8],
     properties: &[u8],
 ) -> bool {
-    let (vhost, name) = (&client.session.vhost, String::from_utf8_lossy(exchange));
+    let (vhost, name) = (&client.principal.vhost, String::from_utf8_lossy(exchange));
     let topology = client.base.topology();
     let alternate = topology
         .exchange(vhost, &name)

@@ -399,7 +399,7 @@ impl SessionChannel {
     }
 
     fn check_user_id(client: &ClientSession, user_id: &[u8]) -> Result<(), Fault> {
-        let session = &client.session;
+        let session = &client.principal;
         if user_id == session.user.as_bytes() || session.impersonator {
             return Ok(());
         }
@@ -469,7 +469,7 @@ impl SessionChannel {
     ) {
         client.counts.sized(body_bytes);
         self.flow.skip_confirms(!mode.is_confirmed);
-        let vhost = client.session.vhost.as_str();
+        let vhost = client.principal.vhost.as_str();
         let first = self
             .flow
             .count_publish(client.base.exchange_flows(), vhost, exchange, route);
@@ -651,7 +651,7 @@ impl ClientSession {
                 )
             };
             // One frame can publish many messages, as the COMMIT of STOMP does.
-            let is_overdue = client.places >= FAN_OUT_MAX;
+            let is_overdue = client.fan_out >= FAN_OUT_MAX;
             run_blocking(if is_overdue { LONG_BYTES } else { 0 }, route)
         });
         self.count_steps(budget.used());

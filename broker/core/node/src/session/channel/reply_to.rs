@@ -141,7 +141,7 @@ impl ClientSession {
             None => name.as_bytes() == PSEUDO_QUEUE,
         };
         if !exists {
-            return Err(Refusal::not_found(Resource::queue(&self.session.vhost, name)).into());
+            return Err(Refusal::not_found(Resource::queue(&self.principal.vhost, name)).into());
         }
         Ok(Some(DeclaredQueue {
             name: name.clone(),
@@ -169,7 +169,7 @@ impl SessionChannel {
         // A repeated request keeps the name about which an external backend was asked.
         let drawn = || Name::from(format!("{prefix}{}", client.parts.peers.new_reply_token()));
         let name = client.declaring.get_or_insert_with(drawn).clone();
-        let vhost = client.session.vhost.clone();
+        let vhost = client.principal.vhost.clone();
         client.check(|topology, actor| {
             topology.check_permission(actor, Resource::queue(&vhost, &name), Permission::Read)
         })?;

@@ -213,7 +213,7 @@ pub(super) fn add_to_batch(
 pub(super) fn count_ack(client: &mut ClientSession, flow: &mut Flow, channel: u16, queue: QueueId) {
     client.counts.messages_acknowledged += 1;
     if flow.acked(queue) {
-        client.counted.push(channel);
+        client.changed_channels.push(channel);
     }
 }
 

@@ -139,7 +139,7 @@ impl SessionChannel {
         has_window: bool,
     ) -> Result<(), Fault> {
         self.admit_consumer(client, request.tag)?;
-        let queue = Resource::queue(&client.session.vhost, &request.queue);
+        let queue = Resource::queue(&client.principal.vhost, &request.queue);
         leveret_topology::check_consumer_of(queue, kind, request.arguments)?;
         match kind {
             QueueType::Stream => self.check_stream_consumer(queue, request, has_window),

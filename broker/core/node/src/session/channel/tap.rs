@@ -45,8 +45,8 @@ fn traced_client(client: &ClientSession, channel: u16) -> Client {
             .map(|tap| tap.connection.to_string())
             .unwrap_or_default(),
         channel,
-        user: client.session.user.to_string(),
-        vhost: client.session.vhost.to_string(),
+        user: client.principal.user.to_string(),
+        vhost: client.principal.vhost.to_string(),
     }
 }
 
@@ -61,10 +61,10 @@ fn publish(
     let Some(tap) = &client.tap else { return };
     let headers = build_headers(&Origin {
         node: client.base.name(),
-        vhost: client.session.vhost.as_str(),
+        vhost: client.principal.vhost.as_str(),
         connection: &tap.connection,
         channel,
-        user: client.session.user.as_str(),
+        user: client.principal.user.as_str(),
     });
     let properties = BasicProperties {
         headers: Some(headers),
@@ -73,7 +73,7 @@ fn publish(
     let properties = properties.to_bytes();
     let encoded = PropertiesRef::new(&properties);
     let attributes = Attributes::new(&encoded);
-    let vhost = client.session.vhost.as_str();
+    let vhost = client.principal.vhost.as_str();
     let (queues, _) =
         crate::queues::route_own_checked(&client.base, vhost, EXCHANGE, &[key], &attributes);
     if queues.is_empty() {

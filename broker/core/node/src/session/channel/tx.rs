@@ -325,7 +325,10 @@ impl SessionChannel {
         let mut first = false;
         for run in runs {
             client.counts.messages_routed += run.count * run.route.len() as u64;
-            let (flows, vhost) = (client.base.exchange_flows(), client.session.vhost.as_str());
+            let (flows, vhost) = (
+                client.base.exchange_flows(),
+                client.principal.vhost.as_str(),
+            );
             for _ in 0..run.count {
                 first |= self
                     .flow

@@ -64,7 +64,7 @@ impl ClientSession {
     /// Starts (`Some`) or ends (`None`) an alarm. The next publish is judged again in both cases,
     /// because the alarm may be of another kind.
     pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
-        self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
+        self.driver.alarm = reason.filter(|_| !self.principal.ignores_alarms);
         if self.driver.alarm.is_none() {
             self.driver.read_ahead = None;
         }

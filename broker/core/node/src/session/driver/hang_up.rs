@@ -27,8 +27,8 @@ impl ClientSession {
         let total = self.parts.dropped_publishes.fetch_add(publishes, Relaxed) + publishes;
         tracing::warn!(
             connection = self.log_name(),
-            vhost = self.session.vhost.as_str(),
-            user = self.session.user.as_str(),
+            vhost = self.principal.vhost.as_str(),
+            user = self.principal.user.as_str(),
             publishes,
             total,
             "dropped the unread publishes of a blocked connection that has ended; they were not \

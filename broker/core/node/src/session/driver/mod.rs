@@ -113,8 +113,8 @@ impl ClientSession {
                 connection,
                 client_id,
                 text,
-                vhost = self.session.vhost.as_str(),
-                user = self.session.user.as_str(),
+                vhost = self.principal.vhost.as_str(),
+                user = self.principal.user.as_str(),
                 client = self.client_name(),
                 "closing a client connection because of an error; its unacknowledged messages \
                  are requeued"

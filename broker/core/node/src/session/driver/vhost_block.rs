@@ -78,8 +78,8 @@ impl ClientSession {
     pub(in crate::session) fn load_vhost_block(&mut self) {
         let blocks = &self.base.blocker.vhosts;
         self.driver.vhost_blocks_version = blocks.version();
-        let block = blocks.get(&self.session.vhost);
-        let block = block.filter(|_| !self.session.ignores_alarms);
+        let block = blocks.get(&self.principal.vhost);
+        let block = block.filter(|_| !self.principal.ignores_alarms);
         let known = self.driver.vhost_block.take();
         let current = known.as_ref().map(|known| Arc::as_ptr(&known.block));
         if current != block.as_ref().map(Arc::as_ptr) {
@@ -108,7 +108,7 @@ impl ClientSession {
             routing_keys: &[key],
             attributes: &Attributes::new(&parsed),
         };
-        let (vhost, exchange) = (&self.session.vhost, String::from_utf8_lossy(exchange));
+        let (vhost, exchange) = (&self.principal.vhost, String::from_utf8_lossy(exchange));
         let mut routing = Routing::new(vhost, &exchange, publication);
         let is_complete = (self.base).complete_routing(&mut routing, &mut Budget::default());
         (is_complete && (routing.is_stable || properties.is_some())).then_some(routing.queues)

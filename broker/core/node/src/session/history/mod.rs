@@ -69,7 +69,7 @@ impl ClientSession {
         bind: ChangeBinding,
         history: Arc<QueueInfo>,
     ) -> Result<Option<Location>, Fault> {
-        let user = self.session.user.clone();
+        let user = self.principal.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
             let (part, reply) = (Arc::clone(&parts.history), Arc::downgrade(reply));
             let pauses = std::array::from_fn(|_| parts.new_owner());

@@ -82,7 +82,7 @@ fn find_stream(
 ) -> Result<Arc<QueueInfo>, Fault> {
     client.await_metadata()?;
     let (vhost, moves) = (
-        client.session.vhost.clone(),
+        client.principal.vhost.clone(),
         client.parts.queues.moves_version(),
     );
     let stream = client.check(|topology, actor| {
