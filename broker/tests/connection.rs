@@ -109,7 +109,7 @@ fn in_process_connection_may_use_plain() {
         ..wire::peer()
     };
     let mut wire = Wire::accepted(&node);
-    wire.connection = Connection::new(Arc::clone(&node), peer);
+    wire.connection = Connection::new(node.sessions(), peer);
     wire.send_raw(&handshake());
     wire.expect("connection.open-ok");
 }

@@ -516,7 +516,7 @@ fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
     };
     group.hears(session, declare);
     assert_eq!(told_of_delete(&group), []);
-    let step = group.group.prepare_delete(EXPIRING, NOW_MS);
+    let step = group.group.prepare_delete(EXPIRING, false, NOW_MS);
     assert_eq!(step, DeleteStep::Propose);
 }
 
@@ -1239,7 +1239,9 @@ fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
         }
         let next_step = |group: &Group| {
             assert_eq!(std::mem::take(&mut *group.world.unused.lock()), [queue]);
-            group.group.prepare_delete(queue, NOW_MS + EXPIRES_MS)
+            group
+                .group
+                .prepare_delete(queue, false, NOW_MS + EXPIRES_MS)
         };
         assert_eq!(next_step(&group), DeleteStep::AwaitCommit);
         group.commit();
@@ -1272,7 +1274,7 @@ fn restarted_expiry_keeps_a_queue_for_one_more_period() {
         if periods == 1 {
             group.group.restart_expiry(EXPIRING, now_ms);
         }
-        assert_eq!(group.group.prepare_delete(EXPIRING, now_ms), step);
+        assert_eq!(group.group.prepare_delete(EXPIRING, false, now_ms), step);
         group.group.delete_finished(EXPIRING, now_ms);
     }
 }
@@ -1287,7 +1289,7 @@ fn delete_of_an_ending_queue_can_be_given_up() {
         ..Settings::default()
     };
     group.group.update(QUEUE, ending, NOW_MS);
-    let step = group.group.prepare_delete(QUEUE, NOW_MS);
+    let step = group.group.prepare_delete(QUEUE, false, NOW_MS);
     assert_eq!(step, DeleteStep::Propose);
     assert!(group.group.delete_finished(QUEUE, NOW_MS));
 }
@@ -1437,7 +1439,10 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.leads(&[]);
         // The old leader may have failed before it proposed the delete.
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
-        assert!(group.group.should_delete(QUEUE));
+        assert_eq!(
+            group.group.prepare_delete(QUEUE, false, NOW_MS),
+            DeleteStep::Propose
+        );
         group.world.told.lock().clear();
         group.claims(publisher, 0, Vec::new());
         group.claims(consumer, 0, Vec::new());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::{
     GroupConfig, GroupError, ProposeError, RaftGroup, Role, Timing,
 };
@@ -262,7 +263,11 @@ async fn detected_leader_exit_triggers_immediate_election() {
             .collect();
         for node in cluster.nodes.iter().filter(|node| node.id != dead) {
             let (group, alive) = (Arc::clone(&node.groups[0].0), alive.clone());
-            tokio::spawn(async move { group.leader_is_gone(dead, &alive).await });
+            tokio::spawn(async move {
+                group
+                    .replace_leader(dead, PeerState::Gone, &alive, || false)
+                    .await
+            });
         }
         until("the next leader", || {
             let mut others = cluster.nodes.iter().filter(|node| node.id != dead);
@@ -312,7 +317,9 @@ async fn voter_that_detects_leader_exit_late_needs_no_retry() {
         let alive = alive.clone();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(later_ms)).await;
-            group.leader_is_gone(dead, &alive).await
+            group
+                .replace_leader(dead, PeerState::Gone, &alive, || false)
+                .await
         });
     }
     until("the next leader", || {
@@ -344,7 +351,13 @@ async fn unreachable_leader_is_replaced_only_after_its_lease() {
     cluster.router.cut(leader.member(), true);
     for group in &others {
         let (group, alive) = (Arc::clone(group), alive.clone());
-        tokio::spawn(async move { while group.leader_is_silent(silent, &alive).await.is_ok() {} });
+        tokio::spawn(async move {
+            while group
+                .replace_leader(silent, PeerState::Silent, &alive, || false)
+                .await
+                .is_ok()
+            {}
+        });
     }
     until("the next leader", || {
         let leads = |g: &Group| matches!(g.role(), Role::Leading { term: now, .. } if now > term);
@@ -369,7 +382,11 @@ async fn false_leader_exit_report_is_harmless() {
             .filter(|id| *id != dead)
             .collect();
         for node in cluster.nodes.iter().filter(|node| node.id != dead) {
-            node.groups[0].0.leader_is_gone(dead, &alive).await.unwrap();
+            node.groups[0]
+                .0
+                .replace_leader(dead, PeerState::Gone, &alive, || false)
+                .await
+                .unwrap();
         }
     }
     cluster.propose(0, "5").await;

@@ -70,7 +70,7 @@ impl Wire {
     /// A connection before its handshake.
     pub fn accepted(node: &Arc<Node>) -> Wire {
         Wire {
-            connection: Connection::new(Arc::clone(node), peer()),
+            connection: Connection::new(node.sessions(), peer()),
             came: VecDeque::new(),
             rest: Vec::new(),
             stuck: false,

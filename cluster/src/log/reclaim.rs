@@ -135,23 +135,12 @@ pub fn to_empty(journal: &Journal, sparse: &[(u32, u64)]) -> Vec<u32> {
     fits.map(|(segment, _)| *segment).into_iter().collect()
 }
 
-/// Runs one round over all groups of a node.
+/// Runs one round over all groups of a node. `compactor` remembers its surveys from one round to
+/// the next.
 ///
 /// # Errors
 /// An I/O error ends the round. Completed steps remain valid, and the next round starts over.
 pub fn round(
-    store: &LogStore,
-    groups: &[&dyn Reclaim],
-    relocate_bytes_max: u64,
-) -> Result<Round, ReclaimError> {
-    round_with(store, groups, &Compactor::default(), relocate_bytes_max)
-}
-
-/// Like [`round`], with a compactor that remembers its surveys from one round to the next.
-///
-/// # Errors
-/// As [`round`].
-pub fn round_with(
     store: &LogStore,
     groups: &[&dyn Reclaim],
     compactor: &Compactor,

@@ -150,23 +150,8 @@ impl Link {
         Ok(self.0.sender.try_send(lane, frame)?)
     }
 
-    /// Queues a one-way frame that may be delayed briefly to share a write.
-    ///
-    /// # Errors
-    /// As [`Link::push`].
-    pub fn push_later(
-        &self,
-        lane: Lane,
-        kind: u8,
-        group: u16,
-        body: impl Into<Body>,
-    ) -> Result<(), RequestError> {
-        let frame = one_way_frame(kind, group, body)?;
-        Ok(self.0.sender.try_send_later(lane, frame)?)
-    }
-
     /// Queues a one-way frame in the bulk lane. Frames of one group but of different sequences may
-    /// change places. `may_delay` is as for [`Link::push_later`].
+    /// change places. With `may_delay`, the frame may wait briefly to share a write.
     ///
     /// # Errors
     /// As [`Link::push`].

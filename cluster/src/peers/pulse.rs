@@ -60,7 +60,7 @@ const NOTABLE_ROUND_TRIP: Duration = Duration::from_millis(100);
 pub(super) struct Own {
     /// The runtime of the `heartbeat` thread.
     pub(super) runtime: OnceLock<Handle>,
-    /// Set by the watch. It is `None` on a program's own runtime.
+    /// Set by the watch. It is `None` on a runtime without a pacer.
     workers: OnceLock<Option<Arc<Workers>>>,
     workers_ran_ms: AtomicU64,
     busy_until_ms: AtomicU64,

@@ -22,7 +22,7 @@
 use bytes::Bytes;
 use leveret_storage::Location;
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::AsyncRuntime;
@@ -133,14 +133,6 @@ pub fn decode_append<R: AsyncRuntime>(
         leader_commit,
     };
     Ok((target, stream, request))
-}
-
-/// Converts a decoded result to the reply that openraft expects for a single append.
-pub fn response_of<R: AsyncRuntime>(
-    _last: Option<LogId>,
-    result: StreamAppendResult<Types<R>>,
-) -> AppendResult<Types<R>> {
-    result.map_err(Into::into)
 }
 
 /// Encodes the result of an append.

@@ -249,23 +249,12 @@ impl Replay {
 }
 
 impl Salvage {
-    /// Locks the store of the member `identity` and reads what is intact. Changes nothing. Blocks.
+    /// Locks the store of the member `identity` and reads what is intact. Gives up each checkpoint
+    /// in whose files `verify` finds damage. Changes nothing. Blocks.
     ///
     /// # Errors
     /// The store is in use, has a newer format, or cannot be read for a reason other than damage.
     pub fn open(
-        config: &LogStoreConfig,
-        disk: Arc<dyn Disk>,
-        identity: &Identity,
-    ) -> Result<Salvage, SalvageError> {
-        Salvage::open_verifying(config, disk, identity, &|_, _, _| Ok(()))
-    }
-
-    /// Like [`Salvage::open`], and gives up each checkpoint in whose files `verify` finds damage.
-    ///
-    /// # Errors
-    /// As for [`Salvage::open`].
-    pub fn open_verifying(
         config: &LogStoreConfig,
         disk: Arc<dyn Disk>,
         identity: &Identity,

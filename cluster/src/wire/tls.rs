@@ -14,18 +14,6 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ReadHalf, WriteHalf, tls_stream};
 
-/// The PEM files of TLS between nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// The CAs trusted to issue peer certificates.
-    pub ca: PathBuf,
-    /// This node's certificate chain. The certificate must name the host that peers dial, and be
-    /// valid for both server and client authentication.
-    pub cert: PathBuf,
-    /// Its private key.
-    pub key: PathBuf,
-}
-
 /// What a node allows in TLS connections with its peers. The default is TLS 1.3 with all checks.
 #[derive(Clone, Debug, Default)]
 pub struct TlsPolicy {
@@ -98,33 +86,11 @@ impl Loaded for Configs {
 pub struct Tls(Arc<Watched<Configs, TlsError>>);
 
 impl Tls {
-    /// Reads the files. Blocks.
-    ///
-    /// # Errors
-    /// [`TlsError`], with the file at fault.
-    pub fn load(files: TlsFiles) -> Result<Tls, TlsError> {
-        let mut all = Files::default();
-        (all.ca, all.certificate, all.key) = (Some(files.ca), Some(files.cert), Some(files.key));
-        Tls::load_for(all, None)
-    }
-
     /// Reads the files of the node that its peers dial as `host`. Blocks.
     ///
     /// # Errors
     /// [`TlsError`], with the file at fault.
-    pub fn load_for(files: Files, host: Option<String>) -> Result<Tls, TlsError> {
-        Tls::load_with(files, host, TlsPolicy::default())
-    }
-
-    /// Like [`Tls::load_for`], with other versions or checks than the default ones. Blocks.
-    ///
-    /// # Errors
-    /// [`TlsError`], with the file at fault.
-    pub fn load_with(
-        files: Files,
-        host: Option<String>,
-        policy: TlsPolicy,
-    ) -> Result<Tls, TlsError> {
+    pub fn load(files: Files, host: Option<String>, policy: TlsPolicy) -> Result<Tls, TlsError> {
         let paths = files.paths();
         let load = move || configs(&files, host.clone(), &policy);
         Watched::load("inter-node TLS certificates", paths, load).map(Tls)
@@ -138,19 +104,6 @@ impl Tls {
     /// Why peers with the same CA file would reject the certificate in use.
     pub fn flaw(&self) -> Option<TlsError> {
         self.0.current().flaw().map(TlsError::from)
-    }
-
-    /// Whether the files are to be read again: they changed, or could not be used. Blocks.
-    pub fn has_changed(&self) -> bool {
-        self.0.is_outdated()
-    }
-
-    /// Reloads the files for new connections. Blocks.
-    ///
-    /// # Errors
-    /// A [`TlsError`]. The previous configuration stays in use.
-    pub fn reload(&self) -> Result<(), TlsError> {
-        self.0.reload(true).unwrap_or(Ok(()))
     }
 
     async fn accept(

@@ -14,7 +14,8 @@ use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Me, Peer, PeerState, Peers, PeersConfig, Timing,
 };
 use leveret_cluster::wire::hello::Cookie;
-use leveret_cluster::wire::tls::{Tls, TlsFiles};
+use leveret_cluster::wire::tls::{Tls, TlsPolicy};
+use leveret_tls::Files;
 use tokio::net::TcpListener;
 
 pub const CLUSTER: [u8; 16] = *b"a cluster's uuid";
@@ -191,11 +192,11 @@ impl Certificates {
     /// The configuration of a host.
     pub fn tls(&self, host: &str) -> Option<Arc<Tls>> {
         let file = |name: String| self.0.path().join(name);
-        let files = TlsFiles {
-            ca: file("ca.pem".into()),
-            cert: file(format!("{host}.pem")),
-            key: file(format!("{host}.key")),
-        };
-        Some(Arc::new(Tls::load(files).expect("a configuration")))
+        let mut files = Files::default();
+        files.ca = Some(file("ca.pem".into()));
+        files.certificate = Some(file(format!("{host}.pem")));
+        files.key = Some(file(format!("{host}.key")));
+        let tls = Tls::load(files, None, TlsPolicy::default());
+        Some(Arc::new(tls.expect("a configuration")))
     }
 }

@@ -140,13 +140,8 @@ impl Credentials {
         Verifier::new(self.trust.clone())
     }
 
-    /// Why a peer with the same CA file would reject this certificate, as that of a client or of
-    /// the server `host`.
-    pub fn mutual_flaw(&self, host: Option<&str>) -> Option<FileError> {
-        self.flaw_for(&self.verifier(), host)
-    }
-
-    /// Like [`Self::mutual_flaw`], for a peer that verifies with `verifier`.
+    /// Why a peer that verifies with `verifier` would reject this certificate, as that of a client
+    /// or of the server `host`.
     pub fn flaw_for(&self, verifier: &Verifier, host: Option<&str>) -> Option<FileError> {
         let (identity, trust) = self.identity.as_ref().zip(self.trust.as_ref())?;
         let (leaf, chain) = identity.key.cert.split_first()?;
@@ -160,16 +155,6 @@ impl Credentials {
             describe(&error)
         );
         Some(FileError::new(&identity.path, reason))
-    }
-
-    /// Whether this certificate fails against the CA file of `peer`.
-    pub fn is_rejected_by(&self, peer: &Credentials) -> bool {
-        let mixed = Credentials {
-            identity: self.identity.clone(),
-            trust: peer.trust.clone(),
-            issuers_error: None,
-        };
-        mixed.mutual_flaw(None).is_some()
     }
 
     /// Reports a damaged CA file that leaves this certificate without the issuers of `current`.

@@ -113,7 +113,7 @@ impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watched<T, E> {
     }
 
     /// Whether the files have changed, or could not be used when they were last read. Blocks.
-    pub fn is_outdated(&self) -> bool {
+    fn is_outdated(&self) -> bool {
         let has_failed = self.failure.lock().is_some();
         has_failed || *self.seen.lock() != fingerprint(&self.paths)
     }

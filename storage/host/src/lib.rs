@@ -2,7 +2,7 @@
 //!
 //! The functions of this crate use the operating system, unless the calling thread has
 //! [entered](enter) a [`Host`]. The simulation enters a node's host whenever it runs that node's
-//! code. The host is ambient, as tokio's runtime is, so released signatures need no argument for it.
+//! code. The host is ambient, as tokio's runtime is, so no function needs an argument for it.
 //!
 //! Timers are those of `tokio::time`; the simulation pauses tokio's clock.
 //!

@@ -353,13 +353,8 @@ impl BodyStore {
             .contains(segment | Location(Location::PAGED).segment())
     }
 
-    /// Returns the sealed pager segments that may be less than half live.
-    pub fn sparse_pages(&self) -> Vec<u32> {
-        let segments = self.pages_to_survey();
-        segments.iter().map(|(segment, _)| segment.id).collect()
-    }
-
-    /// The segments of [`BodyStore::sparse_pages`], each with its number of live messages.
+    /// The sealed pager segments that may be less than half live, each with its number of live
+    /// messages.
     fn pages_to_survey(&self) -> Vec<(SegmentInfo, u64)> {
         let mut segments = self.pager.segments();
         segments.retain(|segment| segment.sealed && !self.is_page_pinned(segment.id));
@@ -429,12 +424,6 @@ impl BodyStore {
         let at = self.append_page(entry.finish(None).to_bytes(), queues.len());
         let at = at.map_err(|e| StoreError(e.to_string()))?;
         Ok(Location(at.to_u64() | Location::PAGED))
-    }
-
-    /// Whether `location` is in one of these pager segments, which must be sorted.
-    pub fn is_paged_in(&self, segments: &[u32], location: Location) -> bool {
-        let (_, at) = self.split(location);
-        !location.is_journaled() && segments.binary_search(&at.segment()).is_ok()
     }
 }
 

@@ -101,7 +101,7 @@ pub use protocol::{
 };
 pub use reader::LocatorBuilder;
 pub use reader::blocks::{Block, BlockRequest};
-pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
+pub use relocate::{RELOCATE_SLICE, relocate_segments};
 pub use reply::{QueueReply, Reply};
 pub use session::forwarding::{Forwarding, MovedQueue, SwitchedSession};
 pub use session::lease::LeasePeriod;

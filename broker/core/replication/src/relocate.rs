@@ -210,40 +210,6 @@ impl BodyStore {
     }
 }
 
-/// A compaction job that moves one group's live messages out of journal segments.
-pub struct Relocate<'a> {
-    /// The store that holds the messages.
-    pub store: &'a BodyStore,
-    /// The group that the messages belong to.
-    pub group: GroupId,
-    /// The state of the group's queues, sorted by id. It determines which messages are live.
-    pub queues: &'a [(QueueId, QueueState)],
-}
-
-impl Relocate<'_> {
-    /// Copies the live messages in `segments` into new entries, and returns the bytes written.
-    ///
-    /// `write` gets each entry with the (queue, sequence number) of its messages, appends it and
-    /// returns its location. The job stops after the segment in which it reaches `bytes_max`.
-    ///
-    /// # Errors
-    /// Returns an error if a segment cannot be read or `write` fails.
-    pub fn run(
-        &self,
-        segments: &[u32],
-        bytes_max: u64,
-        write: impl FnMut(Bytes, Vec<(QueueId, Seq)>) -> Result<leveret_storage::Location, ReclaimError>,
-    ) -> Result<u64, ReclaimError> {
-        if self.queues.is_empty() {
-            return Ok(0);
-        }
-        let journal = self.store.journal();
-        let live = LiveMessages::new(Source::Journal(self.group), Cow::Borrowed(self.queues));
-        let mut messages = Relocator::new(journal, live, write);
-        relocate_segments(journal, &mut messages, segments, bytes_max)
-    }
-}
-
 /// Relocates `messages` out of `segments`, until the segment in which it reaches `bytes_max`.
 /// Returns the bytes written.
 ///

@@ -29,22 +29,6 @@ pub fn long_slices() -> Vec<(&'static str, u64)> {
     counts.into_iter().collect()
 }
 
-/// A slice in progress. It ends when it is dropped.
-#[derive(Debug)]
-pub struct Slice {
-    _hold: Hold<'static>,
-}
-
-impl Slice {
-    /// Starts a slice. `operation` becomes the metric's label.
-    #[inline]
-    pub fn start(operation: &'static str, group: GroupId) -> Slice {
-        Slice {
-            _hold: Hold::start(operation, group, None),
-        }
-    }
-}
-
 /// Times a slice until it is dropped.
 #[derive(Debug)]
 struct Hold<'a> {
@@ -102,7 +86,7 @@ impl Drop for Hold<'_> {
     }
 }
 
-/// A group's lock. Each hold is a [`Slice`].
+/// A group's lock. Each hold is a slice.
 #[derive(Debug)]
 pub struct TimedMutex<T> {
     group: GroupId,

@@ -49,10 +49,7 @@ fn connect(
             "Web AMQP 1-0",
         ),
         _ => (
-            Box::new(leveret_amqp::connection::Connection::new(
-                Arc::clone(node),
-                peer,
-            )),
+            Box::new(leveret_amqp::connection::Connection::new(sessions, peer)),
             "Web AMQP 0-9-1",
         ),
     };
@@ -101,7 +98,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted, protocol: Protocol) {
         if !is_amqp_10(&start.input) {
             // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
             let mut connection = Box::new(leveret_amqp::connection::Connection::new(
-                Arc::clone(&node),
+                node.sessions(),
                 peer,
             ));
             connection.client_mut().set_slot(&slot);
@@ -165,7 +162,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let connection = Box::new(leveret_amqp::connection::Connection::new(
-        Arc::clone(&node),
+        node.sessions(),
         peer,
     ));
     let start = Start::now(&node, Protocol::Amqp);

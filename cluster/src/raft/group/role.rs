@@ -44,7 +44,7 @@ pub enum Role {
     Stopped,
 }
 
-/// This member's slot in a failover election; see [`RaftGroup::leader_is_gone`].
+/// This member's slot in a failover election; see [`RaftGroup::replace_leader`].
 struct Turn {
     /// The failed leader's term.
     term: Term,
@@ -65,41 +65,20 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.role.clone()
     }
 
-    /// Reports that the process of `node` has exited. `alive` has the nodes known to be running,
-    /// including this one. If `node` was the leader, its lease is revoked locally, and the
-    /// surviving voters start staggered elections until one wins.
+    /// Reports that `node` is lost. `alive` has the nodes known to be running, including this one.
+    /// If `node` was the leader, the surviving voters start staggered elections until one wins.
     ///
-    /// Call this on every surviving node, and drop the future if `node` reconnects. It returns once
-    /// there is a new leader, or after [`super::Timing::election_max_ms`] plus four round trips.
-    /// The regular election timers then take over.
+    /// If the `state` of `node` is [`PeerState::Gone`], its process has exited, and its lease is
+    /// revoked locally. If it is [`PeerState::Silent`], the node has been unreachable for longer
+    /// than a lease but may still run. No member then campaigns or votes before its lease expires.
+    /// The regular timers would start elections later, and sometimes two at once.
+    ///
+    /// Call this on every surviving node. It returns once there is a new leader, or after
+    /// [`super::Timing::election_max_ms`] plus four round trips. The regular election timers then
+    /// take over. Once the node `is_back`, an election that has begun is completed, and the node
+    /// keeps any leadership that it gets afterwards.
     ///
     /// A wrong report costs an election at worst: a vote needs a majority and an up-to-date log.
-    ///
-    /// # Errors
-    /// The group has stopped.
-    pub async fn leader_is_gone(&self, node: u64, alive: &BTreeSet<u64>) -> Result<(), GroupError> {
-        self.replace_leader(node, PeerState::Gone, alive, || false)
-            .await
-    }
-
-    /// Like `leader_is_gone`, for a node that has been unreachable for longer than a lease but may
-    /// still run. No member campaigns or votes before its lease expires. The regular timers would
-    /// start elections later, and sometimes two at once.
-    ///
-    /// # Errors
-    /// The group has stopped.
-    pub async fn leader_is_silent(
-        &self,
-        node: u64,
-        alive: &BTreeSet<u64>,
-    ) -> Result<(), GroupError> {
-        self.replace_leader(node, PeerState::Silent, alive, || false)
-            .await
-    }
-
-    /// Does the work of [`Self::leader_is_gone`] or [`Self::leader_is_silent`], according to the
-    /// `state` of `node`. The caller need not drop the future: once the node `is_back`, an election
-    /// that has begun is completed, and the node keeps any leadership that it gets afterwards.
     ///
     /// # Errors
     /// The group has stopped.

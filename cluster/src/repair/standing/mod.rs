@@ -307,12 +307,8 @@ impl Standing {
     }
 
     /// The nodes that vote in a group, according to each peer that has reported during this recovery.
-    pub fn reported_voters(&self, group: GroupId) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
-        self.reported_voters_as(group, node_of)
-    }
-
-    /// Like [`Standing::reported_voters`], but maps each member id with `to_node`.
-    pub fn reported_voters_as(
+    /// `to_node` maps a member id to its node.
+    pub fn reported_voters(
         &self,
         group: GroupId,
         to_node: impl Fn(MemberId) -> NodeId,

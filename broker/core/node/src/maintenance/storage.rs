@@ -124,7 +124,7 @@ impl Storage {
         let mut groups: Vec<&dyn Reclaim> = vec![&*self.metadata];
         groups.extend(self.queues.groups().iter().map(|g| &**g as &dyn Reclaim));
         let compactor = self.base.bodies.compactor();
-        reclaim::round_with(&self.base.store, &groups, compactor, relocate_bytes_max)
+        reclaim::round(&self.base.store, &groups, compactor, relocate_bytes_max)
     }
 
     /// Closes the store and, in a cluster, records the clean shutdown: logs that are written

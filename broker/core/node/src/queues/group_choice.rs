@@ -65,7 +65,7 @@ impl Queues {
     }
 
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
-    /// metadata machine has the last word. See [`Self::reply_queue_group`] for `is_for_replies`.
+    /// metadata machine has the last word. See `own_group` for `is_for_replies`.
     pub fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
         let is_local = self.base.config.queues.leader_locator == LeaderLocator::ClientLocal
             || (is_for_replies && self.leads_reply_queues());
@@ -123,17 +123,12 @@ impl Queues {
         }
     }
 
-    /// The group for a new reply queue of one of this node's clients, if it is not durable.
-    /// Returns `None` if the queue is placed like any other.
+    /// The group for a new reply queue of one of this node's clients. Returns `None` if the queue
+    /// is placed like any other.
     ///
     /// The client that declares such a queue consumes from it, so a local leader saves each message
     /// a hop. The queues use as many groups as the node's load needs workers: more would add
     /// entries and no parallelism.
-    pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
-        self.own_group(name, false)
-    }
-
-    /// Like [`Self::reply_queue_group`], for either durability.
     fn own_group(&self, name: &str, durable: bool) -> Option<GroupId> {
         let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
         let own = cluster.groups.own_groups(durable);

@@ -228,15 +228,4 @@ impl QueueGroup {
     pub(crate) fn with_machine<R>(&self, work: impl FnOnce(&mut Machine) -> R) -> R {
         work(&mut self.state.lock().machine)
     }
-
-    /// Releases entry buffers that only a few messages keep in memory.
-    pub fn unpin(&self) {
-        let mut queues: Vec<QueueId> = {
-            let state = self.state.lock();
-            state.machine.queues().map(|q| q.id()).collect()
-        };
-        while !queues.is_empty() {
-            self.state.lock().machine.unpin(&mut queues);
-        }
-    }
 }

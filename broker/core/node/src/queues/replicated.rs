@@ -242,7 +242,7 @@ impl Queues {
             replica.restart_expiry(id, self.base.now_ms());
         }
         let is_pinned = self.base.topology().is_pinned(&queue);
-        match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
+        match replica.prepare_delete(id, is_pinned, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
             DeleteStep::End if ClusterFeature::KeptMessages.is_on(&self.base) => {

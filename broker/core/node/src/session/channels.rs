@@ -7,7 +7,7 @@ use std::sync::mpsc::Sender;
 
 use leveret_protocol::ReplyCode;
 use leveret_replication::blocking::run_blocking;
-use leveret_topology::{OwnerId, QueueId};
+use leveret_topology::OwnerId;
 
 use super::{ClientSession, Fault, SessionChannel, events};
 use crate::clients::outbox::ChannelReport;
@@ -142,29 +142,6 @@ impl ClientSession {
         );
         // The send fails only if the requester has stopped waiting.
         let _ = requester.send((self.id, reports));
-    }
-
-    /// Returns the channels whose oldest delivery has exceeded its queue's timeout. This keeps a
-    /// released interface; the driver has its own check.
-    pub fn timed_out_channels<C: BorrowMut<SessionChannel>>(
-        &mut self,
-        channels: &Channels<C>,
-    ) -> Vec<(u16, Fault)> {
-        let now_s = self.base.uptime_s();
-        // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
-        let timeout_of = |queue| {
-            let topology = self.base.topology();
-            let queue = topology.queue_by_id(QueueId(queue));
-            let own = queue.and_then(|queue| queue.settings.consumer_timeout_ms);
-            own.or(self.base.config.queues.consumer_timeout_ms)
-        };
-        let timed_out = |channel: &SessionChannel| {
-            let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;
-            let number = channel.number();
-            let holder = channel.holder_names(self, tag, None);
-            Some((number, self.timeout_fault(&holder, number, tag, timeout_ms)))
-        };
-        each(channels).filter_map(timed_out).collect()
     }
 
     /// Ends the session: requeues its unacknowledged deliveries and deletes its exclusive queues.

@@ -100,8 +100,8 @@ impl Fault {
         ))
     }
 
-    /// The cause, if it is one that callers tell apart. Programs and other nodes create faults from
-    /// a code and a text alone, so this is the one place that parses the text.
+    /// The cause, if it is one that callers tell apart. Other nodes send a refusal as a code and
+    /// a text alone, so this is the one place that parses the text.
     pub fn cause(&self) -> Option<FaultCause> {
         match (self.code, self.text.as_str()) {
             (ReplyCode::ConnectionForced, SESSION_TAKEN_OVER) => Some(FaultCause::TakenOver),

@@ -1,7 +1,5 @@
 //! A protocol's unwritten bytes, with large bodies shared instead of copied.
 
-use std::io::IoSlice;
-
 use super::{ClientSession, Message, WriteProgress};
 
 /// The output of a connection. A message for many slow
@@ -63,12 +61,6 @@ impl Output {
         self.progress.is_full(&self.buffer)
     }
 
-    /// Whether the client leaves so much unread that its input should wait.
-    #[inline]
-    pub fn is_backlogged(&self) -> bool {
-        self.progress.is_backlogged(&self.buffer)
-    }
-
     /// Notes the offset in the buffer at which a leased delivery says that it is a first one.
     #[inline]
     pub fn note_first_delivery(&mut self, at: usize) {
@@ -94,16 +86,6 @@ impl Output {
     /// and so asks the session itself.
     pub fn mark_first_deliveries(&mut self, mark: impl Fn(&mut [u8])) {
         self.progress.mark_first_deliveries(&mut self.buffer, mark);
-    }
-
-    /// Fills `slices` with the next unwritten bytes, and returns how many it filled.
-    pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.slices_up_to(usize::MAX, slices)
-    }
-
-    /// Like [`Output::slices`], for at most `left` bytes.
-    pub fn slices_up_to<'a>(&'a self, left: usize, slices: &mut [IoSlice<'a>]) -> usize {
-        self.progress.slices(&self.buffer, left, slices)
     }
 
     /// Records that `count` more bytes are written, and releases them.
@@ -160,8 +142,11 @@ mod tests {
                 } else if output.is_empty() {
                     break;
                 }
-                let mut slices = [IoSlice::new(&[]); 3];
-                let (filled, before) = (output.slices(&mut slices), sent.len());
+                let mut slices = [std::io::IoSlice::new(&[]); 3];
+                let filled = output
+                    .progress
+                    .slices(&output.buffer, usize::MAX, &mut slices);
+                let before = sent.len();
                 sent.extend(
                     slices[..filled]
                         .iter()

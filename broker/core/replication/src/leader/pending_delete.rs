@@ -185,19 +185,6 @@ impl ReplicatedGroup {
         }
     }
 
-    /// Whether a queue should still be deleted: the decision is committed, or the queue is unused.
-    pub fn should_delete(&self, id: QueueId) -> bool {
-        let is_requested = {
-            let state = self.state.lock();
-            let pending = state
-                .leading
-                .as_ref()
-                .and_then(|l| l.pending_deletes.get(&id));
-            pending.is_some_and(|pending| pending.cause == Cause::Committed)
-        };
-        is_requested || self.is_unused(id)
-    }
-
     /// Restarts a queue's idle time for `x-expires`. A decision that is in the log still holds.
     pub fn restart_expiry(&self, id: QueueId, now_ms: u64) {
         if let Some(leading) = self.state.lock().leading.as_mut() {
@@ -207,12 +194,8 @@ impl ReplicatedGroup {
 
     /// Decides the next step of a queue's deletion. An unused queue must have handed on its dead
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
-    pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> DeleteStep {
-        self.prepare_delete_unless(false, id, now_ms)
-    }
-
-    /// Like [`Self::prepare_delete`], but a pinned queue is not deleted for being unused.
-    pub fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
+    /// A pinned queue is not deleted for being unused.
+    pub fn prepare_delete(&self, id: QueueId, is_pinned: bool, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
         let is_removed = guard.removed.contains(id);
         let step = match guard.leading.as_mut() {

@@ -12,7 +12,7 @@ use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
 use crate::staging::Staging;
-use crate::{BodyStore, RELOCATE_SLICE, Relocate};
+use crate::{BodyStore, RELOCATE_SLICE};
 
 /// Copies the locations of all messages in a replica, for work outside the group's lock.
 fn filled_queues(replica: &Replica) -> Vec<(QueueId, QueueState)> {
@@ -108,46 +108,6 @@ impl ReplicatedGroup {
     /// Messages received from snapshots that are not installed.
     pub(crate) fn staging(&self) -> &Staging {
         &self.staging
-    }
-
-    /// Rewrites the live messages in `segments` at the end of the journal, up to about `bytes_max`
-    /// bytes. The journal keeps the old copies until a checkpoint has the new locations.
-    ///
-    /// Returns the bytes written and the location of the last record.
-    ///
-    /// # Errors
-    /// Returns an error if a segment cannot be read or the journal is poisoned.
-    pub fn relocate(
-        &self,
-        segments: &[u32],
-        bytes_max: u64,
-    ) -> Result<(u64, Option<leveret_storage::Location>), ReclaimError> {
-        let what = Relocate {
-            store: &self.store,
-            group: self.id,
-            queues: &self.filled_queues(),
-        };
-        let mut last = None;
-        let written = what.run(segments, bytes_max, |entry, moved| {
-            let at = self.write_relocated(entry, &moved)?;
-            last = Some(at);
-            Ok(at)
-        })?;
-        Ok((written, last))
-    }
-
-    /// Frees batch buffers that only a few messages keep in memory, if this node leads. Those
-    /// messages are read from disk when they are needed.
-    pub fn unpin(&self) {
-        let mut queues: Vec<QueueId> = match &self.state.lock().leading {
-            Some(leading) => leading.machine.queues().map(|q| q.id()).collect(),
-            None => return,
-        };
-        while !queues.is_empty()
-            && let Some(leading) = self.state.lock().leading.as_mut()
-        {
-            leading.machine.unpin(&mut queues);
-        }
     }
 
     /// Records that a message needed for a snapshot cannot be read from this node's disk. Another

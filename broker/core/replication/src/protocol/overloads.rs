@@ -1,7 +1,6 @@
 //! The reserved values through which one field on the wire has several meanings.
 //!
-//! The released message types have the same fields as the wire, so their conversions use this
-//! module too. A value that matches no reserved pattern exactly has its field's plain meaning.
+//! A value that matches no reserved pattern exactly has its field's plain meaning.
 //!
 //! A settle that stands for a mode or an event names no message. A leader that does not know the
 //! mode or the event therefore ignores it.

@@ -61,16 +61,6 @@ impl Session {
         has_led
     }
 
-    /// Marks the consumers' unwritten deliveries as redelivered if the last leader was on the
-    /// unreachable `node`. That leader may still run and give the messages to other consumers. A
-    /// session whose transport has leases does this by itself when it reattaches.
-    pub fn mark_deliveries_from(&self, node: u64) {
-        let inner = self.inner.lock();
-        if inner.last_leader.is_some_and(|leader| leader.node == node) {
-            inner.mark_unwritten_deliveries();
-        }
-    }
-
     pub(super) fn reattach<'a>(
         &'a self,
         mut inner: MutexGuard<'a, SessionState>,

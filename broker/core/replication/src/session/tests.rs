@@ -642,19 +642,6 @@ fn sending_thread_hands_over_after_its_limit() {
     assert_eq!(session.inner.lock().send_queue.len(), 0);
 }
 
-#[test]
-fn deliveries_of_an_unreachable_leader_are_marked_as_redelivered() {
-    let (session, sent) = with_leader();
-    let link = Arc::new(Unlimited::default());
-    let slot = consumes_as(&session, &sent, ConsumerSpec::new(link.clone(), 1));
-    delivers(&session, slot, (1, 11), 10);
-    session.clear_leader_on(LEADER.node);
-    session.mark_deliveries_from(LEADER.node + 1);
-    assert_eq!(link.marks.load(Ordering::Relaxed), 0);
-    session.mark_deliveries_from(LEADER.node);
-    assert_eq!(link.marks.load(Ordering::Relaxed), 1);
-}
-
 /// Moves the clock to `since_ms`, at which a period of 800 ms begins.
 fn begin_period(sent: &Sent, since_ms: u64) {
     let until_ms = since_ms + 800;

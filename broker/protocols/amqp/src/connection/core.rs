@@ -1,9 +1,7 @@
 //! State that the channels of a connection share: the session and the output buffer.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
-use leveret_node::Node;
 use leveret_node::session::{ClientSession, Location, WriteProgress};
 use leveret_protocol::{Method, encode};
 
@@ -23,8 +21,6 @@ pub struct Hold {
 /// handler.
 #[derive(Debug)]
 pub struct Core {
-    /// The node that serves the connection. Only programs written against 0.2.0 use it.
-    pub node: Arc<Node>,
     pub(crate) client: ClientSession,
     /// Encoded frames waiting to be written to the socket.
     pub out: Vec<u8>,
@@ -44,10 +40,9 @@ pub struct Core {
 }
 
 impl Core {
-    pub(crate) fn of(node: Arc<Node>, mut client: ClientSession, frame_max: u32) -> Core {
+    pub(crate) fn of(mut client: ClientSession, frame_max: u32) -> Core {
         client.order_returns();
         Core {
-            node,
             client,
             out: Vec::new(),
             progress: WriteProgress::default(),

@@ -11,9 +11,8 @@ mod handshake;
 
 use std::sync::Arc;
 
-use leveret_node::Node;
 use leveret_node::session::{
-    ClientSession, ProtocolConnection, SessionChannel, WriteProgress, generations,
+    ClientSession, ProtocolConnection, SessionChannel, Sessions, WriteProgress, generations,
 };
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
@@ -71,10 +70,10 @@ pub struct Connection {
 
 impl Connection {
     /// Creates the state machine for an accepted socket.
-    pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
-        let client = ClientSession::new(node.sessions(), "AMQP 0-9-1", peer);
+    pub fn new(sessions: &Arc<Sessions>, peer: Peer) -> Connection {
+        let client = ClientSession::new(sessions, "AMQP 0-9-1", peer);
         let frame_max = handshake::initial_frame_max(&client);
-        let core = Core::of(node, client, frame_max);
+        let core = Core::of(client, frame_max);
         Connection {
             phase: Phase::Header,
             core,
@@ -85,11 +84,6 @@ impl Connection {
             blocked_sent: false,
             discards_input: false,
         }
-    }
-
-    /// The negotiated heartbeat in seconds; 0 means disabled.
-    pub fn heartbeat_s(&self) -> u16 {
-        self.heartbeat_s
     }
 
     /// Whether the handshake is over.

@@ -72,7 +72,7 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
             files.crl_sources = options.crl_sources;
             let name = config.node.name.clone().unwrap_or_else(default_name);
             let host = NodeAddress::parse(&name, 0).ok().map(|own| own.host);
-            Tls::load_with(files, host, policy(config))
+            Tls::load(files, host, policy(config))
                 .map(Some)
                 .map_err(|e| e.to_string())
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_queue::Location;
-use leveret_replication::{RELOCATE_SLICE, relocate_segments};
+use leveret_replication::RELOCATE_SLICE;
 
 use super::QueueGroup;
 
@@ -47,17 +47,6 @@ impl Compactable for Pages<'_> {
 }
 
 impl QueueGroup {
-    /// Rewrites the group's bodies in the given pager segments, so that the segments can be
-    /// removed.
-    pub fn compact_pages(&self, segments: &[u32]) {
-        let pages = Pages(self);
-        let mut messages = pages.messages();
-        let moved = relocate_segments(self.store.pager(), &mut *messages, segments, u64::MAX);
-        if let Err(error) = moved {
-            tracing::debug!(%error, "pager segments were not compacted");
-        }
-    }
-
     /// An estimate of the bytes of the group's journaled messages, counted once for each queue.
     pub(crate) fn journaled_bytes(&self) -> u64 {
         self.state.lock().machine.backlog_bytes()

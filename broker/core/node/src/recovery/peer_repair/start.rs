@@ -92,7 +92,7 @@ pub(crate) async fn repair_store(
     };
     let own = identity.clone();
     let opened = blocking(move || {
-        Salvage::open_verifying(&store, Arc::new(RealDisk), &own, &verify_checkpoint)
+        Salvage::open(&store, Arc::new(RealDisk), &own, &verify_checkpoint)
             .inspect(|salvage| salvage.check_power(&boot_id()))
     });
     let salvage = Arc::new(opened.await.map_err(failed)?);

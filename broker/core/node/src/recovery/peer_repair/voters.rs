@@ -83,7 +83,7 @@ impl Facts {
             may_lack_entries: standing.is_older_copy() || standing.has_unknown_tail(group),
             reported: standing
                 .is_recovering()
-                .then(|| standing.reported_voters_as(group, holder)),
+                .then(|| standing.reported_voters(group, holder)),
             // Read after the voters, so that it covers every peer that has reported those.
             ahead: standing.peer_ahead_of(&Report::of(raft)),
             started,

@@ -67,19 +67,6 @@ impl Majorities {
         Some(self.known_risk()?.reason)
     }
 
-    /// Like [`Self::quorum_risk`], but the peers must show that their replicas are current. Blocks:
-    /// do not call on a runtime thread.
-    pub fn settled_quorum_risk(&self) -> Option<String> {
-        Some(self.stop_risk(Protect::All, CHECK_TIMEOUT)?.reason)
-    }
-
-    /// The groups that would lose their majority without this node. `None` stands for all groups.
-    pub fn critical_groups(&self) -> Option<BTreeSet<GroupId>> {
-        self.base.topology().placed_groups().next()?;
-        let risk = self.known_risk();
-        risk.map_or(Some(BTreeSet::new()), |risk| risk.groups)
-    }
-
     fn known_risk(&self) -> Option<Risk> {
         self.risk(&self.views(None), self.groups.id(), Protect::All)
     }

@@ -66,13 +66,6 @@ impl Leases {
         })
     }
 
-    /// Whether deliveries that are written now must have the redelivered flag, because other nodes
-    /// may have given the messages to their consumers.
-    #[inline]
-    pub fn has_lost_deliveries(&self) -> bool {
-        self.delivery_lease.has_expired(self.base.now_ms())
-    }
-
     /// The latest period of the delivery lease for the groups that `leader` leads.
     pub(crate) fn delivery_period(&self, leader: u64) -> LeasePeriod {
         let peer = (leader != self.groups.id()).then_some(leader);

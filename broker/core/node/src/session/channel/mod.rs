@@ -298,18 +298,4 @@ impl SessionChannel {
         }
         self.tags = Tags::default();
     }
-
-    /// Returns the tag of the oldest unacknowledged delivery and the timeout, if it has exceeded
-    /// `timeout_of` its queue (in milliseconds). Times are truncated to seconds, so their
-    /// difference can be up to one second too large.
-    pub fn timed_out_delivery(
-        &self,
-        now_s: u32,
-        timeout_of: impl FnOnce(QueueId) -> Option<u64>,
-    ) -> Option<(u64, u64)> {
-        let (tag, oldest) = self.tags.oldest()?;
-        let timeout_ms = timeout_of(oldest.queue)?;
-        let waited_s = u64::from(now_s.saturating_sub(oldest.at_s));
-        (waited_s > timeout_ms.div_ceil(1000)).then_some((tag, timeout_ms))
-    }
 }

@@ -9,16 +9,12 @@ use crate::membership::members::Membership;
 use crate::membership::placement::{Placement, Replicas};
 use crate::queues::transport::Endpoints;
 use crate::recovery::peer_repair::Repair;
-use crate::replicas::checkpoints::Checkpoints;
-use crate::replicas::degraded_nodes::DegradedNodes;
-use crate::replicas::failover::Failover;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
 use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::{Groups, Holders};
-use crate::replicas::leadership::{Leadership, Roles};
+use crate::replicas::leadership::Leadership;
 use crate::replicas::lease::Leases;
-use crate::replicas::mirror_check::MirrorCheck;
 use crate::replicas::mode::ClusterParts;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::PeerRpc;
@@ -89,34 +85,9 @@ impl ClusterNode {
         &self.parts.leases
     }
 
-    /// This node's Raft roles.
-    pub fn roles(&self) -> &Arc<Roles> {
-        &self.parts.roles
-    }
-
     /// Elections and leadership transfers.
     pub fn leadership(&self) -> &Arc<Leadership> {
         &self.parts.leadership
-    }
-
-    /// The alarms and latencies of the nodes.
-    pub fn health(&self) -> &Arc<DegradedNodes> {
-        &self.parts.degraded
-    }
-
-    /// The reaction to lost peers.
-    pub fn failover(&self) -> &Arc<Failover> {
-        &self.parts.failover
-    }
-
-    /// The checkpoints of the groups.
-    pub fn checkpoints(&self) -> &Arc<Checkpoints> {
-        &self.parts.checkpoints
-    }
-
-    /// The comparison of replicas.
-    pub fn mirror_check(&self) -> &Arc<MirrorCheck> {
-        &self.parts.mirror_check
     }
 
     /// The peers' clocks.

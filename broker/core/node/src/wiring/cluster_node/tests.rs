@@ -109,7 +109,7 @@ fn client_local_placement_prefers_groups_led_here() {
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
     for mirrored in &cluster.raft_groups().base_groups()[..3] {
-        cluster.roles().handle_announcement(
+        cluster.parts.roles.handle_announcement(
             mirrored.group.id(),
             Leader { node, term, era },
             LinkId(1),
@@ -231,15 +231,18 @@ fn announcement_of_earlier_leader_is_ignored() {
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
         cluster
-            .roles()
+            .parts
+            .roles
             .handle_announcement(group, leader(3, 5), LinkId(1));
-        cluster.failover().handle_peer_lost(3);
+        cluster.parts.failover.handle_peer_lost(3);
         cluster
-            .roles()
+            .parts
+            .roles
             .handle_announcement(group, leader(2, 4), LinkId(2));
         assert_eq!(known(group), None);
         cluster
-            .roles()
+            .parts
+            .roles
             .handle_announcement(group, leader(3, 5), LinkId(1));
         assert_eq!(known(group), Some(leader(3, 5)));
     }
@@ -256,7 +259,8 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         .expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
     cluster
-        .roles()
+        .parts
+        .roles
         .handle_announcement(MIRRORED_DURABLE, leader(2, 6), LinkId(2));
     // Simulates another thread that passed the check for an earlier leader just before.
     *mirrored.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
@@ -333,7 +337,7 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
         .raft_groups()
         .proposals()
         .propose(&command, Box::new(move |_| *sender.lock() = true));
-    cluster.failover().handle_peer_lost(2);
+    cluster.parts.failover.handle_peer_lost(2);
     let session = SessionId {
         node: 2,
         incarnation: 7,
@@ -345,14 +349,14 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
     dispatch(&cluster.parts, session, LinkId(1), &frame).expect("a frame");
-    cluster.failover().handle_inbound_closed(2);
+    cluster.parts.failover.handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
     cluster
         .raft_groups()
         .proposals()
         .applied(10, cluster.raft_groups().session_id(), 1, outcome);
     assert!(*told.lock());
-    assert!(cluster.failover().late_peers.lock().contains(&2));
+    assert!(cluster.parts.failover.late_peers.lock().contains(&2));
 }
 
 /// Node 2 may have renewed its lease through other nodes. Node 3 was given up before its removal.

@@ -288,7 +288,7 @@ impl Node {
     /// Returns this node's value of type `T`, which the first call creates.
     ///
     /// # Panics
-    /// Panics if the program attaches more than 16 types.
+    /// Panics if the higher layers attach more than 16 types.
     pub fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
         self.extensions.get()
     }

@@ -166,8 +166,7 @@ pub(super) fn check(
         segment_size_bytes: 0,
         sync_interval_ms: 0,
     };
-    let salvage =
-        Salvage::open_verifying(&config, Arc::clone(disk), &identity, &verify_checkpoint)?;
+    let salvage = Salvage::open(&config, Arc::clone(disk), &identity, &verify_checkpoint)?;
     let losses = losses(&**disk, data_dir, &salvage);
     if losses.is_empty() {
         return Ok(Verdict::Damaged);
