@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
+use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX};
 use leveret_config::{Config, Mechanism};
 use leveret_node::outbox::Event;
-use leveret_node::session::{Lifecycle, ProtocolConnection};
+use leveret_node::session::{Lifecycle, Peer, ProtocolConnection, Reading};
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
     ConnectionClose, QueueBind, QueueDeclare, QueueDelete, TxCommit, TxSelect,

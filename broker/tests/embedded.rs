@@ -231,7 +231,7 @@ fn dropped_and_failed_brokers_leave_nothing_in_the_process() {
     }
     // tokio's signal pipe and the file with the memory use stay open for the whole process.
     drop(tokio::runtime::Runtime::new().unwrap());
-    let _ = leveret_node::process_memory();
+    let _ = leveret_host::machine::process_memory();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken_address = taken.local_addr().unwrap();
     let before = process_state();

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use leveret_client::link::check_import;
 use leveret_config::Config;
 use leveret_node::{Node, StartError, StartReport, start_standalone};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 
 /// Starts a standalone node on the real disk.
 fn start_node(config: Config, memory_bytes: u64) -> Result<(Node, StartReport), StartError> {
-    start_standalone(config, memory_bytes, Arc::new(RealDisk), check_import)
+    start_standalone(config, memory_bytes, Arc::new(HostDisk), check_import)
 }
 
 /// Starts a standalone node on `disk`, with 1 GiB of memory.

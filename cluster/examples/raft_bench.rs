@@ -24,7 +24,7 @@ use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, 
 use leveret_cluster::raft::state_machine::{Committed, Machine};
 use leveret_cluster::raft::types::{Payload, member_id};
 use leveret_cluster::{LogStore, LogStoreConfig, Mode};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc;
 
@@ -73,7 +73,7 @@ fn cpu() -> Duration {
 
 async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
     let router: Router<TokioRuntime> = Router::default();
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(HostDisk);
     let mut groups = Vec::new();
     let mut stores = Vec::new();
     for id in 1..=3 {

@@ -23,7 +23,6 @@
 #![forbid(unsafe_code)]
 
 pub mod address_book;
-pub mod blocking;
 pub mod boot;
 pub mod bootstrap;
 pub mod fuzzing;
@@ -41,7 +40,6 @@ pub mod timeouts;
 pub mod version;
 pub mod wire;
 
-pub use leveret_bytes::{ClusterFeature, DataFeature};
 pub use log::{
     DurableWatch, GroupLog, LogStore, LogStoreConfig, Mode, Notify, OpenError, Recovered,
     RecoveredGroup, Replica, STAGED,

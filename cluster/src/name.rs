@@ -124,8 +124,6 @@ fn bad(text: &str, reason: &'static str) -> BadName {
     }
 }
 
-pub use leveret_host::machine::host_name;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 use leveret_storage::{Journal, JournalConfig, Location, RecordKind, Verify};
 use parking_lot::{Condvar, Mutex};
 
@@ -69,7 +69,7 @@ fn flood(dir: &str, bytes: u64, megabytes: u64, remove: bool) -> Outcome {
     let config = JournalConfig::new(dir);
     let (journal, _) = Journal::open(
         config,
-        Arc::new(RealDisk),
+        Arc::new(HostDisk),
         Box::new(|_| ()),
         Location::ZERO,
         &mut |_| Ok(()),
@@ -111,7 +111,7 @@ fn commit(dir: &str, bytes: u64, commits: u64) -> Outcome {
         }
     });
     let config = JournalConfig::new(dir);
-    let disk = Arc::new(RealDisk);
+    let disk = Arc::new(HostDisk);
     let (journal, _) = Journal::open(config, disk, events, Location::ZERO, &mut |_| Ok(()))?;
     let payload = Bytes::from(vec![0x5a; bytes as usize]);
     let mut took = Vec::with_capacity(commits as usize);
@@ -146,7 +146,7 @@ fn open(dir: &str) -> Result<(Arc<Journal>, u64), Box<dyn std::error::Error>> {
     let (start, cpu_start) = (Instant::now(), cpu());
     let (journal, report) = Journal::open(
         JournalConfig::new(Path::new(dir)),
-        Arc::new(RealDisk),
+        Arc::new(HostDisk),
         Box::new(|_| ()),
         Location::ZERO,
         &mut |record| {

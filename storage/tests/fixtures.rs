@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use leveret_storage::{Location, checkpoint};
 
 use crate::common::*;
@@ -36,7 +36,7 @@ fn covers() -> checkpoint::Covers {
 
 /// Writes the fixture's journal and checkpoint to `dir`.
 fn write(dir: &Path) -> Vec<Kept> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(HostDisk);
     let opened = open_as(&config(dir), &disk, Location::ZERO, true).unwrap();
     let mut kept = Vec::new();
     for number in 0..26 {
@@ -46,7 +46,7 @@ fn write(dir: &Path) -> Vec<Kept> {
         }
     }
     opened.journal.close();
-    checkpoint::write(&RealDisk, dir, "group-0", &covers(), b"the state").unwrap();
+    checkpoint::write(&HostDisk, dir, "group-0", &covers(), b"the state").unwrap();
     kept
 }
 
@@ -104,11 +104,11 @@ fn format_1_is_read() {
     let kept = write(dir.path());
     let dir = tempfile::tempdir().unwrap();
     copy_to(dir.path());
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(HostDisk);
     let opened = open_as(&config(dir.path()), &disk, Location::ZERO, false).unwrap();
     assert_eq!(opened.records, kept);
     assert!(opened.report.clean);
-    let read = checkpoint::read(&RealDisk, dir.path(), "group-0")
+    let read = checkpoint::read(&HostDisk, dir.path(), "group-0")
         .unwrap()
         .unwrap();
     assert_eq!(
@@ -152,9 +152,9 @@ fn each_corruption_has_its_expected_outcome() {
         if hex != "gone" {
             fs::write(&path, bytes).unwrap();
         }
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk: Arc<dyn Disk> = Arc::new(HostDisk);
         let journal = open_as(&config(dir.path()), &disk, Location::ZERO, true);
-        let checkpoint = checkpoint::read(&RealDisk, dir.path(), "group-0");
+        let checkpoint = checkpoint::read(&HostDisk, dir.path(), "group-0");
         let found = match (journal, checkpoint) {
             (Err(error), _) => error.to_string(),
             (_, Err(error)) => error.to_string(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group};
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 use leveret_storage::{Journal, JournalConfig, Location, RecordKind};
 
 const PAYLOAD: usize = 1024;
@@ -20,7 +20,7 @@ fn open(folder: &Path) -> (Arc<Journal>, u64) {
     let mut records = 0;
     let (journal, _) = Journal::open(
         JournalConfig::new(folder),
-        Arc::new(RealDisk),
+        Arc::new(HostDisk),
         Box::new(|_| ()),
         Location::ZERO,
         &mut |_| {

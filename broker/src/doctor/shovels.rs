@@ -1,6 +1,6 @@
 //! Gathers the shovels that have failed, hold messages back or drop them.
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_doctor::facts::Facts;
 use leveret_node::Node;
 use leveret_shovel::definition::Definition;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use leveret_client::link::check_import;
 use leveret_config::Config;
+use leveret_host::machine::machine_memory_bytes;
 use leveret_host::{Age, block_on};
 use leveret_node::data_dir::{is_member_dir, reset};
 use leveret_node::members::rejoin;
 use leveret_node::{
     Node, Presence, StartReport, Stop, apply_join_file, discovers_as_member, finish_conversion,
-    machine_memory_bytes, may_be_member, start_standalone, wait_as_first_pod,
-    wait_before_first_start,
+    may_be_member, start_standalone, wait_as_first_pod, wait_before_first_start,
 };
 use leveret_storage::disk::{Disk, HostDisk};
 use tokio::runtime::Handle;

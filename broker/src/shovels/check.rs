@@ -1,6 +1,6 @@
 //! Validation of shovel parameters.
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
 use leveret_topology::{Actor, Command, Refusal};
 

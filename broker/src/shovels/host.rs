@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
 use leveret_topology::{Command, QueueId, QueueType, ShovelId};

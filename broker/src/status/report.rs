@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_host::machine::process_memory;
 use leveret_node::outbox::ChannelReport as ChannelState;
-use leveret_node::{ConnectionInfo, Node, process_memory};
+use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::FieldTable;
 use leveret_queue::QueueView;
 use leveret_stats::{

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_amqp::connection::{Connection, Peer, Reading};
+use leveret_amqp::connection::Connection;
 use leveret_config::Config;
 use leveret_node::Node;
-use leveret_node::session::ProtocolConnection;
+use leveret_node::session::{Peer, ProtocolConnection, Reading};
 use leveret_protocol::frame::PROTOCOL_HEADER;
 use leveret_protocol::method::{
     BasicAck, BasicConsume, BasicGet, BasicPublish, ChannelOpen, ConfirmSelect, ConnectionOpen,

@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Inner, Peers, RequestError};
-use crate::blocking::{LONG_BYTES, run_blocking};
 use crate::wire::frame::{Body, Header, OutFrame, flags};
 use crate::wire::lane::BACKLOG_BYTES;
 use crate::wire::repeats::{CLEAR, Encoder, RANGE_BYTES_MIN};

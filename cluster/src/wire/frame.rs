@@ -13,11 +13,11 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
+use leveret_host::blocking::run_blocking;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::pieces::{Joiner, PIECE_BYTES, cut};
 use super::yielding::ByteSlice;
-use crate::blocking::run_blocking;
 
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;

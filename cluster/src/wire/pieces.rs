@@ -5,10 +5,10 @@
 //! frames may be interleaved. The reader reassembles the fragments into one frame.
 
 use bytes::{Bytes, BytesMut};
+use leveret_host::blocking::run_blocking;
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameError, Header, flags};
 use super::repeats::Decoder;
-use crate::blocking::run_blocking;
 
 /// The largest unfragmented body. It takes a sixtieth of a second at 1 Gbit/s.
 pub const PIECE_BYTES: usize = 2 << 20;

@@ -17,9 +17,9 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use leveret_bytes::ByteReader;
+use leveret_host::blocking::run_blocking;
 
 use super::frame::BODY_BYTES_MAX;
-use crate::blocking::run_blocking;
 
 /// A shorter range saves too little.
 pub(crate) const RANGE_BYTES_MIN: usize = 256;

@@ -9,6 +9,7 @@
 //! A simulated node runs in one thread. Code must therefore hold no ordinary lock while it blocks:
 //! see [`sync::WaitMutex`].
 
+pub mod blocking;
 pub mod disk;
 mod invariant;
 pub mod machine;

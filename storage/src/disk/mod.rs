@@ -20,7 +20,6 @@ pub mod small;
 )]
 mod system;
 
-pub use HostDisk as RealDisk;
 pub use leveret_host::disk::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 pub(crate) use system::CORRUPT_FILE_SYSTEM;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use leveret_storage::record::{FLAG_CONTINUES, FLAG_MORE};
 use leveret_storage::{
     AppendError, Journal, JournalConfig, JournalError, Location, Progress, Record, RecordKind,
@@ -185,7 +185,7 @@ pub fn segment_file(dir: &Path, id: u32) -> PathBuf {
 pub fn on_each_disk(test: impl Fn(&Arc<dyn Disk>, &Path)) {
     let sim: Arc<dyn Disk> = Arc::new(SimDisk::new());
     test(&sim, Path::new("j"));
-    let real: Arc<dyn Disk> = Arc::new(RealDisk);
+    let real: Arc<dyn Disk> = Arc::new(HostDisk);
     let dir = tempfile::tempdir().unwrap();
     test(&real, &dir.path().join("deep/journal"));
 }

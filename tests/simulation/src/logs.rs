@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
-use leveret_cluster::ClusterFeature;
+use leveret_bytes::ClusterFeature;
 use leveret_cluster::version::Version;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_storage::disk::{Disk, DiskFile, RealDisk, small};
+use leveret_storage::disk::{Disk, DiskFile, HostDisk, small};
 
 use crate::Entry;
 
@@ -18,7 +18,7 @@ const CHUNK_ENTRIES: usize = 64;
 /// # Errors
 /// The file is unreadable or has a damaged line, so it must be replaced before an append.
 pub(crate) fn read(path: &Path, mut keep: impl FnMut(Entry)) -> io::Result<usize> {
-    let file = match RealDisk.open_to_read(path) {
+    let file = match HostDisk.open_to_read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         file => file?,
     };
@@ -52,8 +52,8 @@ fn write(file: &dyn DiskFile, entries: &[Arc<Entry>]) -> io::Result<()> {
 
 /// Appends entries, without a sync.
 pub(crate) fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
-    let file = match RealDisk.open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => RealDisk.create_private(path)?,
+    let file = match HostDisk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => HostDisk.create_private(path)?,
         file => file?,
     };
     write(&*file, entries)
@@ -62,9 +62,9 @@ pub(crate) fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
 /// Replaces the file atomically.
 pub(crate) fn replace(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
     let new = path.with_extension("new");
-    small::remove_if_present(&RealDisk, &new)?;
-    let file = RealDisk.create_private(&new)?;
+    small::remove_if_present(&HostDisk, &new)?;
+    let file = HostDisk.create_private(&new)?;
     write(&*file, entries)?;
     file.sync_data()?;
-    RealDisk.rename(&new, path)
+    HostDisk.rename(&new, path)
 }

@@ -29,8 +29,8 @@ pub mod admin;
 mod base;
 mod clients;
 mod maintenance;
-pub mod membership;
-pub mod metadata;
+mod membership;
+mod metadata;
 mod queues;
 mod recovery;
 mod replicas;
@@ -38,18 +38,6 @@ pub mod session;
 mod startup;
 mod tools;
 mod wiring;
-
-// Other crates use these paths, not those of the folders.
-pub use base::{data_dir, event_backlog, panic_scope, scheduler};
-pub use clients::{outbox, pending_reply, traffic};
-#[doc(inline)]
-pub use membership::{formation, members, placement};
-pub use metadata::link_tls;
-pub use recovery::local_damage;
-pub use replicas::lease;
-pub use session::publisher;
-pub use tools::{backup, messages};
-pub use wiring::{cluster_node, trace};
 
 pub use admin::dry_run::{DryRun, Extent, QueueLoss};
 pub use admin::moves::{PlannedMove, QueueMoves};
@@ -72,20 +60,15 @@ pub use base::serving_state::{DRAINED, Presence, STOPPED, ServingState};
 pub use base::start_error::{StartError, StartReport};
 pub use base::stop::Stop;
 pub use base::topology::log::Metadata;
-pub(crate) use base::{DISK_FULL, default_name};
+pub use base::{data_dir, event_backlog, panic_scope, scheduler};
 pub use clients::connections::streams::{ListedPublisher, ListedSubscription, StreamClients};
 pub use clients::connections::{ConnectionInfo, Connections, Traffic, listener_of};
 pub use clients::in_use::InUse;
 pub use clients::reply_routes::{ReplyRoutes, Taken};
 pub use clients::submission::{CommitPoint, Committed, Receipt, Submission};
-pub use clients::traffic::channel::Route;
 pub use clients::traffic::counters::{Counters, Counts};
 pub use clients::traffic::exchange::{ExchangeFlow, ExchangeFlows};
-pub use leveret_cluster::GroupId;
-pub use leveret_host::machine::{ProcessMemory, machine_memory_bytes, process_memory};
-pub use leveret_queue::Settle;
-pub use leveret_replication::blocking::run_blocking;
-pub use leveret_replication::session::Refused;
+pub use clients::{outbox, pending_reply, traffic};
 pub use maintenance::Maintenance;
 pub use maintenance::storage::Storage;
 pub use membership::drain::StopClearance;
@@ -95,7 +78,9 @@ pub use membership::formation::discovery::{discovers_as_member, wait_as_first_po
 pub use membership::formation::grow::finish_conversion;
 pub use membership::formation::listener::wait_before_first_start;
 pub use membership::upgrade::{NEEDS_REVIEW, Upgrade, UpgradeError, set_build};
+pub use membership::{formation, members, placement};
 pub use metadata::MetadataLog;
+pub use metadata::link_tls;
 pub use metadata::restrictions::{PasswordError, Rules, check_restrictions};
 pub use queues::Queues;
 pub use queues::amended::count_headers;
@@ -112,12 +97,12 @@ pub use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::subscription::Subscription;
 pub use queues::transaction::Transaction;
 pub use queues::vhost_bytes::VhostBytes;
+pub use recovery::local_damage;
 pub use replicas::group_majorities::risk::name_queues;
 pub use replicas::rpc::{AdminRequest, NodeQuery};
 pub use session::in_flight::InFlightBudget;
 pub use session::originals::fit_properties;
 pub use session::peers::OwnerStatus;
-pub use session::publisher::Publisher;
 pub use session::renewal::RenewalError;
 pub use session::stream_access::MetadataView;
 pub use startup::config_check::{DefinitionsTrial, check_config};
@@ -126,17 +111,22 @@ pub use startup::markers::{apply_join_file, may_be_member};
 pub use startup::member::{Member, open_member};
 pub use startup::start_standalone;
 pub use startup::unused::is_unused_store;
-pub use tools::backup::Backup;
 pub use tools::backup::stream_import::{StreamImport, StreamImportError};
 pub use tools::calls::Calls;
 pub use tools::definitions::{Definitions, ImportError, Imported};
 pub use tools::event_exchange::{EventExchange, LogSink};
+pub use tools::{backup, messages};
 pub use wiring::node::Node;
 pub use wiring::node::admin_handler::{AdminHandler, external_commands};
+pub use wiring::{cluster_node, trace};
+
+pub(crate) use base::{DISK_FULL, default_name};
+pub(crate) use clients::traffic::channel::Route;
+pub(crate) use session::publisher::Publisher;
+pub(crate) use tools::backup::Backup;
 
 /// Publishers, readers, consumer groups and stored offsets of streams.
 pub mod streams {
-    pub use leveret_queue::{GroupRole, StreamStats, StreamTracking};
 
     pub use crate::queues::streams::{StreamAdmin, StreamError};
     pub use crate::session::channel::streams::OffsetSpec;

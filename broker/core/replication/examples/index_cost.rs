@@ -13,7 +13,7 @@ use leveret_cluster::{GroupId, LogStore, LogStoreConfig};
 use leveret_queue::checkpoint::{decode_with, encode_with};
 use leveret_queue::{Location, QueueId, QueueState, RunSet};
 use leveret_replication::index::{self, IndexStore};
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 use leveret_storage::{Record, ReplayError};
 
 const GROUPS: u64 = 4;
@@ -30,7 +30,7 @@ struct Loaded {
 
 impl leveret_cluster::Replica for Loaded {
     fn restore(&mut self, group: GroupId, state: &[u8]) -> Result<(), ReplayError> {
-        let queues = index::decode(&RealDisk, &self.dir, group, |load| decode_with(state, load))?;
+        let queues = index::decode(&HostDisk, &self.dir, group, |load| decode_with(state, load))?;
         self.groups.push(queues);
         Ok(())
     }
@@ -51,7 +51,7 @@ fn proc(file: &str, key: &str) -> u64 {
 fn open(config: &LogStoreConfig) -> Result<(Arc<LogStore>, Vec<Queues>), Box<dyn Error>> {
     let (dir, groups) = (config.dir.join("checkpoints"), Vec::new());
     let mut loaded = Loaded { dir, groups };
-    let (store, _) = LogStore::open(config, Arc::new(RealDisk), &mut loaded, Box::new(|_| ()))?;
+    let (store, _) = LogStore::open(config, Arc::new(HostDisk), &mut loaded, Box::new(|_| ()))?;
     Ok((Arc::new(store), loaded.groups))
 }
 

@@ -48,7 +48,6 @@
 //! | [`slices`] | the group lock, which reports holds of over 100 ms |
 //! | [`index`] | the queues' index in files, on standalone nodes too |
 //! | [`lost`] | replaces log entries that no member can read |
-//! | [`blocking`] | large copies that must not stall the async runtime |
 //!
 //! [`Session`]: session::Session
 //! [`Session::committed`]: session::Session::committed
@@ -64,7 +63,6 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-pub mod blocking;
 mod body_store;
 mod budget;
 mod credit;

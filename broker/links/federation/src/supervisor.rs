@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::GroupId;
+use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_node::cluster_node::Assignment;
-use leveret_node::{GroupId, Node};
 use leveret_shovel::shovel::Host;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;

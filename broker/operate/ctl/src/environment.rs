@@ -12,8 +12,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use leveret_cluster::name::host_name;
 use leveret_cluster::wire::hello::Cookie;
+use leveret_host::machine::host_name;
 
 /// Offset of the default inter-node port from the AMQP port.
 const DIST_PORT_OFFSET: u16 = 20_000;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_node::session::Message;
+use leveret_queue::Message;
 use leveret_topology::QueueInfo;
 
 use crate::address::Address;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Encoded, Null, Uint};
 use leveret_amqp10_codec::descriptor::{DISPOSITION, FLOW, TRANSFER};
 use leveret_amqp10_codec::{begin_frame, end_frame, put_frame};
-use leveret_node::session::{Message, Output};
+use leveret_node::session::Output;
+use leveret_queue::Message;
 use leveret_topology::Name;
 
 use crate::backlog::Backlog;

@@ -1,10 +1,10 @@
 //! Checks the entries of a Publish frame, and passes them to the session in their stored form.
 
 use leveret_amqp10_codec::store_verbatim;
+use leveret_host::blocking::run_blocking;
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, SessionChannel};
 use leveret_node::streams::StreamPublisher;
-use leveret_replication::blocking::run_blocking;
 use leveret_stream_codec::{BatchError, Entry, NewChunk, Publish, Published};
 
 use crate::error::{Error, Result};

@@ -6,7 +6,8 @@ use std::time::Duration;
 use leveret_amqp10_codec::StreamFilter;
 use leveret_node::ListedSubscription;
 use leveret_node::session::{ClientSession, SessionChannel};
-use leveret_node::streams::{GroupMember, GroupRole, OffsetSpec, StreamMessage, StreamReader};
+use leveret_node::streams::{GroupMember, OffsetSpec, StreamMessage, StreamReader};
+use leveret_queue::GroupRole;
 use leveret_topology::QueueInfo;
 
 use crate::chunks::Chunks;

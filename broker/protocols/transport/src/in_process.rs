@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leveret_amqp::connection::Peer;
 use leveret_node::Node;
+use leveret_node::session::Peer;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 

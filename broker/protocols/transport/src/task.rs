@@ -20,7 +20,8 @@ use leveret_config::Protocol;
 use leveret_net::worker;
 use leveret_node::Node;
 use leveret_node::scheduler::TrafficMeter;
-use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
+use leveret_node::session::{Lifecycle, ProtocolConnection, Reading};
+use leveret_stats::Flow;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
+use leveret_cluster::GroupId;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{VISIBLE_VHOSTS, checks, plain_time, queue_at_risk};
 use leveret_node::admin::StopRisk;
-use leveret_node::{GroupId, Node, name_queues};
+use leveret_node::{Node, name_queues};
 use leveret_stats::ListenerReport;
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};

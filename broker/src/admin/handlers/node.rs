@@ -217,7 +217,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
     let in_unit = super::diagnostics::byte_format(request)?;
     let rabbitmq_version = node.base().rabbitmq_version();
     let limits = node.monitor().limits();
-    let memory = leveret_node::process_memory();
+    let memory = leveret_host::machine::process_memory();
     let space = node.store().journal().space();
     let free = space.map_or(0, |space| space.available_bytes);
     let data_dir = node.configuration().node.data_dir.display().to_string();

@@ -12,7 +12,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::event_backlog::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
-use leveret_storage::disk::{RealDisk, small};
+use leveret_storage::disk::{HostDisk, small};
 use serde_json::json;
 
 use super::backends::is_in_use;
@@ -65,7 +65,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
     if names != before {
         let path = node.configuration().node.data_dir.join(EXPLICIT_FILE);
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
-        small::replace(&RealDisk, &path, text.as_bytes()).map_err(file_error)?;
+        small::replace(&HostDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
     optional::follow_plugins(node);
     http::follow_plugins(node).map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;

@@ -1,6 +1,6 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
-use leveret_cluster::DataFeature;
+use leveret_bytes::DataFeature;
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 

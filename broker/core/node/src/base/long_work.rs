@@ -7,8 +7,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_host::sync::WaitMutex;
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::{Budget, Interruption};
 use parking_lot::{Mutex, MutexGuard};
 

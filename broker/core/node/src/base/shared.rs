@@ -5,9 +5,9 @@ use std::sync::atomic::AtomicBool;
 
 use leveret_bytes::{HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
-use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
 use leveret_config::Config;
+use leveret_host::machine::host_name;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;

@@ -31,7 +31,6 @@ use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal_error;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::queues::ReadRepair;
-pub use crate::replicas::lease;
 use crate::replicas::mode::{ClusterParts, Mode, State};
 use crate::{Base, QueueGroup, Queues, Rules};
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::{Budget, Publication, QueueInfo, Routing};
 
 use crate::{Attributes, Base, DuplicateChecks};

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::{GroupId, Notify};
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::session::Refused;
 use leveret_storage::AppendError;
 use leveret_topology::QueueInfo;

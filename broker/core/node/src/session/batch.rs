@@ -13,6 +13,7 @@
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 
+use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, SettleRange};
 use leveret_storage::Location;
 use leveret_topology::QueueInfo;
@@ -21,7 +22,7 @@ use super::channels::find_mut;
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
 use crate::queues::route_entries::enqueue_by_group;
 use crate::session::publisher::{ENTRY_BYTES_MAX, GroupScan, Mark, Pending};
-use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
+use crate::{DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// What each further target of a message counts in the in-flight budget of a cluster node. Its few
 /// bytes in the entry would let millions of enqueues pile up for one apply.

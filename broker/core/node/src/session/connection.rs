@@ -2,7 +2,7 @@
 
 use std::io::IoSlice;
 
-pub use leveret_stats::Flow;
+use leveret_stats::Flow;
 
 use super::ClientSession;
 

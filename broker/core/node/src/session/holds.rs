@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_storage::Location;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
 use super::channels::each;
-use super::{Channels, ClientSession, Location, SessionChannel, Sessions};
+use super::{Channels, ClientSession, SessionChannel, Sessions};
 use crate::ConnectionInfo;
 use crate::clients::outbox::ChannelReport;
 

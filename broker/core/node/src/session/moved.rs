@@ -3,11 +3,11 @@
 //! Its consumers keep the group that they attached in. That group's session would forward their
 //! acks, but they would then depend on the group, so the connection sends them to the present one.
 
+use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, QueueId};
 use leveret_topology::QueueInfo;
 
 use super::ClientSession;
-use crate::GroupId;
 
 /// Bounds the entries of queues that a connection has ceased to use.
 const GROUPS_MAX: usize = 4096;

@@ -1,6 +1,8 @@
 //! A protocol's unwritten bytes, with large bodies shared instead of copied.
 
-use super::{ClientSession, Message, WriteProgress};
+use leveret_queue::Message;
+
+use super::{ClientSession, WriteProgress};
 
 /// The output of a connection. A message for many slow
 /// consumers is in memory once.

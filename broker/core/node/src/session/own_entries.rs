@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, QueueId};
 use litemap::LiteMap;
 
 use super::publisher::ENTRY_BYTES_MAX;
-use crate::{Base, CommitPoint, EntrySink, GroupId, Queues, Submission};
+use crate::{Base, CommitPoint, EntrySink, Queues, Submission};
 
 /// The commit points and sizes of submitted entries.
 pub(crate) type Submitted = Vec<(CommitPoint, usize)>;

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::GroupId;
 use leveret_queue::entry::BodyBuffer;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::QueueInfo;
 
 use super::{ClientSession, Encoder, Fault, Publish, SessionChannel};
-use crate::GroupId;
 
 /// The state of [`SessionChannel::publish_owned`]. It is `None` outside that call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,9 @@ impl SessionChannel {
             std::mem::replace(&mut client.owned_body, OwnedBody::None)
             && let Some(entry) = &mut client.batch.part(group).entry
         {
-            crate::run_blocking(body.len(), || entry.set_body(std::mem::take(body)));
+            leveret_host::blocking::run_blocking(body.len(), || {
+                entry.set_body(std::mem::take(body))
+            });
         }
         published
     }

@@ -8,13 +8,15 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::GroupId;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
 use super::ClientSession;
 use super::owned_body::OwnedBody;
 use crate::session::publisher::ENTRY_BYTES_MAX;
-use crate::{DuplicateChecks, GroupId, groups_of, run_blocking};
+use crate::{DuplicateChecks, groups_of};
 
 /// The body bytes that one step submits. A larger body is a step by itself.
 const STEP_BYTES_MAX: usize = 4 << 20;

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use leveret_bytes::ClusterFeature;
 use leveret_protocol::ReplyCode;
+use leveret_storage::Location;
 use leveret_topology::{
     Binding, Command, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
     SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
 };
 
-use super::{ClientSession, Fault, Location};
+use super::{ClientSession, Fault};
 use crate::clients::pending_reply::{Answer, Question};
 
 /// How long a claim lets the session's connection end by itself. A client that reconnects at once

@@ -1,10 +1,11 @@
 //! What a connection of the stream protocol needs from the metadata, with its user's permissions.
 
+use leveret_storage::Location;
 use leveret_topology::{
     Actor, Command, Compatibility, Permission, QueueInfo, Refusal, Resource, SuperStream, Topology,
 };
 
-use super::{ClientSession, Fault, Location};
+use super::{ClientSession, Fault};
 
 /// Whether a request has created its object, and the record that the response must wait for.
 type Created = (bool, Option<Location>);

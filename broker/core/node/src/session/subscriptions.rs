@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
+use leveret_storage::Location;
 use leveret_topology::{
     Actor, Command, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
     check_exclusive_access,
 };
 
-use super::{BindingSpec, ClientSession, Fault, Location, QueueSpec};
+use super::{BindingSpec, ClientSession, Fault, QueueSpec};
 use crate::clients::pending_reply::{Answer, Question};
 
 #[derive(Debug)]

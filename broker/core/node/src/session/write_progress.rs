@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::ops::Range;
 
-use super::Message;
+use leveret_queue::Message;
 
 /// Held bytes at which deliveries wait: enough for one write.
 const DELIVER_BYTES_MAX: usize = 128 << 10;

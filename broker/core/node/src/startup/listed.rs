@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_config::Config;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::Node;
 use crate::base::data_dir::{is_member_dir, reset};
@@ -24,7 +24,7 @@ pub fn open_listed(config: &Config, memory_bytes: u64) -> Result<Option<Node>, S
         return Ok(None);
     }
     let open =
-        |clustered| Node::open_on(config.clone(), memory_bytes, Arc::new(RealDisk), clustered);
+        |clustered| Node::open_on(config.clone(), memory_bytes, Arc::new(HostDisk), clustered);
     match open(true) {
         Ok((node, ..)) => {
             node.storage().close_store();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use leveret_cluster::{OpenError, Recovered};
 use leveret_config::Config;
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use leveret_topology::{CloseConnection, Command};
 
 use crate::{Node, StartError, StartReport};
@@ -59,7 +59,7 @@ impl Node {
         config: Config,
         memory_bytes: u64,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
-        Self::open_on(config, memory_bytes, Arc::new(RealDisk), true)
+        Self::open_on(config, memory_bytes, Arc::new(HostDisk), true)
     }
 
     pub(crate) fn open_on(

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 
 use leveret_cluster::METADATA_GROUP;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 use leveret_storage::offline::{Covered, survey};
 use leveret_storage::{RecordKind, checkpoint};
 
@@ -25,7 +25,7 @@ fn has_built_in_metadata(data_dir: &Path) -> Result<bool, Box<dyn Error + Send +
     }
     let mut metadata = Replayed::default();
     let name = format!("group-{METADATA_GROUP}");
-    let found = checkpoint::read(&RealDisk, &data_dir.join("checkpoints"), &name)?;
+    let found = checkpoint::read(&HostDisk, &data_dir.join("checkpoints"), &name)?;
     if let Some(found) = &found {
         metadata.restore(&found.data)?;
     }
@@ -41,7 +41,7 @@ fn has_built_in_metadata(data_dir: &Path) -> Result<bool, Box<dyn Error + Send +
         end: from,
     };
     let journal = data_dir.join("journal");
-    let survey = survey(&RealDisk, &journal, covered)?;
+    let survey = survey(&HostDisk, &journal, covered)?;
     let mut is_intact = survey.damage.is_empty();
     for &segment in survey.segments.range(from.segment()..) {
         survey.records(segment, &mut |record| {

@@ -3,12 +3,12 @@
 
 use std::sync::atomic::Ordering;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, EntryBuilder, Replica};
 
 use super::state::LeaderState;
 use super::{LeaderEpoch, ReplicatedGroup};
-use crate::blocking::{LONG_BYTES, run_blocking};
 use crate::protocol::{BatchContent, FromLeader, SessionId, ToLeader};
 use crate::session::Leader;
 

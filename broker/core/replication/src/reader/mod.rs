@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_cluster::GroupId;
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_host::sync::Condvar;
 use leveret_host::thread::JoinHandle;
 use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
@@ -32,7 +33,6 @@ pub use self::locator::LocatorBuilder;
 use self::locator::Locators;
 use self::piece::{Mode, Piece, Wanted};
 use self::threads::Work;
-use crate::blocking::{LONG_BYTES, run_blocking};
 
 /// A read for a queue returns early once it has this many bytes of messages.
 const RESULT_BYTES: usize = 1 << 20;

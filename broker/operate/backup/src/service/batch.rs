@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_bytes::ByteReader;
-use leveret_node::{GroupId, Node};
+use leveret_cluster::GroupId;
+use leveret_node::Node;
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, Message, MessageState, NewMessage, QueueId, Receipt};
 use leveret_topology::{QueueInfo, QueueType};

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::GroupId;
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
 use leveret_node::admin::Peers;
-use leveret_node::{AdminRequest, GroupId, Node};
+use leveret_node::{AdminRequest, Node};
 
 use super::part::{Part, is_saved};
 use super::temporary;

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_node::{GroupId, Node};
+use leveret_cluster::GroupId;
+use leveret_node::Node;
 use leveret_topology::{Command, DeclareQueue, Given, Name};
 use parking_lot::Mutex;
 

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_cluster::GroupId;
 use leveret_ctl::protocol::Failure;
+use leveret_node::Node;
 use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
 use leveret_node::session::amended_properties;
-use leveret_node::{GroupId, Node};
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
 use leveret_queue::{Message, MessageState, QueueId, StoreError};
 use leveret_replication::SegmentPin;

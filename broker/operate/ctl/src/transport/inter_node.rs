@@ -7,9 +7,10 @@
 use std::time::{Duration, Instant};
 
 use leveret_cluster::bootstrap::message::kind;
-use leveret_cluster::name::{NodeAddress, NodeName, host_name};
+use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
+use leveret_host::machine::host_name;
 
 use crate::args::Invocation;
 use crate::environment::Environment;

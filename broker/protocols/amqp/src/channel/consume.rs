@@ -1,13 +1,13 @@
 //! Handlers of basic.consume, basic.cancel and basic.get.
 
-use leveret_node::session::{PSEUDO_QUEUE, Subscribe};
+use leveret_node::session::{Fault, PSEUDO_QUEUE, Subscribe};
 use leveret_protocol::ShortStr;
 use leveret_protocol::method::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty,
 };
 
 use super::Channel;
-use crate::connection::{Core, Fault};
+use crate::connection::Core;
 
 impl Channel {
     pub(super) fn consume(&mut self, core: &mut Core, m: BasicConsume) -> Result<(), Fault> {

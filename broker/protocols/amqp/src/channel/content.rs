@@ -1,13 +1,14 @@
 //! Assembles a message that arrives in several reads or several body frames.
 
 use leveret_node::Reservation;
-use leveret_node::session::BodyBuffer;
+use leveret_node::session::{Fault, Publish};
 use leveret_protocol::content::{ContentHeaderError, ContentHeaderRef};
 use leveret_protocol::frame::unknown_frame_text;
 use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
+use leveret_queue::entry::BodyBuffer;
 
-use super::{Channel, Publish};
-use crate::connection::{Core, Fault};
+use super::Channel;
+use crate::connection::Core;
 
 /// The part of a message that has arrived so far.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Handlers of the classes exchange and queue: declare, delete, bind, unbind, purge.
 
-use leveret_node::session::{BindingSpec, ExchangeSpec, QueueSpec};
+use leveret_node::session::{BindingSpec, ExchangeSpec, Fault, QueueSpec};
 use leveret_protocol::method::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete,
     ExchangeDeleteOk, ExchangeUnbind, ExchangeUnbindOk, QueueBind, QueueBindOk, QueueDeclare,
@@ -11,7 +11,7 @@ use leveret_protocol::{FieldTable, ReplyCode, ShortStr};
 use leveret_topology::{Destination, Key, Name, strip_cr_lf};
 
 use super::Channel;
-use crate::connection::{Core, Fault};
+use crate::connection::Core;
 
 /// Converts a name to declare, delete or bind. Like RabbitMQ, strips CR and LF from it.
 fn clean_name(text: &ShortStr) -> Name {

@@ -9,18 +9,19 @@ mod declare;
 
 use std::borrow::{Borrow, BorrowMut};
 
-use leveret_node::session::{Location, SessionChannel, Settle};
+use leveret_node::session::{Fault, Publish, SessionChannel};
 use leveret_protocol::method::{
     AccessRequestOk, BasicAck, BasicNack, BasicQosOk, BasicRecoverOk, BasicReject, ChannelFlowOk,
     ConfirmSelectOk, TxCommitOk, TxRollbackOk, TxSelectOk,
 };
 use leveret_protocol::{Method, ReplyCode};
+use leveret_queue::Settle;
+use leveret_storage::Location;
 
-use crate::connection::{Core, Fault};
+use crate::connection::Core;
 use content::Incoming;
 
 pub use content::METHOD_EXPECTED;
-pub use leveret_node::session::Publish;
 
 /// One channel of a connection.
 #[derive(Debug)]

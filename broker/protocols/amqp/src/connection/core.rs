@@ -2,8 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use leveret_node::session::{ClientSession, Location, WriteProgress};
+use leveret_node::session::{ClientSession, WriteProgress};
 use leveret_protocol::{Method, encode};
+use leveret_storage::Location;
 
 use super::frames::Frames;
 

@@ -1,7 +1,7 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
 use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
-use leveret_node::session::{ProtocolConnection, generations};
+use leveret_node::session::{Fault, ProtocolConnection, Publish, generations};
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::{
     BODY, FRAME_HEAD, HEADER, METHOD, unexpected_frame_text, unknown_frame_text,
@@ -14,8 +14,8 @@ use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
 
-use super::{Connection, Fault, Phase};
-use crate::channel::{Channel, Publish};
+use super::{Connection, Phase};
+use crate::channel::Channel;
 
 /// The fan-out that a frame counts as if it was routed to find it exempt from `max-bytes`. A read
 /// can hold thousands of body frames of one message.

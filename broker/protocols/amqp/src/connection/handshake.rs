@@ -6,7 +6,7 @@
 
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Negotiated, ProtocolConnection};
+use leveret_node::session::{ClientSession, Credentials, Fault, Negotiated, ProtocolConnection};
 use leveret_protocol::content::CONTENT_HEADER_HEAD;
 use leveret_protocol::frame::{FRAME_OVERHEAD, PROTOCOL_HEADER, parse_protocol_header};
 use leveret_protocol::method::{
@@ -15,7 +15,7 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 
-use super::{Connection, Fault, Phase};
+use super::{Connection, Phase};
 
 /// The frame size during the handshake if a token may be sent and none is configured.
 const TOKEN_FRAME_BYTES: u32 = 128 << 10;

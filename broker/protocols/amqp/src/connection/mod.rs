@@ -12,7 +12,8 @@ mod handshake;
 use std::sync::Arc;
 
 use leveret_node::session::{
-    ClientSession, ProtocolConnection, SessionChannel, Sessions, WriteProgress, generations,
+    ClientSession, Fault, Peer, ProtocolConnection, SessionChannel, Sessions, WriteProgress,
+    generations,
 };
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
@@ -23,7 +24,6 @@ use leveret_topology::Name;
 use crate::channel::Channel;
 
 pub use self::core::{Core, Hold};
-pub use leveret_node::session::{Fault, Peer, Reading, RouteCache};
 
 /// Unwritten output bytes at which the broker stops reading from the socket.
 pub const OUTPUT_BYTES_MAX: usize = WriteProgress::BACKLOG_BYTES_MAX;

@@ -5,9 +5,9 @@ use leveret_amqp10_codec::descriptor::{
     ACCEPTED, DISPOSITION, MODIFIED, RECEIVED, REJECTED, RELEASED,
 };
 use leveret_amqp10_codec::message::added::may_annotate;
-use leveret_node::session::{
-    ClientSession, Modified, Output, SessionChannel, Settle, put_annotation,
-};
+use leveret_node::session::{ClientSession, Modified, Output, SessionChannel};
+use leveret_queue::Settle;
+use leveret_queue::amendment::put_annotation;
 
 use super::{Connection, channel_of};
 use crate::error::{Error, NOT_IMPLEMENTED, Result};

@@ -19,9 +19,9 @@ use leveret_node::session::driver::{
     ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Reaction, Skimmed, Status,
 };
 use leveret_node::session::{
-    Channels, ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions,
-    generations,
+    Channels, ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
 };
+use leveret_storage::Location;
 
 use self::connect::Arrival;
 use self::publish::Publishing;

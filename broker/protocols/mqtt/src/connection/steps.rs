@@ -1,7 +1,8 @@
 //! Runs the work of packets that need several requests, or a commit of the metadata.
 
 use leveret_node::session::driver::ClientProtocol;
-use leveret_node::session::{Location, generations};
+use leveret_node::session::generations;
+use leveret_storage::Location;
 use leveret_topology::{Name, StoredMessage};
 
 use super::connect::Connecting;

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
+use leveret_node::session::{BindingSpec, Lifecycle, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
+use leveret_queue::NewMessage;
 use leveret_topology::{Destination, Name, setting};
 use rustc_hash::FxHashSet;
 

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_node::session::{Message, Outgoing, Recipient, Settle};
+use leveret_node::session::{Outgoing, Recipient};
+use leveret_queue::{Message, Settle};
 use leveret_topology::StoredMessage;
 use rustc_hash::FxHashMap;
 

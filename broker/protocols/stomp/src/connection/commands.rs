@@ -1,6 +1,8 @@
 //! Validates each frame, and translates it into steps.
 
-use leveret_node::session::{Area, BindingSpec, Charge, Held, Settle};
+use leveret_node::session::{BindingSpec, Held};
+use leveret_queue::Settle;
+use leveret_queue::memory::{Area, Charge};
 
 use super::Connection;
 use super::steps::{Consumer, Step};

@@ -2,7 +2,8 @@
 //! change to its client as a ConsumerUpdate. A subscription has one unanswered update at most.
 
 use leveret_node::session::generations;
-use leveret_node::streams::{GroupMember, GroupRole, OffsetSpec};
+use leveret_node::streams::{GroupMember, OffsetSpec};
+use leveret_queue::GroupRole;
 use leveret_stream_codec::ServerFrame;
 
 use super::subscribe::Properties;

@@ -23,9 +23,10 @@ use leveret_node::session::driver::{
     ClientProtocol, Notice, Parsed, RESERVED_BYTES_MIN, Skimmed, Status,
 };
 use leveret_node::session::{
-    ClientSession, Heartbeats, Lifecycle, Location, Peer, SessionChannel, Sessions, generations,
+    ClientSession, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions, generations,
 };
 use leveret_protocol::ReplyCode;
+use leveret_storage::Location;
 use leveret_stream_codec::{ClientFrame, Code, Key, Publish, SIZE_BYTES, ServerFrame, next_frame};
 use leveret_topology::QueueInfo;
 

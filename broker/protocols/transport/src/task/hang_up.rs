@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
-use leveret_node::session::{Flow, Lifecycle, ProtocolConnection};
+use leveret_node::session::{Lifecycle, ProtocolConnection};
+use leveret_stats::Flow;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 

@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
+use leveret_node::session::{Lifecycle, ProtocolConnection, Reading};
+use leveret_stats::Flow;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 

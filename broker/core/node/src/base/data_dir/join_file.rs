@@ -11,7 +11,7 @@ use leveret_cluster::bootstrap::MEMBERS_MAX;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
 use leveret_config::Config;
-use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_storage::disk::{Disk, HostDisk, small};
 
 use crate::base::cluster_config::PORT_DEFAULT;
 use crate::base::data_dir::DataDirError;
@@ -25,13 +25,13 @@ const FILE: &str = "join";
 /// Returns an error if the file cannot be written.
 pub(crate) fn note(data_dir: &Path, members: &[NodeAddress]) -> Result<(), DataDirError> {
     let dir = data_dir.join("cluster");
-    write(&RealDisk, &dir, members).map_err(|e| DataDirError::io(&dir, e))
+    write(&HostDisk, &dir, members).map_err(|e| DataDirError::io(&dir, e))
 }
 
 /// Whether `data_dir` has a readable record of the members to contact. Changes nothing.
 pub fn has_joined(data_dir: &Path) -> bool {
     let dir = data_dir.join("cluster");
-    let members = read(&RealDisk, &dir).ok().or_else(|| known_members(&dir));
+    let members = read(&HostDisk, &dir).ok().or_else(|| known_members(&dir));
     members.is_some_and(|members| !members.is_empty())
 }
 
@@ -58,8 +58,8 @@ fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NodeAddress>> {
 
 /// The address book of a node that has become a member. It stands in for a damaged join file.
 fn known_members(dir: &Path) -> Option<Vec<NodeAddress>> {
-    let identity = Identity::read(&RealDisk, dir).ok()??;
-    let peers = address_book::read(&RealDisk, dir).ok()??;
+    let identity = Identity::read(&HostDisk, dir).ok()??;
+    let peers = address_book::read(&HostDisk, dir).ok()??;
     let members = Vec::from_iter(peers.into_iter().map(|peer| peer.address));
     (identity.phase == Phase::Member && !members.is_empty()).then_some(members)
 }
@@ -74,7 +74,7 @@ pub(crate) fn follow(config: &Config) -> Result<Vec<NodeAddress>, DataDirError> 
         return Ok(Vec::new());
     }
     let dir = config.node.data_dir.join("cluster");
-    let members = match read(&RealDisk, &dir) {
+    let members = match read(&HostDisk, &dir) {
         Ok(members) => members,
         Err(error) => {
             let Some(members) = known_members(&dir) else {
@@ -90,7 +90,7 @@ pub(crate) fn follow(config: &Config) -> Result<Vec<NodeAddress>, DataDirError> 
     let [first, ..] = &members[..] else {
         return Ok(members);
     };
-    let known = Identity::read(&RealDisk, &dir)?;
+    let known = Identity::read(&HostDisk, &dir)?;
     // A first member lists itself. Its data are the cluster's, even if the identity file is lost.
     let own = config.node.name.clone().unwrap_or_else(crate::default_name);
     if known.is_none() && first.name.as_str() != own {

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use leveret_cluster::identity::{Identity, IdentityError, Phase};
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 /// Whether the data in `data_dir` belongs to a cluster member.
 ///
@@ -19,7 +19,7 @@ use leveret_storage::disk::RealDisk;
 /// Returns an error if the identity file cannot be read.
 pub fn is_member_dir(data_dir: &Path) -> Result<bool, DataDirError> {
     let dir = data_dir.join("cluster");
-    let identity = Identity::read(&RealDisk, &dir)?;
+    let identity = Identity::read(&HostDisk, &dir)?;
     Ok(identity.is_some_and(|identity| identity.phase != Phase::Candidate))
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use leveret_cluster::bootstrap::standalone::Replaced;
 use leveret_config::Config;
-use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_storage::disk::{Disk, HostDisk, small};
 
 use super::reset;
 use crate::base::data_dir::DataDirError;
@@ -18,9 +18,9 @@ const FILE: &str = "replaced";
 pub fn mark(data_dir: &Path, notice: &Replaced) -> Result<(), DataDirError> {
     let dir = data_dir.join("cluster");
     let names: Vec<&str> = notice.members.iter().map(|m| m.name.as_str()).collect();
-    RealDisk
+    HostDisk
         .create_dir_all(&dir)
-        .and_then(|()| small::replace(&RealDisk, &dir.join(FILE), names.join(", ").as_bytes()))
+        .and_then(|()| small::replace(&HostDisk, &dir.join(FILE), names.join(", ").as_bytes()))
         .map_err(|e| DataDirError::io(&dir, e))
 }
 
@@ -30,7 +30,7 @@ pub fn mark(data_dir: &Path, notice: &Replaced) -> Result<(), DataDirError> {
 /// Returns an error if the marker file cannot be read.
 pub(crate) fn read(data_dir: &Path) -> Result<Option<String>, DataDirError> {
     let path = data_dir.join("cluster").join(FILE);
-    let noted = small::read(&RealDisk, &path, 1 << 17);
+    let noted = small::read(&HostDisk, &path, 1 << 17);
     let noted = noted.map_err(|e| DataDirError::io(&path, e))?;
     Ok(noted.map(|names| String::from_utf8_lossy(&names).into_owned()))
 }
@@ -41,8 +41,8 @@ pub(crate) fn read(data_dir: &Path) -> Result<Option<String>, DataDirError> {
 /// Returns an error if the marker file cannot be removed.
 pub fn unmark(data_dir: &Path) -> Result<bool, DataDirError> {
     let dir = data_dir.join("cluster");
-    match RealDisk.remove(&dir.join(FILE)) {
-        Ok(()) => RealDisk.sync_dir(&dir).map(|()| true),
+    match HostDisk.remove(&dir.join(FILE)) {
+        Ok(()) => HostDisk.sync_dir(&dir).map(|()| true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }

@@ -16,7 +16,7 @@
 use std::io;
 use std::path::Path;
 
-use leveret_storage::disk::{DirLock, Disk, EntryKind, RealDisk, small};
+use leveret_storage::disk::{DirLock, Disk, EntryKind, HostDisk, small};
 
 use crate::base::data_dir::{DataDirError, replaced_file, set_aside};
 
@@ -84,7 +84,7 @@ fn is_segment(name: &str) -> bool {
 pub fn check(dir: &Path) -> Result<(), DataDirError> {
     for part in STORE.iter().chain(CLUSTER) {
         let path = dir.join(part.folder);
-        match RealDisk.kind(&path) {
+        match HostDisk.kind(&path) {
             Ok(Some(EntryKind::Link)) => {
                 return Err(DataDirError::Symlink(path));
             }
@@ -100,17 +100,17 @@ pub fn check(dir: &Path) -> Result<(), DataDirError> {
 /// # Errors
 /// Returns the I/O error if the marker cannot be written.
 pub fn order(dir: &Path) -> io::Result<()> {
-    small::replace(&RealDisk, &dir.join(FILE), MARKER_CONTENT)
+    small::replace(&HostDisk, &dir.join(FILE), MARKER_CONTENT)
 }
 
 fn is_ordered(dir: &Path) -> Result<bool, DataDirError> {
     let path = dir.join(FILE);
     let failed = |error| DataDirError::io(&path, error);
     let length = MARKER_CONTENT.len();
-    if RealDisk.kind(&path).map_err(failed)? != Some(EntryKind::File(length as u64)) {
+    if HostDisk.kind(&path).map_err(failed)? != Some(EntryKind::File(length as u64)) {
         return Ok(false);
     }
-    let found = small::read(&RealDisk, &path, length).map_err(failed)?;
+    let found = small::read(&HostDisk, &path, length).map_err(failed)?;
     Ok(found.as_deref() == Some(MARKER_CONTENT))
 }
 
@@ -156,9 +156,9 @@ fn delete_ordered(dir: &Path) -> Result<(), DataDirError> {
     remove(dir, CLUSTER)?;
     remove(dir, CLOCK)?;
     let ordered = dir.join(FILE);
-    RealDisk
+    HostDisk
         .remove(&ordered)
-        .and_then(|()| RealDisk.sync_dir(dir))
+        .and_then(|()| HostDisk.sync_dir(dir))
         .map_err(|e| DataDirError::io(&ordered, e))
 }
 
@@ -170,7 +170,7 @@ pub fn has_store(dir: &Path) -> Result<bool, DataDirError> {
     for part in STORE {
         let path = dir.join(part.folder);
         let failed = |error| DataDirError::io(&path, error);
-        let files = match RealDisk.list_with_links(&path) {
+        let files = match HostDisk.list_with_links(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             files => files.map_err(failed)?,
         };
@@ -196,7 +196,7 @@ pub(crate) fn remove_store(dir: &Path) -> Result<(), DataDirError> {
 /// # Errors
 /// Returns an error that names the directory if it is locked.
 pub fn check_unlocked(dir: &Path) -> Result<(), DataDirError> {
-    match RealDisk.lock(&dir.join(JOURNAL)) {
+    match HostDisk.lock(&dir.join(JOURNAL)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(DataDirError::InUse(dir.into()))
         }
@@ -207,9 +207,9 @@ pub fn check_unlocked(dir: &Path) -> Result<(), DataDirError> {
 /// Takes the lock that an open journal holds.
 pub(crate) fn lock(dir: &Path) -> Result<Box<dyn DirLock>, DataDirError> {
     let journal = dir.join(JOURNAL);
-    let locked = RealDisk
+    let locked = HostDisk
         .create_dir_all(&journal)
-        .and_then(|()| RealDisk.lock(&journal));
+        .and_then(|()| HostDisk.lock(&journal));
     locked.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => DataDirError::InUse(dir.into()),
         _ => DataDirError::io(&journal, error),
@@ -232,13 +232,13 @@ fn remove(dir: &Path, parts: &[Part]) -> Result<(), DataDirError> {
 /// Deletes the node's files in `folder`. The folder stays: it may be a mount point or hold other
 /// files.
 fn remove_own(folder: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
-    let names = RealDisk.list_with_links(folder)?;
+    let names = HostDisk.list_with_links(folder)?;
     for name in names.iter().filter(|name| is_own(name)) {
         // For a symbolic link, this removes the link and not its target.
-        RealDisk.remove(&folder.join(name))?;
+        HostDisk.remove(&folder.join(name))?;
     }
     // Without the sync, a power cut could restore some files after the marker is gone.
-    RealDisk.sync_dir(folder)
+    HostDisk.sync_dir(folder)
 }
 
 #[cfg(test)]
@@ -334,7 +334,7 @@ mod tests {
         let dir = dir.path();
         fill(dir);
         order(dir).expect("written");
-        let used = RealDisk.lock(&dir.join(JOURNAL)).expect("free");
+        let used = HostDisk.lock(&dir.join(JOURNAL)).expect("free");
         assert!(apply(dir).is_err_and(|why| why.to_string().contains("another process")));
         assert_eq!(there(dir, OWN), OWN.len());
         drop(used);

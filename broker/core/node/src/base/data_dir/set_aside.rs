@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_storage::disk::{Disk, HostDisk, small};
 
 use super::reset;
 
@@ -15,7 +15,7 @@ pub(crate) fn folder(data_dir: &Path, number: u64) -> PathBuf {
 
 /// The first number from `number` on that has no folder.
 pub(crate) fn unused_number(data_dir: &Path, mut number: u64) -> io::Result<u64> {
-    while RealDisk.kind(&folder(data_dir, number))?.is_some() {
+    while HostDisk.kind(&folder(data_dir, number))?.is_some() {
         number += 1;
     }
     Ok(number)
@@ -41,20 +41,20 @@ pub(crate) fn next_folder(data_dir: &Path) -> io::Result<PathBuf> {
 pub(super) fn standalone_store(data_dir: &Path, has_store: bool) -> io::Result<Option<PathBuf>> {
     let target = next_folder(data_dir)?;
     let partial = target.with_extension("partial");
-    if !has_store && RealDisk.kind(&partial)?.is_none() {
+    if !has_store && HostDisk.kind(&partial)?.is_none() {
         return Ok(None);
     }
     move_store(data_dir, &partial)?;
-    RealDisk.rename(&partial, &target)?;
-    RealDisk.sync_dir(&data_dir.join(FOLDER))?;
+    HostDisk.rename(&partial, &target)?;
+    HostDisk.sync_dir(&data_dir.join(FOLDER))?;
     Ok(Some(target))
 }
 
 pub(crate) fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
-    let source = RealDisk.open_to_read(from)?;
-    small::remove_if_present(&RealDisk, to)?;
-    let (copy, length) = (RealDisk.create(to)?, source.len()?);
+    let source = HostDisk.open_to_read(from)?;
+    small::remove_if_present(&HostDisk, to)?;
+    let (copy, length) = (HostDisk.create(to)?, source.len()?);
     for offset in (0..length).step_by(CHUNK_BYTES as usize) {
         let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
         source.read_exact_at(&mut chunk, offset)?;
@@ -65,21 +65,21 @@ pub(crate) fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Moves the files of one folder, which may be a mount point.
 fn move_files(from: &Path, to: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
-    if RealDisk.kind(from)?.is_none() {
+    if HostDisk.kind(from)?.is_none() {
         return Ok(());
     }
-    RealDisk.create_dir_all(to)?;
-    for name in RealDisk.list(from)?.iter().filter(|name| is_own(name)) {
+    HostDisk.create_dir_all(to)?;
+    for name in HostDisk.list(from)?.iter().filter(|name| is_own(name)) {
         let (old, new) = (from.join(name), to.join(name));
-        match RealDisk.rename(&old, &new) {
+        match HostDisk.rename(&old, &new) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                 copy_durably(&old, &new)?;
-                RealDisk.sync_dir(to)?;
-                RealDisk.remove(&old)?;
+                HostDisk.sync_dir(to)?;
+                HostDisk.remove(&old)?;
             }
             moved => moved?,
         }
     }
-    RealDisk.sync_dir(to)?;
-    RealDisk.sync_dir(from)
+    HostDisk.sync_dir(to)?;
+    HostDisk.sync_dir(from)
 }

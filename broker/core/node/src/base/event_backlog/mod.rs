@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use leveret_audit::{Origin, Via};
 use leveret_config::Config;
 use leveret_host::Age;
-use leveret_storage::disk::{RealDisk, small};
+use leveret_storage::disk::{HostDisk, small};
 use leveret_topology::{Command, EVENT_EXCHANGE, INTERNAL_USER, Name, QueueType, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -224,7 +224,7 @@ impl Events {
 /// # Errors
 /// The file cannot be read, or is larger than 1 MiB.
 pub fn explicit_plugins(data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
-    let bytes = small::read(&RealDisk, &data_dir.join(EXPLICIT_PLUGINS_FILE), 1 << 20)?;
+    let bytes = small::read(&HostDisk, &data_dir.join(EXPLICIT_PLUGINS_FILE), 1 << 20)?;
     let text = String::from_utf8(bytes.unwrap_or_default()).map_err(std::io::Error::other)?;
     Ok(text.lines().map(str::to_owned).collect())
 }

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_cluster::version::Version;
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::{Command, NodeInfo, Outcome, Refusal, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

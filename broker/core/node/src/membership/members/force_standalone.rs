@@ -17,7 +17,7 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 use leveret_topology::{
     ChangeNode, Command, MoveChange, NodeInfo, NodeState, PlacedReplica, PlacementChange, QueueId,
     ReplicaState, Topology,
@@ -115,7 +115,7 @@ impl Membership {
             return Err(MembershipError::TooEarly(MINORITY_MIN.as_secs()));
         }
         let dir = self.base.config.node.data_dir.join("cluster");
-        let identity = Identity::read(&RealDisk, &dir)?;
+        let identity = Identity::read(&HostDisk, &dir)?;
         if identity.is_none_or(|identity| identity.phase != Phase::Member)
             || !self.has_all_durable_logs()
         {
@@ -130,7 +130,7 @@ impl Membership {
         if let Some(name) = self.announce_to_peers() {
             return Err(MembershipError::PeerIsForced(name));
         }
-        forced_file::write(&RealDisk, &dir, &cluster).map_err(|e| {
+        forced_file::write(&HostDisk, &dir, &cluster).map_err(|e| {
             self.forced_standalone.lock().remove(&self.groups.id());
             DataDirError::io(&dir, e).into()
         })

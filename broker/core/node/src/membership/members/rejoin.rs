@@ -19,7 +19,7 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::repair::Standing;
 use leveret_cluster::version::OLDEST_SERVED;
 use leveret_cluster::wire::hello::random;
-use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_storage::disk::{Disk, HostDisk, small};
 
 use super::admit::peers_of;
 use super::roster::Roster;
@@ -68,8 +68,8 @@ fn write(data_dir: &Path, now_ms: u64, roster: &Roster) -> io::Result<()> {
     let number = unused_number(data_dir, now_ms)?;
     let mut bytes = [&number.to_le_bytes()[..], &roster.encode()].concat();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-    RealDisk.create_dir_all(&data_dir.join("cluster"))?;
-    small::replace(&RealDisk, &data_dir.join(FILE), &bytes)
+    HostDisk.create_dir_all(&data_dir.join("cluster"))?;
+    small::replace(&HostDisk, &data_dir.join(FILE), &bytes)
 }
 
 /// Moves the store aside if that was ordered. Call at every start, before the store is opened.
@@ -96,7 +96,7 @@ impl Order {
             })
         };
         let path = data_dir.join(FILE);
-        let bytes = small::read(&RealDisk, &path, FILE_BYTES_MAX);
+        let bytes = small::read(&HostDisk, &path, FILE_BYTES_MAX);
         let bytes = bytes.map_err(|error| DataDirError::io(&path, error))?;
         let damaged = || DataDirError::DamagedOrder(path.clone());
         bytes
@@ -105,7 +105,7 @@ impl Order {
     }
 
     fn move_store(&self, data_dir: &Path) -> Result<(), Cause> {
-        let (disk, cluster) = (&RealDisk, data_dir.join("cluster"));
+        let (disk, cluster) = (&HostDisk, data_dir.join("cluster"));
         let identity = Identity::read(disk, &cluster)?.filter(|it| it.phase != Phase::Candidate);
         let members: Vec<_> = self.roster.cluster.addresses().map(|(_, a)| a).collect();
         if disk.kind(&self.folder)?.is_none() {
@@ -141,7 +141,7 @@ impl Order {
         let adopt = || -> Result<(), Cause> {
             let own = self.roster.member(base.name());
             let own = own.ok_or("the cluster has no member with this node's name")?;
-            let known = Identity::read(&RealDisk, &dir)?.filter(|it| it.node == own.node);
+            let known = Identity::read(&HostDisk, &dir)?.filter(|it| it.node == own.node);
             let identity = Identity {
                 phase: Phase::Member,
                 cluster: cluster.cluster,
@@ -151,8 +151,8 @@ impl Order {
                 name: own.name.clone(),
                 journal: base.store().journal().uuid(),
             };
-            address_book::write(&RealDisk, &dir, &peers_of(cluster))?;
-            identity.write(&RealDisk, &dir)?;
+            address_book::write(&HostDisk, &dir, &peers_of(cluster))?;
+            identity.write(&HostDisk, &dir)?;
             Ok(base.store().raise_data_version(OLDEST_SERVED)?)
         };
         adopt().map_err(|error| failed(data_dir, error))
@@ -174,8 +174,8 @@ impl Order {
                 .map_or(Ok(()), |unsaved| unsaved.save())?;
             let folder = self.folder.display();
             damage.note_loss(format!("any messages that only an older copy of this node had: they can be recovered from {folder}"))?;
-            RealDisk.remove(&data_dir.join(FILE))?;
-            Ok(RealDisk.sync_dir(&data_dir.join("cluster"))?)
+            HostDisk.remove(&data_dir.join(FILE))?;
+            Ok(HostDisk.sync_dir(&data_dir.join("cluster"))?)
         };
         finish().map_err(|error| failed(data_dir, error))
     }

@@ -272,7 +272,7 @@ mod tests {
             config.node.data_dir = dir.path().to_owned();
             crate::startup::start_test_node(
                 config,
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+                std::sync::Arc::new(leveret_storage::disk::HostDisk),
             )
             .unwrap()
             .0

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{ConsumerSlot, DeadLetter, QueueId, Waiter};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use parking_lot::Mutex;
 
 use super::QueueGroup;

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, DeadReason, GetResult, Limiter, QueueId, Seq, Settings, Waiter,
 };
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::QueueInfo;
 
 use super::QueueGroup;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
 use leveret_replication::BodyStore;
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::slices::TimedGuard;
 use leveret_storage::AppendError;
 

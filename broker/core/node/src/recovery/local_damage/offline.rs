@@ -13,7 +13,7 @@ use leveret_replication::index::verify_checkpoint;
 use leveret_stats::Loss;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Checkpoint, CheckpointError, Covers};
-use leveret_storage::disk::{DirLock, Disk, RealDisk};
+use leveret_storage::disk::{DirLock, Disk, HostDisk};
 use leveret_storage::offline::{Covered, survey};
 
 use super::ledger::Ledger;
@@ -236,7 +236,7 @@ pub fn check_dir(
     out: &mut dyn Write,
     confirm: &mut dyn FnMut() -> bool,
 ) -> Result<Verdict, Error> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(HostDisk);
     check(&disk, data_dir, out, confirm)
 }
 

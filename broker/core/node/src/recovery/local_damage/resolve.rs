@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{Location, QueueId, Seq};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_storage::{DamagedRange, Journal};
 

@@ -22,7 +22,7 @@ use leveret_queue::{QueueId, Seq};
 use leveret_replication::damage::visit_messages;
 use leveret_replication::leader::Copies;
 use leveret_storage::checkpoint;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::recovery::peer_repair::{AnswerError, Repair};
 use crate::replicas::groups::electable::LogEnd;
@@ -88,7 +88,7 @@ impl Repair {
         let dir = self.base.config.node.data_dir.join("checkpoints");
         is_placed(group)
             && self.groups.rafts().all(|raft| raft.group() != group)
-            && checkpoint::list(&RealDisk, &dir)
+            && checkpoint::list(&HostDisk, &dir)
                 .is_ok_and(|names| !names.contains(&format!("group-{group}")))
     }
 

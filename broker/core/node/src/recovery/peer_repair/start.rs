@@ -14,7 +14,7 @@ use leveret_config::Config;
 use leveret_host::Age;
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::filler;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use super::Repaired;
 use super::fetch::ask_all;
@@ -45,8 +45,8 @@ fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
     let name = config.node.name.clone().unwrap_or_else(default_name);
-    let identity = Identity::read(&RealDisk, &dir).ok()??;
-    let known = address_book::read(&RealDisk, &dir).ok()??;
+    let identity = Identity::read(&HostDisk, &dir).ok()??;
+    let known = address_book::read(&HostDisk, &dir).ok()??;
     let others = known.into_iter().filter(|peer| peer.node != identity.node);
     let others = others.map(|peer| {
         let configured = listed.iter().find(|a| a.name == peer.address.name);
@@ -54,7 +54,7 @@ fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<
     });
     let others: Vec<NodeAddress> = others.collect();
     let is_own = NodeName::parse(&name).is_ok_and(|name| name == identity.name);
-    let may_ask = version::read(&RealDisk, data_dir)
+    let may_ask = version::read(&HostDisk, data_dir)
         .is_ok_and(|version| DataFeature::PeerRepair.is_in(version));
     (is_own && may_ask).then_some((identity, others))
 }
@@ -73,7 +73,7 @@ pub(crate) async fn repair_store(
         return Ok(None);
     }
     let listed = listed_nodes(config).map_err(SetupError::Name)?;
-    let may_give_up = member::may_give_up(&RealDisk, &config.node.data_dir);
+    let may_give_up = member::may_give_up(&HostDisk, &config.node.data_dir);
     let found = find_peers(config, &listed).filter(|(_, others)| may_give_up || !others.is_empty());
     let Some((identity, others)) = found else {
         return Ok(None);
@@ -92,7 +92,7 @@ pub(crate) async fn repair_store(
     };
     let own = identity.clone();
     let opened = blocking(move || {
-        Salvage::open(&store, Arc::new(RealDisk), &own, &verify_checkpoint)
+        Salvage::open(&store, Arc::new(HostDisk), &own, &verify_checkpoint)
             .inspect(|salvage| salvage.check_power(&boot_id()))
     });
     let salvage = Arc::new(opened.await.map_err(failed)?);
@@ -108,7 +108,7 @@ pub(crate) async fn repair_store(
     let (finishing, data_dir) = (Arc::clone(&salvage), config.node.data_dir.clone());
     let salvaged = blocking(move || {
         if may_give_up {
-            member::record_losses(&(Arc::new(RealDisk) as _), &data_dir, &finishing)?;
+            member::record_losses(&(Arc::new(HostDisk) as _), &data_dir, &finishing)?;
         }
         if others.is_empty() {
             finishing.complete_shrinks();

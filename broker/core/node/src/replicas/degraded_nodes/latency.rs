@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use leveret_cluster::METADATA_GROUP;
 use leveret_host::Age;
-use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_storage::disk::{Disk, HostDisk, small};
 use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -76,9 +76,9 @@ fn micros(time: Duration) -> u64 {
 /// Times one sync of an unlinked file in `dir`. The first sync, which allocates, is not timed.
 fn probe_disk(dir: &Path) -> io::Result<u64> {
     let path = dir.join("sync-probe.tmp");
-    small::remove_if_present(&RealDisk, &path)?;
-    let file = RealDisk.create(&path)?;
-    RealDisk.remove(&path)?;
+    small::remove_if_present(&HostDisk, &path)?;
+    let file = HostDisk.create(&path)?;
+    HostDisk.remove(&path)?;
     let mut took = Duration::ZERO;
     for byte in [1, 2] {
         let begun = leveret_host::now();

@@ -10,8 +10,8 @@ use leveret_cluster::raft::snapshot::{
 };
 use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use leveret_cluster::version::{NEWEST, Version};
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::SessionId;
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, EncodedCommand, split_entry};
 use leveret_topology::{Command, DecodeError, FrozenTopology, Topology};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use leveret_host::blocking::run_blocking;
 use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, Settle};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::TimeoutAction;
 use rustc_hash::FxHashMap;
 

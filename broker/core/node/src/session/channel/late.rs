@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use leveret_cluster::GroupId;
 use leveret_queue::ConsumerSlot;
 
 use super::SessionChannel;
 use super::deadlines::{Holder, Late};
 use super::settle::Unacked;
-use crate::GroupId;
 use crate::session::ClientSession;
 
 /// A channel's late consumers, each with the tag of its last late delivery.

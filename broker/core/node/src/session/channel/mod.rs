@@ -22,8 +22,8 @@ mod tx;
 
 use std::sync::Arc;
 
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 

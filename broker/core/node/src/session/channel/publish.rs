@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
-use leveret_replication::blocking::LONG_BYTES;
 use leveret_topology::{Budget, QueueInfo};
 
 use super::{SessionChannel, intercept, reply_to};
 use crate::clients::reply_routes;
 use crate::queues::routing_keys::hide_bcc;
 use crate::session::{ClientSession, Content, Encoder, FAN_OUT_MAX, Fault, history, originals};
-use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken, run_blocking};
+use crate::{Attributes, Delayed, DuplicateChecks, Route, Taken};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]

@@ -1,12 +1,12 @@
 //! Acknowledges, rejects and requeues deliveries.
 
+use leveret_cluster::GroupId;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{ConsumerSlot, QueueId, Settle, SettleCause, Store, UnackedRange};
-use leveret_replication::blocking::run_blocking;
 use leveret_topology::QuorumRules;
 
 use super::deadlines::Holder;
 use super::{DELIVERY_BYTES, SessionChannel, tap};
-use crate::GroupId;
 use crate::clients::traffic::channel::Flow;
 use crate::session::{ClientSession, Fault};
 
@@ -73,7 +73,7 @@ pub struct Modified<'a> {
     pub has_failed: bool,
     /// The message is dead-lettered, and not requeued.
     pub is_undeliverable: bool,
-    /// The annotations to add, from [`put_annotation`](crate::session::put_annotation).
+    /// The annotations to add, from [`put_annotation`](leveret_queue::amendment::put_annotation).
     pub annotations: &'a [u8],
 }
 

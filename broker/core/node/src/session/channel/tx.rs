@@ -8,6 +8,7 @@ use std::sync::Arc;
 use leveret_amqp10_codec::without_hidden_keys;
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{NewMessage, Settle, Tags};
+use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
 use super::deadlines::Holder;
@@ -16,7 +17,7 @@ use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
 use crate::session::access::UsedKeys;
-use crate::session::{ClientSession, Encoder, Fault, Held, Location};
+use crate::session::{ClientSession, Encoder, Fault, Held};
 use crate::{DuplicateChecks, Route, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.

@@ -1,9 +1,11 @@
 //! The rules for when a connection's input waits, and the state that listings show for it.
 
+use leveret_stats::Flow;
+
 use super::read_ahead::ReadAhead;
 use super::{ClientProtocol, Status};
 use crate::Reservation;
-use crate::session::{ClientSession, Flow, Lifecycle, Reading};
+use crate::session::{ClientSession, Lifecycle, Reading};
 
 /// A body of this size or larger needs a reservation of memory.
 pub const RESERVED_BYTES_MIN: usize = 256 << 10;

@@ -19,13 +19,14 @@ mod vhost_block;
 use std::io::IoSlice;
 
 use leveret_protocol::ReplyCode;
+use leveret_queue::memory::{Area, Charge};
+use leveret_stats::Flow;
 
 use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
 use self::read_ahead::{ReadAhead, Search};
 use super::channels::{each, find_mut};
 use super::{
-    Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading,
-    SessionChannel,
+    ClientSession, Fault, Heartbeats, Lifecycle, ProtocolConnection, Reading, SessionChannel,
 };
 use crate::clients::outbox::Event;
 

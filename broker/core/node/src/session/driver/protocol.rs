@@ -2,9 +2,10 @@
 
 use std::borrow::BorrowMut;
 
+use leveret_storage::Location;
+
 use crate::session::{
-    Channels, ClientSession, Encoder, Fault, Heartbeats, Lifecycle, Location, SessionChannel,
-    WriteProgress,
+    Channels, ClientSession, Encoder, Fault, Heartbeats, Lifecycle, SessionChannel, WriteProgress,
 };
 
 /// A protocol parses, resumes and encodes. The [driver](super) decides when.

@@ -189,7 +189,7 @@ mod tests {
         };
         let (full, _) = crate::startup::start_test_node(
             config("full"),
-            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            std::sync::Arc::new(leveret_storage::disk::HostDisk),
         )
         .expect("a node alone");
         assert!(!defaults_time_out(&full, Duration::ZERO).await);

@@ -12,7 +12,7 @@ use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
-use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::disk::{Disk, HostDisk};
 
 use crate::Node;
 use crate::base::clock::boot_id;
@@ -30,7 +30,7 @@ impl ClusterFiles {
     /// Creates the folder if it is missing.
     pub(super) fn create(data_dir: &Path) -> Result<ClusterFiles, String> {
         let files = ClusterFiles {
-            disk: Arc::new(RealDisk),
+            disk: Arc::new(HostDisk),
             dir: data_dir.join("cluster"),
         };
         files

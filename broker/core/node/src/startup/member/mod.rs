@@ -22,7 +22,7 @@ use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_storage::JournalError;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::base::cluster_config::{founders, own_address};
 use crate::membership::formation::discovery::search::Search;
@@ -58,7 +58,7 @@ pub(crate) fn is_undecodable(error: &StartError) -> bool {
 /// cluster mode, and must not be reported as damaged.
 fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
     // A cluster member writes its identity before anything else.
-    match Identity::read(&RealDisk, &data_dir.join("cluster")) {
+    match Identity::read(&HostDisk, &data_dir.join("cluster")) {
         Ok(None) if is_undecodable(error) => standalone_data_error(data_dir),
         _ => error.to_string(),
     }
@@ -106,7 +106,7 @@ pub async fn open_member(
         opened = Node::open_member_store(config.clone(), memory_bytes);
     }
     let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
-    withdraw_permit(&RealDisk, &config.node.data_dir)
+    withdraw_permit(&HostDisk, &config.node.data_dir)
         .map_err(|e| format!("cannot remove the file damage/give-up: {e}"))?;
     Ok((Member { repaired, ..member }, report))
 }
@@ -299,7 +299,7 @@ mod tests {
         for has_checkpoint in [false, true] {
             let (alone, _) = crate::startup::start_test_node(
                 config.clone(),
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+                std::sync::Arc::new(leveret_storage::disk::HostDisk),
             )
             .expect("a node alone");
             if has_checkpoint {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage};
+use leveret_replication::session::Refused;
 use leveret_topology::{Command, QueueInfo, Refusal};
 
 use super::{BackupError, await_cluster};
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
-use crate::{Backup, DuplicateChecks, Refused, Submission};
+use crate::{Backup, DuplicateChecks, Submission};
 
 impl Backup {
     /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.

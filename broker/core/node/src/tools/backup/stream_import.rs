@@ -6,10 +6,10 @@
 //! The source still has all messages, so the operator can start again.
 
 use leveret_queue::{EntryBuilder, NewMessage, Receipt, StreamStats, StreamTracking};
+use leveret_replication::session::Refused;
 use leveret_topology::QueueInfo;
 
 use super::{Backup, BackupError, await_cluster};
-use crate::Refused;
 use crate::queues::streams::{StreamAdmin, StreamError};
 
 /// The reference under which a stream keeps the offset of its last copied message.

@@ -135,7 +135,7 @@ mod tests {
             config.node.data_dir = dir.path().join("data");
             crate::startup::start_test_node(
                 config,
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+                std::sync::Arc::new(leveret_storage::disk::HostDisk),
             )
             .unwrap()
             .0

@@ -297,7 +297,7 @@ mod tests {
         config.definitions.skip_if_unchanged = skip_if_unchanged;
         crate::startup::start_test_node(
             config,
-            std::sync::Arc::new(leveret_storage::disk::RealDisk),
+            std::sync::Arc::new(leveret_storage::disk::HostDisk),
         )
         .unwrap()
         .0
@@ -374,7 +374,7 @@ mod tests {
             let mut config = Config::default();
             config.node.data_dir = dir.path().join("data");
             config.definitions.path = Some(folder);
-            let disk = Arc::new(leveret_storage::disk::RealDisk);
+            let disk = Arc::new(leveret_storage::disk::HostDisk);
             let started = crate::startup::start_test_node(config, disk);
             let error = started.err().unwrap().to_string();
             assert!(error.contains("draft"), "{error}");
@@ -478,7 +478,7 @@ mod tests {
         let start = |config: &Config| {
             crate::startup::start_test_node(
                 config.clone(),
-                std::sync::Arc::new(leveret_storage::disk::RealDisk),
+                std::sync::Arc::new(leveret_storage::disk::HostDisk),
             )
         };
         start(&config)

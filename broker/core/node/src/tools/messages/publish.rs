@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_amqp10_codec::message::added::without_failures;
 use leveret_amqp10_codec::without_hidden_keys;
+use leveret_cluster::GroupId;
 use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{EntryBuilder, FIXED_OVERHEAD_BYTES, NewMessage, QueueId, Receipt};
 use leveret_topology::{Budget, DedupBy, Publication, QueueInfo, QueueType, Refusal, Routing};
@@ -20,9 +21,7 @@ use crate::queues::history_gates::{Entry, Passes};
 use crate::queues::routing_keys::{ALL_DEATHS, all_keys, header_keys, hide_bcc};
 use crate::queues::search::{Content, Death, State, unavailable};
 use crate::session::publisher::ENTRY_BYTES_MAX;
-use crate::{
-    Attributes, Base, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route,
-};
+use crate::{Attributes, Base, Delayed, DuplicateChecks, EntrySink, Submission, enqueue_route};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{Message, QueueId};
 use rustc_hash::FxHashMap;
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
-use crate::blocking::run_blocking;
 use crate::protocol::codec::Writer;
 use crate::protocol::sharing::{Parts, counted, sample};
 use crate::protocol::{FromLeader, Item};

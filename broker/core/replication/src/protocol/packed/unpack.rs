@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{Message, QueueId, Seq};
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
-use crate::blocking::run_blocking;
 use crate::protocol::codec::{ITEM_BYTES, ItemHead, Reader};
 use crate::protocol::sharing::{counted, op_of};
 use crate::protocol::{FromLeader, Malformed, ReceivedBodies};

@@ -16,7 +16,7 @@ use leveret_cluster::bootstrap::standalone::Standalone;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeName;
 use leveret_config::Config;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::base::cluster_config::PORT_DEFAULT;
 use crate::base::data_dir::{is_member_dir, join_file, reset};
@@ -39,7 +39,9 @@ pub fn discovers_as_member(config: &Config) -> Result<bool, String> {
     if !config.discovers_peers() {
         return Ok(false);
     }
-    if config.discovery.backend.is_registry() || is_member_dir(&config.node.data_dir).map_err(|e| e.to_string())? {
+    if config.discovery.backend.is_registry()
+        || is_member_dir(&config.node.data_dir).map_err(|e| e.to_string())?
+    {
         return Ok(true);
     }
     Ok(Pods::of(config, &own_name(config)?)?.rank != Rank::First)
@@ -53,7 +55,7 @@ pub fn discovers_as_member(config: &Config) -> Result<bool, String> {
 pub async fn wait_as_first_pod(config: &Config) -> Result<(), String> {
     let dir = &config.node.data_dir;
     // A node that has waited for a list of nodes has a store, but has never served.
-    let identity = Identity::read(&RealDisk, &dir.join("cluster")).map_err(|e| e.to_string())?;
+    let identity = Identity::read(&HostDisk, &dir.join("cluster")).map_err(|e| e.to_string())?;
     if identity.is_none() && reset::has_store(dir).map_err(|e| e.to_string())? {
         return Ok(());
     }

@@ -13,7 +13,7 @@ use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::bootstrap::standalone::{self, Standalone};
 use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting};
 use leveret_cluster::name::NodeName;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::Readiness;
 use crate::base::cluster_config::{PORT_DEFAULT, SetupError, listed_nodes, own_address};
@@ -153,7 +153,7 @@ impl Formation {
     /// # Errors
     /// Returns the cause of a failure. The next start tries again.
     pub fn convert(&self) -> Result<(), JoinError> {
-        self.convert_on(&RealDisk)
+        self.convert_on(&HostDisk)
             .map_err(|error| JoinError::Conversion(self.base.name().to_string(), error))
     }
 

@@ -19,7 +19,7 @@ use leveret_cluster::bootstrap::standalone::Convert;
 use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeName;
 use leveret_config::Config;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 
 use crate::base::data_dir::DataDirError;
 use crate::membership::formation::{ConversionError, Formation};
@@ -39,7 +39,7 @@ pub(super) fn disk_id(base: &Base) -> DiskId {
 /// # Errors
 /// Returns an error if a file cannot be changed. The next start tries again.
 pub fn finish_conversion(config: &Config) -> Result<(), DataDirError> {
-    files::finish(config, &(Arc::new(RealDisk) as _))
+    files::finish(config, &(Arc::new(HostDisk) as _))
 }
 
 impl Formation {
@@ -117,7 +117,7 @@ impl Formation {
         if !self.base.stop().is_converting() {
             return self.storage.checkpoint_and_close_store();
         }
-        if let Err(error) = self.convert_on(&RealDisk) {
+        if let Err(error) = self.convert_on(&HostDisk) {
             tracing::error!(
                 %error,
                 "cannot become the first member of a cluster; restarting standalone, which loses non-durable queues and transient messages. Correct the cause and run join_cluster again"

@@ -9,7 +9,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{QueueId, QueueState, Seq};
 use leveret_replication::damage::{Unseen, visit_messages};
 use leveret_stats::Loss;
-use leveret_storage::disk::RealDisk;
+use leveret_storage::disk::HostDisk;
 use leveret_storage::offline::Survey;
 use leveret_storage::{Damage, DamagedRange, Location, Record, RecordKind, record};
 
@@ -184,7 +184,7 @@ pub(super) fn run(
     from: Location,
 ) -> Result<Effects, Error> {
     let mut replay = Replay {
-        recovery: Recovery::new(Arc::new(RealDisk), data_dir),
+        recovery: Recovery::new(Arc::new(HostDisk), data_dir),
         ..Replay::default()
     };
     for found in &checkpoints.intact {

@@ -184,7 +184,7 @@ fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
     config.node.data_dir = dir.path().to_path_buf();
     let (node, _) = crate::startup::start_test_node(
         config,
-        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        std::sync::Arc::new(leveret_storage::disk::HostDisk),
     )
     .expect("the node starts");
     let cluster = ClusterNode::for_test(&node, 1);
@@ -253,7 +253,7 @@ fn request_for_queue_from_snapshot_waits_for_next_era() {
     config.node.data_dir = dir.path().to_path_buf();
     let (node, _) = crate::startup::start_test_node(
         config,
-        std::sync::Arc::new(leveret_storage::disk::RealDisk),
+        std::sync::Arc::new(leveret_storage::disk::HostDisk),
     )
     .expect("the node starts");
     let cluster = ClusterNode::for_test(&node, 1);

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use leveret_bytes::ClusterFeature;
+use leveret_host::blocking::run_blocking;
 use leveret_queue::{Predecessor, SavedChunk};
 use leveret_stream_codec::{NewChunk, Published};
 use leveret_topology::{Permission, QueueInfo};
 
 use super::tracking::admit_publisher;
 use super::{check_reference, find_stream, not_found};
+use crate::Route;
 use crate::session::publisher::Mark;
 use crate::session::{ClientSession, Fault, SessionChannel};
-use crate::{Route, run_blocking};
 
 /// The gaps that are recorded after a declare or a refusal. Each ends a chunk, and a publisher may
 /// use sparse ids.

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
 
+use leveret_host::blocking::{LONG_BYTES, run_blocking};
 use leveret_queue::{Message, Seq};
-use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_topology::QueueInfo;
 
 use super::replay::Replay;

@@ -2,8 +2,9 @@
 
 use leveret_auth::{encode, load_tls};
 use leveret_client::http::{Method, Response};
-use leveret_cluster::name::{NodeAddress, NodeName, host_name};
+use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_config::ConsulSettings;
+use leveret_host::machine::host_name;
 use serde_json::{Value, json};
 
 use super::http::Endpoint;
