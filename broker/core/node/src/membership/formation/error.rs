@@ -93,8 +93,6 @@ pub enum JoinError {
 pub enum ConversionError {
     #[error("the queues of group {0}: {1}")]
     Group(GroupId, String),
-    #[error("group {0} cannot be created")]
-    NoSuchGroup(GroupId),
     #[error(
         "it needs {0} MiB of free disk space and has {1} MiB. Free some space, or consume its transient messages"
     )]

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::version::NEWEST;
-use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
+use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_queue::{Location, Machine, Replica, StoreError};
+use leveret_replication::GroupHost;
+use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
@@ -103,36 +105,42 @@ fn queue_states(
     index: u64,
     machines: &[&Machine],
 ) -> Result<Vec<(GroupId, Vec<u8>)>, ConversionError> {
-    // These groups are never started. They define the ids and the checkpoint format.
-    let groups_per_class = base.config.cluster.queue_groups.into();
-    let session = SessionId {
-        node: files::NODE,
-        incarnation: 0,
-    };
-    let transport = Arc::new(ClusterTransport::default());
-    let cluster = Groups::new(
-        session,
-        groups_per_class,
-        base.bodies(),
-        transport,
-        Default::default(),
-    );
+    let groups_per_class: u32 = base.config.cluster.queue_groups.into();
     let default_replicas = base.config.cluster.placement.default_replicas;
     let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
     let placed = BTreeMap::from_iter(placed);
-    let mut in_base_groups = [0; 2];
+    let mut in_base_groups = [0_u32; 2];
     // The queues that move from one group to another, with their highest priority levels.
     let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
     topology.regroup(|queue| {
         let group = placed.get(&queue.id.0).copied().unwrap_or_else(|| {
             let count = &mut in_base_groups[usize::from(queue.durable)];
             *count += 1;
-            cluster.choose_group(*count - 1, queue.durable, false)
+            let first = if queue.durable {
+                MIRRORED_DURABLE
+            } else {
+                MIRRORED_TRANSIENT
+            };
+            first + (*count - 1) % groups_per_class.max(1)
         });
         let moved = moves.entry((queue.group, group)).or_default();
         moved.insert(queue.id.0, settings(queue, NEWEST).max_priority);
         group
     });
+    // These groups are never started. They only encode the checkpoints.
+    let host: Arc<dyn GroupHost> = Arc::new(ClusterTransport::default());
+    let groups: Vec<_> = Groups::base_ids(groups_per_class)
+        .chain(topology.placed_groups().map(|(id, _)| id))
+        .map(|id| {
+            ReplicatedGroup::new(
+                id,
+                files::NODE,
+                Replica::new(),
+                Arc::clone(base.bodies()),
+                Arc::clone(&host),
+            )
+        })
+        .collect();
     let mut replicas: LiteMap<GroupId, Replica> = LiteMap::new();
     let mut unsynced = 0;
     for ((from, group), queues) in moves {
@@ -156,20 +164,11 @@ fn queue_states(
             }
         }
     }
-    let base = cluster
-        .base_groups()
-        .iter()
-        .map(|mirrored| mirrored.group.id());
-    let ids = base.chain(topology.placed_groups().map(|(id, _)| id));
-    let states = ids.map(|id| {
-        let group = &cluster
-            .mirrored(id)
-            .ok_or(ConversionError::NoSuchGroup(id))?
-            .group;
-        group.replace(replicas.remove(&id).unwrap_or_default());
-        Ok((id, group.checkpoint()))
+    let states = groups.iter().map(|group| {
+        group.replace(replicas.remove(&group.id()).unwrap_or_default());
+        (group.id(), group.checkpoint())
     });
-    states.collect()
+    Ok(states.collect())
 }
 
 /// Appends copied messages as a record that a standalone node's recovery ignores.
